@@ -25,20 +25,16 @@ const DEPTHS: [usize; 3] = [1, 16, 256];
 fn main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args().skip(1);
     let dir = PathBuf::from(args.next().ok_or("usage: segment_throughput DIR [SECONDS]")?);
-    let seconds: u64 = args.next().unwrap_or_else(|| "3".to_owned()).parse()?;
+    let duration = Duration::from_secs(args.next().map_or(Ok(3), |s| s.parse())?);
     println!(
         "{:>8} {:>6} {:>12} {:>10} {:>10} {:>10} {:>10} {:>10}",
         "bytes", "depth", "appends/s", "MB/s", "p50 µs", "p99 µs", "p99.9 µs", "most µs"
     );
     for size in SIZES {
-        measure_bare_disk(
-            &dir.join(format!("bare-{size}")),
-            size,
-            Duration::from_secs(seconds),
-        )?;
+        measure_bare_disk(&dir.join(format!("bare-{size}")), size, duration)?;
         for depth in DEPTHS {
             let at = dir.join(format!("{size}-{depth}"));
-            measure_storage(&at, Options::default(), size, depth, Duration::from_secs(seconds))?;
+            measure_storage(&at, Options::default(), size, depth, duration)?;
         }
     }
     for editlog_bytes in [64 * MIB, 4 * MIB, MIB] {
@@ -48,7 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             ..Options::default()
         };
         let at = dir.join(format!("rolls-{editlog_bytes}"));
-        measure_storage(&at, options, 4096, 1, Duration::from_secs(3 * seconds))?;
+        measure_storage(&at, options, 4096, 1, 3 * duration)?;
     }
     Ok(())
 }

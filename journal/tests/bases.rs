@@ -18,14 +18,12 @@ const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n";
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
 
 fn client(trio: &Trio) -> Client {
-    Client::new(
-        Env::real(),
-        ClientConfig {
-            endpoints: trio.nodes.iter().map(|n| n.address.clone()).collect(),
-            journal: JournalName::default(),
-            cluster: None,
-        },
-    )
+    let config = ClientConfig {
+        endpoints: trio.nodes.iter().map(|n| n.address.clone()).collect(),
+        journal: JournalName::default(),
+        cluster: None,
+    };
+    Client::new(Env::real(), config)
 }
 
 /// Returns bytes that stand in for an RDB file. A node does not parse them.
@@ -85,6 +83,12 @@ async fn put(client: &Client, node: &RunningNode, base: &Base, bytes: &[u8]) -> 
     client
         .put_base(&node.address, base, |from| chunks_of(bytes, from))
         .await
+}
+
+async fn put_all(client: &Client, trio: &Trio, base: &Base, bytes: &[u8]) {
+    for node in &trio.nodes {
+        put(client, node, base, bytes).await.unwrap();
+    }
 }
 
 async fn describe(client: &Client, node: &RunningNode) -> Description {
@@ -157,10 +161,7 @@ async fn a_majority_commits_a_base_and_the_third_node_fetches_it() {
     wait_until_all_hold(&client, &trio, &second).await;
     assert_eq!(read(&client, &second).await.unwrap(), newer);
     // Each node still has the base after a restart.
-    for i in 0..3 {
-        trio.nodes[i].stop().await;
-        trio.start_again(i).await;
-    }
+    trio.restart_each().await;
     wait_until_all_hold(&client, &trio, &second).await;
 }
 
@@ -171,9 +172,7 @@ async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
     let (client, bytes) = (client(&trio), rdb(1));
     let good = base(&stream, 10, &bytes);
     let commit = async |base: &Base, previous| {
-        for node in &trio.nodes {
-            put(&client, node, base, &bytes).await.unwrap();
-        }
+        put_all(&client, &trio, base, &bytes).await;
         let result = client.commit_base(base, previous, DEADLINE).await;
         assert_eq!(describe(&client, &trio.nodes[leader]).await.base, None);
         // The nodes keep the upload, so they would refuse another manifest for the same RDB.
@@ -183,52 +182,31 @@ async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
         }
         result
     };
-    let false_manifests: [(&str, Base); 6] = [
+    let changed = |change: &dyn Fn(&mut Base)| {
+        let mut base = good.clone();
+        change(&mut base);
+        base
+    };
+    let (in_a_transaction, past_the_tail) = (good.at().get() + 3, stream.len() as u64 + 1);
+    let other_replid = RUN_ID.parse().unwrap();
+    let false_manifests = [
+        ("there is", changed(&|b| b.chain = Chain::from_u64(5))),
+        ("there is", changed(&|b| b.groups = 11)),
+        ("there is", changed(&|b| b.db = Db::new(0))),
+        ("is not of this history", changed(&|b| b.replid = other_replid)),
         (
-            "there is",
-            Base {
-                chain: Chain::from_u64(5),
-                ..with_key_count(&good, 0)
-            },
+            "cut in two",
+            changed(&|b| b.name.at = Offset::new(in_a_transaction)),
         ),
-        (
-            "there is",
-            Base {
-                groups: 11,
-                ..with_key_count(&good, 1)
-            },
-        ),
-        (
-            "there is",
-            Base {
-                db: Db::new(0),
-                ..with_key_count(&good, 2)
-            },
-        ),
-        (
-            "is not of this history",
-            Base {
-                replid: RUN_ID.parse().unwrap(),
-                ..with_key_count(&good, 3)
-            },
-        ),
-        ("cut in two", at(&with_key_count(&good, 4), good.at().get() + 3)),
-        ("tail is", at(&with_key_count(&good, 5), stream.len() as u64 + 1)),
+        ("tail is", changed(&|b| b.name.at = Offset::new(past_the_tail))),
     ];
-    for (why, false_manifest) in &false_manifests {
+    for (n, (why, mut false_manifest)) in false_manifests.into_iter().enumerate() {
+        // Each manifest gets its own RDB and number of keys, so that the bases differ.
         let mut other = bytes.clone();
-        let mark = false_manifest.keys as usize;
-        other[mark] ^= 0xff;
-        let false_manifest = Base {
-            name: BaseName {
-                checksum: BaseChecksum::default().extend(&other).get(),
-                ..false_manifest.name
-            },
-            ..false_manifest.clone()
-        };
-        for node in &trio.nodes {
-            put(&client, node, &false_manifest, &other).await.unwrap();
-        }
+        other[n] ^= 0xff;
+        false_manifest.keys = n as u64;
+        false_manifest.name.checksum = BaseChecksum::default().extend(&other).get();
+        put_all(&client, &trio, &false_manifest, &other).await;
         assert_bad_base(client.commit_base(&false_manifest, None, DEADLINE).await, why);
     }
     // The base names a predecessor that is not the current base.
@@ -258,24 +236,6 @@ async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
         client.commit_base(&leader_only, None, DEADLINE).await,
         "it was made from none",
     );
-}
-
-/// Returns `base` with `n` as its number of keys, so that the test can distinguish it from other bases.
-fn with_key_count(base: &Base, n: u64) -> Base {
-    Base {
-        keys: n,
-        ..base.clone()
-    }
-}
-
-fn at(base: &Base, at: u64) -> Base {
-    Base {
-        name: BaseName {
-            at: Offset::new(at),
-            ..base.name
-        },
-        ..base.clone()
-    }
 }
 
 #[tokio::test]
@@ -340,9 +300,7 @@ async fn nodes_repair_a_base_whose_copies_are_all_damaged() {
     let (_, stream) = write(&mut trio, 20, 4).await;
     let (client, bytes) = (client(&trio), rdb(1));
     let good = base(&stream, 10, &bytes);
-    for node in &trio.nodes {
-        put(&client, node, &good, &bytes).await.unwrap();
-    }
+    put_all(&client, &trio, &good, &bytes).await;
     client.commit_base(&good, None, DEADLINE).await.unwrap();
     for i in 0..trio.nodes.len() {
         let file = rdb_file(&trio, i);
@@ -465,9 +423,7 @@ async fn nodes_trim_below_a_base_and_keep_the_rest_across_restarts() {
     let first = base_at_end(&stream, 8, &bytes);
     let at = first.at().get();
     write_large(&mut trio, &mut stream, 2).await;
-    for node in &trio.nodes {
-        put(&client, node, &first, &bytes).await.unwrap();
-    }
+    put_all(&client, &trio, &first, &bytes).await;
     client.commit_base(&first, None, DEADLINE).await.unwrap();
     for i in 0..3 {
         let begins = wait_for_trim(&client, &trio.nodes[i]).await;
@@ -486,19 +442,14 @@ async fn nodes_trim_below_a_base_and_keep_the_rest_across_restarts() {
         assert!(attempt < 400, "{left:?} bytes of editlogs are left");
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
-    for i in 0..3 {
-        trio.nodes[i].stop().await;
-        trio.start_again(i).await;
-    }
+    trio.restart_each().await;
     assert_serves_after_base(&trio, &client, at, &stream).await;
     write_large(&mut trio, &mut stream, 3).await;
     assert_serves_after_base(&trio, &client, at, &stream).await;
     // The next base trims the log again.
     let newer = rdb(3);
     let second = base_at_end(&stream, 13, &newer);
-    for node in &trio.nodes {
-        put(&client, node, &second, &newer).await.unwrap();
-    }
+    put_all(&client, &trio, &second, &newer).await;
     client
         .commit_base(&second, Some(first.name), DEADLINE)
         .await
@@ -528,11 +479,7 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
     let fragments = || std::iter::once(&set[..20]).chain(set[20..].chunks(LARGE_BYTES));
     let (mut stream, mut requests) = (Vec::new(), Vec::new());
     // The fourth transaction stays unfinished, as on a full disk.
-    for fragment in [fragments(), fragments(), fragments(), fragments()]
-        .into_iter()
-        .flatten()
-        .take(19)
-    {
+    for fragment in (0..4).flat_map(|_| fragments()).take(19) {
         let chain = Chain::EMPTY.extend(&stream);
         requests.push(append(grant.epoch, REPLID, stream.len() as u64, chain, fragment));
         stream.extend_from_slice(fragment);
@@ -543,19 +490,14 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
     }
     let (client, bytes) = (client(&trio), rdb(1));
     let base = base_at_end(&stream[..3 * set.len()], 3, &bytes);
-    for node in &trio.nodes {
-        put(&client, node, &base, &bytes).await.unwrap();
-    }
+    put_all(&client, &trio, &base, &bytes).await;
     client.commit_base(&base, None, DEADLINE).await.unwrap();
     for node in &trio.nodes {
         assert_eq!(wait_for_trim(&client, node).await, base.at().get());
     }
 
     // The fragments after the trim point survive a restart, and the writer finishes their transaction.
-    for i in 0..3 {
-        trio.nodes[i].stop().await;
-        trio.start_again(i).await;
-    }
+    trio.restart_each().await;
     let mut appender = client.appender(redoubt_client::AppendStart {
         epoch: redoubt_types::Epoch::new(grant.epoch).unwrap(),
         replid: REPLID.parse().unwrap(),

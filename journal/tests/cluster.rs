@@ -29,11 +29,7 @@ pub const RUN_ID: &str = "cccccccccccccccccccccccccccccccccccccccc";
 
 /// Returns a node's entry for a list of members.
 pub async fn member(client: &mut ClusterClient<Channel>) -> v1::Member {
-    let id = client
-        .identify(v1::IdentifyRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let id = message(client.identify(v1::IdentifyRequest {})).await;
     v1::Member {
         node_id: id.node_id,
         name: id.name,
@@ -51,6 +47,34 @@ pub fn first_membership(cluster_id: &str, mut members: Vec<v1::Member>) -> v1::B
     }
 }
 
+/// Returns the settings that the tests' nodes have in common.
+pub fn node_config(name: &str, address: &str, dir: &Path) -> NodeConfig {
+    NodeConfig {
+        name: name.to_owned(),
+        address: address.to_owned(),
+        metrics: None,
+        peers: Vec::new(),
+        dir: dir.to_owned(),
+        storage: Options::default(),
+        metadata: MetadataStore::Sled,
+        checkpoint_every: CheckpointEvery {
+            entries: 8,
+            bytes: 4096,
+        },
+        fold_after: CompactionThresholds::default(),
+        retention: Retention::default(),
+        archive: None,
+        tls: Default::default(),
+        ports: Default::default(),
+        limits: Default::default(),
+    }
+}
+
+/// Awaits a gRPC call that must succeed, and returns its message.
+pub async fn message<T>(call: impl Future<Output = tonic::Result<tonic::Response<T>>>) -> T {
+    call.await.unwrap().into_inner()
+}
+
 pub struct RunningNode {
     pub address: String,
     stop: Option<oneshot::Sender<()>>,
@@ -58,46 +82,16 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Starts a node. Pass `127.0.0.1:0` as `address` for the first start.
-    pub async fn start(env: &Env, name: &str, dir: &Path, address: &str) -> RunningNode {
-        Self::start_with(env, name, dir, address, Retention::default()).await
-    }
-
-    pub async fn start_with(
-        env: &Env,
-        name: &str,
-        dir: &Path,
-        address: &str,
-        retention: Retention,
-    ) -> RunningNode {
-        let address = if address.ends_with(":0") {
-            free_address()
-        } else {
-            address.to_owned()
-        };
+    async fn start(env: &Env, name: &str, dir: &Path, address: String, retention: Retention) -> RunningNode {
         let config = NodeConfig {
-            name: name.to_owned(),
-            address: address.clone(),
-            metrics: None,
-            peers: Vec::new(),
-            dir: dir.to_owned(),
             storage: Options {
                 segment_bytes: 1 << 20,
                 zero_ahead_bytes: 1 << 16,
                 scrub_every: Duration::from_secs(1),
                 ..Options::default()
             },
-            metadata: MetadataStore::Sled,
-            checkpoint_every: CheckpointEvery {
-                entries: 8,
-                bytes: 4096,
-            },
-            fold_after: CompactionThresholds::default(),
             retention,
-            archive: None,
-            tls: Default::default(),
-            ports: Default::default(),
-            limits: Default::default(),
+            ..node_config(name, &address, dir)
         };
         let (stop, stopped) = oneshot::channel::<()>();
         let run = redoubt_journal::server::run(env.clone(), config, async move { drop(stopped.await) });
@@ -156,9 +150,30 @@ impl Trio {
 
     /// Starts node `i` again, on its directory and at its address.
     pub async fn start_again(&mut self, i: usize) {
-        let (env, address) = (self.env.clone(), self.nodes[i].address.clone());
-        let (dir, retention) = (self.dirs[i].path(), self.retention);
-        self.nodes[i] = RunningNode::start_with(&env, &format!("n{i}"), dir, &address, retention).await;
+        let (dir, address) = (self.dirs[i].path(), self.nodes[i].address.clone());
+        self.nodes[i] = RunningNode::start(&self.env, &format!("n{i}"), dir, address, self.retention).await;
+    }
+
+    /// Stops and starts the nodes, one at a time.
+    pub async fn restart_each(&mut self) {
+        for i in 0..3 {
+            self.nodes[i].stop().await;
+            self.start_again(i).await;
+        }
+    }
+
+    pub async fn stop_all(&mut self) {
+        for node in &mut self.nodes {
+            node.stop().await;
+        }
+    }
+
+    /// Asserts that every node serves exactly `stream`.
+    pub async fn assert_all_serve(&self, stream: &[u8]) {
+        for node in &self.nodes {
+            let served = bytes(&tail(node, 0).await);
+            assert!(served == stream, "{} serves something else", node.address);
+        }
     }
 
     pub async fn start_with(retention: Retention) -> Trio {
@@ -175,20 +190,14 @@ impl Trio {
         };
         for i in 0..3 {
             let dir = tempfile::tempdir().unwrap();
-            trio.nodes.push(
-                RunningNode::start_with(&env, &format!("n{i}"), dir.path(), "127.0.0.1:0", retention).await,
-            );
+            let node =
+                RunningNode::start(&env, &format!("n{i}"), dir.path(), free_address(), retention).await;
+            trio.nodes.push(node);
             trio.dirs.push(dir);
         }
         let request = trio.bootstrap_request().await;
         for node in &trio.nodes {
-            let response = node
-                .cluster()
-                .await
-                .bootstrap(request.clone())
-                .await
-                .unwrap()
-                .into_inner();
+            let response = message(node.cluster().await.bootstrap(request.clone())).await;
             assert_eq!(response.refused, None);
         }
         trio
@@ -218,11 +227,8 @@ impl Trio {
                 let Ok(mut client) = JournalClient::connect(format!("http://{}", node.address)).await else {
                     continue;
                 };
-                match client
-                    .acquire_writer(request)
-                    .await
-                    .map(|r| r.into_inner().outcome)
-                {
+                let response = client.acquire_writer(request).await;
+                match response.map(|r| r.into_inner().outcome) {
                     Ok(Some(Outcome::Grant(grant))) => return (i, grant),
                     other => last = Some(format!("{other:?}")),
                 }
@@ -264,6 +270,11 @@ pub async fn send(node: &RunningNode, requests: Vec<v1::AppendRequest>) -> Vec<v
         }
     }
     all
+}
+
+/// Sends one request and returns its [`outcome`].
+pub async fn send_one(node: &RunningNode, request: v1::AppendRequest) -> Result<(u64, bool), v1::Reason> {
+    outcome(&send(node, vec![request]).await[0])
 }
 
 /// Returns the end of an admitted entry and whether it was a duplicate, or the reason of a refusal.

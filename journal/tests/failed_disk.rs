@@ -45,12 +45,8 @@ async fn a_failed_write_or_sync_ends_the_node() {
             files.fail_nth(call, 1, fault);
             std::future::pending().await
         };
-        within(
-            "an end of the answers",
-            load(&leader, grant.epoch, &mut written, inject_fault),
-        )
-        .await
-        .unwrap();
+        let loading = load(&leader, grant.epoch, &mut written, inject_fault);
+        within("an end of the answers", loading).await.unwrap();
         let error = within("the node's end", node.wait_for_exit()).await.unwrap();
         assert!(matches!(error, NodeError::Storage(_)), "{error:?}");
         let begins = format!("storage failed, nothing is written any more: could not {verb} /data/editlog-");
@@ -90,12 +86,8 @@ async fn a_node_process_exits_with_an_error_when_a_write_fails() {
     within("bootstrap", bootstrap(&addresses)).await.unwrap();
     let (leader, grant) = within("a writer", acquire(&addresses, 1)).await.unwrap();
     let mut written = Written::default();
-    within(
-        "an end of the answers",
-        load(&leader, grant.epoch, &mut written, std::future::pending()),
-    )
-    .await
-    .unwrap();
+    let loading = load(&leader, grant.epoch, &mut written, std::future::pending());
+    within("an end of the answers", loading).await.unwrap();
     let output = child.wait_with_output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");

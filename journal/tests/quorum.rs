@@ -1,14 +1,15 @@
 //! Three nodes agree on a journal: they admit each append once and in order, and all serve the same bytes.
 
-use crate::cluster;
-use crate::cluster::{REPLID, RUN_ID, Trio, append, bytes, outcome, send, tail};
+use crate::cluster::{
+    REPLID, RUN_ID, Trio, append, bytes, message, node_config, outcome, send, send_one, tail,
+};
 use redoubt_env::Env;
 use redoubt_env::ports::free_address;
-use redoubt_journal::base::{CompactionThresholds, Retention};
-use redoubt_journal::raft::{CheckpointEvery, JournalCopy, MetadataStore, NodeConfig};
-use redoubt_journal::storage::{ClusterMembershipSeed, Options, SeedMember};
-use redoubt_proto::v1;
+use redoubt_journal::raft::{CheckpointEvery, JournalCopy, NodeConfig};
+use redoubt_journal::storage::{ClusterMembershipSeed, SeedMember};
+use redoubt_proto::v1::{self, Reason};
 use redoubt_types::Chain;
+use std::time::Duration;
 
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
 
@@ -39,32 +40,13 @@ async fn appends_are_admitted_once_and_served_by_every_node() {
     );
 
     let expected: Vec<u8> = SET.repeat(50);
-    for node in &trio.nodes {
-        assert!(
-            bytes(&tail(node, 0).await) == expected,
-            "{} serves something else",
-            node.address
-        );
-    }
+    trio.assert_all_serve(&expected).await;
     // Every node restarts from its own disk and still serves the same bytes.
-    for i in 0..3 {
-        trio.nodes[i].stop().await;
-        let (env, address) = (trio.env.clone(), trio.nodes[i].address.clone());
-        trio.nodes[i] =
-            cluster::RunningNode::start(&env, &format!("n{i}"), trio.dirs[i].path(), &address).await;
-    }
+    trio.restart_each().await;
     let (_, grant) = trio.acquire(7).await;
     assert_eq!(grant.position.unwrap().tail, expected.len() as u64);
-    for node in &trio.nodes {
-        assert!(
-            bytes(&tail(node, 0).await) == expected,
-            "{} serves something else",
-            node.address
-        );
-    }
-    for node in &mut trio.nodes {
-        node.stop().await;
-    }
+    trio.assert_all_serve(&expected).await;
+    trio.stop_all().await;
 }
 
 #[tokio::test]
@@ -73,95 +55,49 @@ async fn invalid_requests_are_refused_with_a_reason_and_change_nothing() {
     let (leader, grant) = trio.acquire(7).await;
     let node = &trio.nodes[leader];
     let good = || append(grant.epoch, REPLID, 0, Chain::EMPTY, SET);
-    let broken: Vec<(&str, v1::Reason, v1::AppendRequest)> = vec![
-        (
-            "epoch",
-            v1::Reason::Invalid,
-            append(9, REPLID, 0, Chain::EMPTY, SET),
-        ),
+    let with_payload = |payload: &[u8]| append(1, REPLID, 0, Chain::EMPTY, payload);
+    let with_replid = |replid: &str| append(1, replid, 0, Chain::EMPTY, SET);
+    let with_chain = |chain| append(1, REPLID, 0, Chain::from_u64(chain), SET);
+    let (mut bad_checksum, mut other_cluster, mut other_journal) = (good(), good(), good());
+    bad_checksum.entry.as_mut().unwrap().payload_crc ^= 1;
+    other_cluster.cluster_id = "cd".repeat(16);
+    other_journal.journal = "other".into();
+    let unfinished = [SET, &SET[..9]].concat();
+    for (case_name, reason, request) in [
+        ("epoch", Reason::Invalid, append(9, REPLID, 0, Chain::EMPTY, SET)),
         (
             "offset",
-            v1::Reason::Mismatch,
+            Reason::Mismatch,
             append(1, REPLID, 5, Chain::EMPTY, SET),
         ),
-        (
-            "chain",
-            v1::Reason::Mismatch,
-            append(1, REPLID, 0, Chain::from_u64(3), SET),
-        ),
-        (
-            "replid",
-            v1::Reason::Lineage,
-            append(1, &"b".repeat(40), 0, Chain::EMPTY, SET),
-        ),
-        (
-            "no replid",
-            v1::Reason::Invalid,
-            append(1, "x", 0, Chain::EMPTY, SET),
-        ),
-        (
-            "framing",
-            v1::Reason::Framing,
-            append(1, REPLID, 0, Chain::EMPTY, b"+OK\r\n"),
-        ),
+        ("chain", Reason::Mismatch, with_chain(3)),
+        ("replid", Reason::Lineage, with_replid(&"b".repeat(40))),
+        ("no replid", Reason::Invalid, with_replid("x")),
+        ("framing", Reason::Framing, with_payload(b"+OK\r\n")),
         (
             "two groups and a half",
-            v1::Reason::Framing,
-            append(1, REPLID, 0, Chain::EMPTY, &[SET, &SET[..9]].concat()),
+            Reason::Framing,
+            with_payload(&unfinished),
         ),
-        (
-            "nothing",
-            v1::Reason::Framing,
-            append(1, REPLID, 0, Chain::EMPTY, b""),
-        ),
-        (
-            "too large",
-            v1::Reason::Invalid,
-            append(1, REPLID, 0, Chain::EMPTY, &vec![0; 2 << 20]),
-        ),
-        ("checksum", v1::Reason::Checksum, {
-            let mut r = good();
-            r.entry.as_mut().unwrap().payload_crc ^= 1;
-            r
-        }),
-        (
-            "cluster",
-            v1::Reason::WrongCluster,
-            v1::AppendRequest {
-                cluster_id: "cd".repeat(16),
-                ..good()
-            },
-        ),
-        (
-            "journal",
-            v1::Reason::UnknownJournal,
-            v1::AppendRequest {
-                journal: "other".into(),
-                ..good()
-            },
-        ),
-    ];
-    for (case_name, reason, request) in broken {
-        assert_eq!(
-            outcome(&send(node, vec![request]).await[0]),
-            Err(reason),
-            "{case_name}"
-        );
+        ("nothing", Reason::Framing, with_payload(b"")),
+        ("too large", Reason::Invalid, with_payload(&vec![0; 2 << 20])),
+        ("checksum", Reason::Checksum, bad_checksum),
+        ("cluster", Reason::WrongCluster, other_cluster),
+        ("journal", Reason::UnknownJournal, other_journal),
+    ] {
+        assert_eq!(send_one(node, request).await, Err(reason), "{case_name}");
     }
-    assert_eq!(
-        outcome(&send(node, vec![good()]).await[0]),
-        Ok((SET.len() as u64, false))
-    );
+    assert_eq!(send_one(node, good()).await, Ok((SET.len() as u64, false)));
 
     let (_, second) = trio.acquire(8).await;
     assert_eq!(second.epoch, 2);
     let late = append(1, REPLID, SET.len() as u64, Chain::EMPTY.extend(SET), SET);
-    assert_eq!(outcome(&send(node, vec![late]).await[0]), Err(v1::Reason::Fenced));
+    assert_eq!(send_one(node, late).await, Err(Reason::Fenced));
     let events = tail(node, 9999).await;
     let Some(v1::tail_response::Event::Refused(r)) = &events[0].event else {
         panic!("{events:?}")
     };
-    assert_eq!(r.reason(), v1::Reason::BeyondEnd, "{r:?}");
+    assert_eq!(r.reason(), Reason::BeyondEnd, "{r:?}");
 }
 
 #[tokio::test]
@@ -169,18 +105,18 @@ async fn h03_an_unfinished_transaction_is_never_served_and_ends_with_its_writer(
     let trio = Trio::start().await;
     let (leader, _) = trio.acquire(7).await;
     let node = &trio.nodes[leader];
-    let whole = outcome(&send(node, vec![append(1, REPLID, 0, Chain::EMPTY, SET)]).await[0]);
+    let whole = send_one(node, append(1, REPLID, 0, Chain::EMPTY, SET)).await;
     assert_eq!(whole, Ok((SET.len() as u64, false)));
     let at = SET.len() as u64;
     let part = append(1, REPLID, at, Chain::EMPTY.extend(SET), &SET[..10]);
-    assert_eq!(outcome(&send(node, vec![part]).await[0]), Ok((at + 10, false)));
+    assert_eq!(send_one(node, part).await, Ok((at + 10, false)));
     assert_eq!(bytes(&tail(node, 0).await), SET, "a fragment was served");
 
     let (_, grant) = trio.acquire(8).await;
     let position = grant.position.unwrap();
     assert_eq!((position.tail, position.pending_end), (at, at));
     let other = append(2, REPLID, at, Chain::EMPTY.extend(SET), SET);
-    assert_eq!(outcome(&send(node, vec![other]).await[0]), Ok((2 * at, false)));
+    assert_eq!(send_one(node, other).await, Ok((2 * at, false)));
     assert_eq!(bytes(&tail(node, 0).await), SET.repeat(2));
 }
 
@@ -201,42 +137,28 @@ async fn a_lineage_step_must_start_at_the_tail_and_reaches_readers() {
         session: Some(session),
         ..Default::default()
     };
-    assert_eq!(
-        journal
-            .record_session(request)
-            .await
-            .unwrap()
-            .into_inner()
-            .refused,
-        None
-    );
+    assert_eq!(message(journal.record_session(request)).await.refused, None);
     let record = |from, epoch, replid: String| v1::RecordLineageRequest {
         journal: "default".into(),
         step: Some(v1::LineageStep { replid, from, epoch }),
         ..Default::default()
     };
     let y = "d".repeat(40);
-    let wrong = journal
-        .record_lineage(record(4, 1, y.clone()))
+    let wrong = message(journal.record_lineage(record(4, 1, y.clone())))
         .await
-        .unwrap()
-        .into_inner()
         .refused;
-    assert_eq!(wrong.unwrap().reason(), v1::Reason::Lineage);
+    assert_eq!(wrong.unwrap().reason(), Reason::Lineage);
     for _ in 0..2 {
         assert_eq!(
-            journal
-                .record_lineage(record(0, 1, y.clone()))
+            message(journal.record_lineage(record(0, 1, y.clone())))
                 .await
-                .unwrap()
-                .into_inner()
                 .refused,
             None
         );
     }
-    let old = outcome(&send(node, vec![append(1, REPLID, 0, Chain::EMPTY, SET)]).await[0]);
-    assert_eq!(old, Err(v1::Reason::Lineage));
-    let new = outcome(&send(node, vec![append(1, &y, 0, Chain::EMPTY, SET)]).await[0]);
+    let old = send_one(node, append(1, REPLID, 0, Chain::EMPTY, SET)).await;
+    assert_eq!(old, Err(Reason::Lineage));
+    let new = send_one(node, append(1, &y, 0, Chain::EMPTY, SET)).await;
     assert_eq!(new, Ok((SET.len() as u64, false)));
     let events = tail(node, 0).await;
     let Some(v1::tail_response::Event::Start(start)) = &events[0].event else {
@@ -291,13 +213,7 @@ async fn h08_a_leader_confirms_no_read_after_votes_in_a_later_term() {
             }),
             leadership_transfer: true,
         };
-        let response = client(*voter)
-            .await
-            .unwrap()
-            .vote(vote)
-            .await
-            .unwrap()
-            .into_inner();
+        let response = message(client(*voter).await.unwrap().vote(vote)).await;
         assert_eq!(
             response.vote.unwrap().term,
             LATER,
@@ -318,21 +234,13 @@ async fn h08_a_leader_confirms_no_read_after_votes_in_a_later_term() {
     let request = v1::RaftCurrentVoteRequest {
         envelope: Some(other),
     };
-    let response = client(voters[0])
-        .await
-        .unwrap()
-        .current_vote(request)
-        .await
-        .unwrap()
-        .into_inner();
+    let response = message(client(voters[0]).await.unwrap().current_vote(request)).await;
     assert!(
         response.vote.is_none() && response.refused.is_some(),
         "{response:?}"
     );
     drop(leader_client);
-    for node in &mut trio.nodes {
-        node.stop().await;
-    }
+    trio.stop_all().await;
 }
 
 /// When the caller abandons a bootstrap: before it begins, while the seed (the first membership) is written, or this many polls after the
@@ -373,20 +281,8 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
         }
         let dir = tempfile::tempdir().unwrap();
         let config = || NodeConfig {
-            name: "n0".to_owned(),
-            address: free_address(),
-            metrics: None,
-            peers: Vec::new(),
-            dir: dir.path().to_owned(),
-            storage: Options::default(),
-            metadata: MetadataStore::Sled,
             checkpoint_every: CheckpointEvery::default(),
-            fold_after: CompactionThresholds::default(),
-            retention: Retention::default(),
-            archive: None,
-            tls: Default::default(),
-            ports: Default::default(),
-            limits: Default::default(),
+            ..node_config("n0", &free_address(), dir.path())
         };
         let node = JournalCopy::open(env.clone(), config()).await.unwrap();
         let seed = ClusterMembershipSeed {
@@ -404,7 +300,7 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
             while !completed && abandon_point.polls_again(polls, durable_polls) {
                 if polls > 0 {
                     // Let the awaited work progress, so that this poll sees a later state than the last.
-                    tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+                    tokio::time::sleep(Duration::from_millis(5)).await;
                 }
                 completed = futures_util::poll!(abandoned.as_mut()).is_ready();
                 polls += 1;
@@ -420,9 +316,7 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
             }
             Err(why) => {
                 ended += 1;
-                let error = env
-                    .timeout(std::time::Duration::from_secs(5), node.failed())
-                    .await;
+                let error = env.timeout(Duration::from_secs(5), node.failed()).await;
                 assert!(error.unwrap().to_string().contains(&why), "{abandon_point:?}");
                 node.shutdown().await;
                 drop(node);

@@ -78,13 +78,8 @@ async fn replicate(frames: Frames) -> Arc<Frames> {
     let (mut chain, mut stream, mut requests) = (Chain::EMPTY, Vec::<u8>::new(), Vec::new());
     for i in 0..ENTRIES {
         let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${VALUE_BYTES}\r\n{i:VALUE_BYTES$}\r\n");
-        requests.push(append(
-            grant.epoch,
-            REPLID,
-            stream.len() as u64,
-            chain,
-            set.as_bytes(),
-        ));
+        let start = stream.len() as u64;
+        requests.push(append(grant.epoch, REPLID, start, chain, set.as_bytes()));
         chain = chain.extend(set.as_bytes());
         stream.extend(set.as_bytes());
         if i < FIRST_ENTRIES {
@@ -99,25 +94,15 @@ async fn replicate(frames: Frames) -> Arc<Frames> {
         outcome(responses.last().unwrap()),
         Ok((stream.len() as u64, false))
     );
-    for node in &trio.nodes {
-        assert!(
-            bytes(&tail(node, 0).await) == stream,
-            "{} serves something else",
-            node.address
-        );
-    }
-    for node in &mut trio.nodes {
-        node.stop().await;
-    }
+    trio.assert_all_serve(&stream).await;
+    trio.stop_all().await;
     frames
 }
 
 #[tokio::test]
 async fn both_followers_get_their_entries_in_frames() {
-    let sent = replicate(Frames::default())
-        .await
-        .sent_bytes
-        .load(Ordering::Relaxed);
+    let frames = replicate(Frames::default()).await;
+    let sent = frames.sent_bytes.load(Ordering::Relaxed);
     assert!(
         sent > 2 * (ENTRIES - FIRST_ENTRIES) * VALUE_BYTES,
         "{sent} bytes went in frames"

@@ -1,6 +1,6 @@
 //! A node serves the standard gRPC health and reflection services.
 
-use crate::cluster::Trio;
+use crate::cluster::{Trio, message};
 use futures_util::StreamExt;
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
@@ -26,11 +26,7 @@ async fn the_health_service_reports_whether_a_quorum_exists() {
     };
     let node = health.check(request_for("")).await.unwrap().into_inner();
     assert_eq!(node.status(), ServingStatus::Serving);
-    let mut journal = health
-        .watch(request_for("redoubt.v1.Journal"))
-        .await
-        .unwrap()
-        .into_inner();
+    let mut journal = message(health.watch(request_for("redoubt.v1.Journal"))).await;
     let mut wait_for_status = async |wanted: ServingStatus| {
         let status_reached = async { while journal.next().await.unwrap().unwrap().status() != wanted {} };
         tokio::time::timeout(Duration::from_secs(20), status_reached)

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 /// Returns a lab, a writer and a reader. The keys `a` and `b` are 1, and everything is committed and indexed.
 async fn start_with_committed_keys() -> (Lab, Client, Client) {
-    start_with_plan(LabOptions::default()).await
+    start_with(|_| {}).await
 }
 
-async fn start_with_plan(plan: LabOptions) -> (Lab, Client, Client) {
-    let mut lab = Lab::with_options(plan).await;
+async fn start_with(adjust: impl FnOnce(&mut LabOptions)) -> (Lab, Client, Client) {
+    let mut lab = Lab::with(adjust).await;
     lab.begin_capture().await;
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
     // After this PING the server's command table is loaded, and both clients use the shared connection.
@@ -40,8 +40,7 @@ async fn h21_a_read_waits_only_for_effects_on_its_keys() {
             "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n",
         ),
     ] {
-        reader.send(format!("{command}\r\n")).await;
-        reader.expect(reply).await;
+        reader.exchange(format!("{command}\r\n"), reply).await;
     }
     reader.send_unanswered("GET a\r\n").await;
     lab.commit_all().await;
@@ -167,11 +166,7 @@ async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
 
 #[tokio::test]
 async fn h14_a_clean_read_needs_a_valid_lease() {
-    let plan = LabOptions {
-        lease: Duration::from_secs(2),
-        ..LabOptions::default()
-    };
-    let (lab, mut writer, mut reader) = start_with_plan(plan).await;
+    let (lab, mut writer, mut reader) = start_with(|o| o.lease = Duration::from_secs(2)).await;
     lab.env.sleep(Duration::from_secs(2)).await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
@@ -183,11 +178,7 @@ async fn h14_a_clean_read_needs_a_valid_lease() {
 
 #[tokio::test]
 async fn without_clean_reads_every_read_waits() {
-    let plan = LabOptions {
-        clean_reads: false,
-        ..LabOptions::default()
-    };
-    let (lab, mut writer, mut reader) = start_with_plan(plan).await;
+    let (lab, mut writer, mut reader) = start_with(|o| o.clean_reads = false).await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
     reader.send_unanswered("GET b\r\n").await;

@@ -9,7 +9,7 @@ mod fake_journal;
 mod large;
 mod path;
 
-use fake_journal::{Lab, LabOptions, TIMEOUT};
+use fake_journal::{Lab, TIMEOUT, eval_command};
 use redoubt_proxy::session::EndReason;
 use std::time::Duration;
 
@@ -17,11 +17,7 @@ const SHARED: bool = false;
 
 #[tokio::test]
 async fn h09_a_reply_whose_server_was_restarted_before_its_barrier_is_dropped() {
-    let mut lab = Lab::with_options(LabOptions {
-        sends_barriers: false,
-        ..LabOptions::default()
-    })
-    .await;
+    let mut lab = Lab::with(|o| o.sends_barriers = false).await;
     let mut client = lab.client().await;
     client.send_unanswered("SET k v\r\n").await;
     // Another process now listens at the address, and its offsets look plausible.
@@ -36,15 +32,10 @@ async fn h09_a_reply_whose_server_was_restarted_before_its_barrier_is_dropped() 
 #[tokio::test]
 async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
     let lab = Lab::committing().await;
-    let (mut busy, mut other) = (lab.client().await, lab.client().await);
-    other.exchange("PING\r\n", "+PONG\r\n").await;
+    let (mut busy, mut other) = (lab.client().await, lab.pinged_client().await);
     let script = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000000; \
                   repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
-    busy.send(format!(
-        "*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n",
-        script.len()
-    ))
-    .await;
+    busy.send(eval_command(script)).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     other.send("GET n\r\n").await;
     other.expect_busy().await;
@@ -55,8 +46,7 @@ async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
 #[tokio::test]
 async fn a_client_is_closed_when_its_server_connection_ends() {
     let mut lab = Lab::new().await;
-    let mut idle = lab.client().await;
-    idle.exchange("PING\r\n", "+PONG\r\n").await;
+    let mut idle = lab.pinged_client().await;
     lab.server.kill();
     idle.expect_end().await;
 }

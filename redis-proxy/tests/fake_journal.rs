@@ -1,4 +1,4 @@
-//! A real redis-server on loopback, a proxy session whose commits the test controls, and clients that send raw bytes.
+//! Provides a real redis-server on loopback, a proxy session whose commits the test controls, and clients that send raw bytes.
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -18,10 +18,11 @@ use redoubt_proxy::capture::buffer::{Bounds, DoubleBuffer};
 use redoubt_proxy::hold::Hold;
 use redoubt_proxy::session::Session;
 use redoubt_proxy::standby::serving_cell::WriterLocation;
-use redoubt_proxy::upstream::barrier;
+use redoubt_proxy::upstream::{Control, barrier};
 use redoubt_resp::info::{parse_replication, parse_server};
+use redoubt_resp::reply::Value;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, REPLY_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
-use redoubt_types::{Db, Epoch, HolderId, Offset, ReplId, RunId};
+use redoubt_types::{Db, Epoch, HolderId, Offset};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -32,6 +33,8 @@ use tokio::sync::watch;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a test waits to check that an event does not happen. It is much longer than a barrier (under 1 ms), but keeps tests fast.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(150);
+/// The reply to a client's first `SUBSCRIBE c`.
+pub(crate) const SUBSCRIBED: &str = "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
 const LEASE: Duration = Duration::from_secs(3600);
 
 /// A server, a session, its barrier task and the proxy's client path.
@@ -82,7 +85,7 @@ impl Default for LabOptions {
 
 impl Lab {
     pub(crate) async fn new() -> Self {
-        Self::with_options(LabOptions::default()).await
+        Self::with(|_| {}).await
     }
 
     /// Starts a lab that commits all writes at once.
@@ -94,47 +97,40 @@ impl Lab {
 
     /// Starts a lab that spreads its clients over three threads, in turn.
     pub(crate) async fn with_threads() -> Self {
-        Self::with_options(LabOptions {
-            threads: 3,
-            ..LabOptions::default()
-        })
-        .await
+        Self::with(|o| o.threads = 3).await
     }
 
-    pub(crate) async fn with_options(lab_options: LabOptions) -> Self {
+    /// Starts a lab whose default settings `adjust` has changed.
+    pub(crate) async fn with(adjust: impl FnOnce(&mut LabOptions)) -> Self {
+        let mut settings = LabOptions::default();
+        adjust(&mut settings);
         let env = Env::real()
-            .with_threads("clients", lab_options.threads)
+            .with_threads("clients", settings.threads)
             .await
             .unwrap();
         let server = Server::start(&env).await;
-        let session = session_on(&env, &server, lab_options.lease).await;
-        let (serving, current_session) = watch::channel(lab_options.serving.then(|| Arc::clone(&session)));
+        let session = session_on(&env, &server, settings.lease).await;
+        let (serving, current_session) = watch::channel(settings.serving.then(|| Arc::clone(&session)));
         let (drain, draining) = watch::channel(false);
         let listener = env.net().listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr();
         let options = Options {
-            release_deadline: lab_options.release_deadline,
+            release_deadline: settings.release_deadline,
             shared: crate::SHARED,
-            own_max: lab_options.dedicated_max,
+            own_max: settings.dedicated_max,
             clients_per_thread: 1,
-            fence_failing_max: lab_options.barrier_failing_max,
-            clean_reads: lab_options.clean_reads,
+            fence_failing_max: settings.barrier_failing_max,
+            clean_reads: settings.clean_reads,
             proxy_protocol: false,
             peer_port: None,
             journal: Default::default(),
         };
         // There is no other cell.
         let (_, writer_location) = watch::channel(WriterLocation::new(HolderId::new(1).unwrap(), None));
-        let places =
-            ClientLimit::new(lab_options.clients_max).with_reply_bytes_max(lab_options.reply_bytes_max);
-        let tasks = vec![env.spawn(accept::serve(
-            listener,
-            (current_session, writer_location),
-            options,
-            places,
-            env.clone(),
-            draining,
-        ))];
+        let limit = ClientLimit::new(settings.clients_max).with_reply_bytes_max(settings.reply_bytes_max);
+        let serving_cell = (current_session, writer_location);
+        let serve = accept::serve(listener, serving_cell, options, limit, env.clone(), draining);
+        let tasks = vec![env.spawn(serve)];
         let mut lab = Lab {
             drain,
             env,
@@ -143,10 +139,10 @@ impl Lab {
             serving,
             addr,
             tasks,
-            barrier_failing_max: lab_options.barrier_failing_max,
+            barrier_failing_max: settings.barrier_failing_max,
             capture_paused: Arc::default(),
         };
-        if lab_options.sends_barriers {
+        if settings.sends_barriers {
             lab.start_barriers();
         }
         lab
@@ -172,18 +168,12 @@ impl Lab {
                 self.env.sleep(Duration::from_millis(5)).await;
             }
         };
-        self.env
-            .timeout(within, gone)
-            .await
-            .expect("clients are still served");
+        let gone = self.env.timeout(within, gone).await;
+        gone.expect("clients are still served");
     }
 
     pub(crate) fn start_barriers(&mut self) {
-        let barrier = barrier::run(
-            Arc::clone(&self.session),
-            self.env.clone(),
-            self.barrier_failing_max,
-        );
+        let barrier = barrier::run(self.session.clone(), self.env.clone(), self.barrier_failing_max);
         self.tasks.push(self.env.spawn(barrier));
     }
 
@@ -224,36 +214,33 @@ impl Lab {
 
     /// Opens a replication link that carries the server's stream from `from` on.
     pub(crate) async fn stream(&self, from: Offset) -> Box<dyn Conn> {
-        let mut replica = self.env.net().connect(&self.server.addr).await.unwrap();
+        let mut replica = self.direct_client().await;
         let psync = format!("PSYNC {} {}\r\n", self.session.replid, from.psync());
-        replica.write_all(psync.as_bytes()).await.unwrap();
-        let mut line = Vec::new();
-        while !line.ends_with(b"\r\n") {
-            line.push(
-                self.env
-                    .timeout(TIMEOUT, replica.read_u8())
-                    .await
-                    .unwrap()
-                    .unwrap(),
-            );
-        }
-        assert!(line.starts_with(b"+CONTINUE"), "{line:?}");
-        replica
+        replica.send_raw(psync).await;
+        let line = replica.read_line().await;
+        assert!(line.starts_with("+CONTINUE"), "{line:?}");
+        replica.conn
+    }
+
+    async fn connect(&self, addr: &str) -> Client {
+        let (env, conn) = (self.env.clone(), self.env.net().connect(addr).await.unwrap());
+        Client { env, conn }
     }
 
     pub(crate) async fn client(&self) -> Client {
-        Client {
-            env: self.env.clone(),
-            conn: self.env.net().connect(&self.addr).await.unwrap(),
-        }
+        self.connect(&self.addr).await
+    }
+
+    /// Connects a client, and waits until the proxy has served its PING.
+    pub(crate) async fn pinged_client(&self) -> Client {
+        let mut client = self.client().await;
+        client.exchange("PING\r\n", "+PONG\r\n").await;
+        client
     }
 
     /// Connects a client directly to the server.
     pub(crate) async fn direct_client(&self) -> Client {
-        Client {
-            env: self.env.clone(),
-            conn: self.env.net().connect(&self.server.addr).await.unwrap(),
-        }
+        self.connect(&self.server.addr).await
     }
 
     /// Returns the server's offset.
@@ -286,25 +273,37 @@ impl Lab {
 }
 
 pub(crate) async fn session_on(env: &Env, server: &Server, lease: Duration) -> Arc<Session> {
-    let (replid, run_id, offset) = identity_of(env, server).await;
-    let hold = Hold::new(offset, env.now().plus(lease), env.clone());
-    Arc::new(Session::new(
+    let mut control = server.control(env).await;
+    let replication = call(&mut control, "INFO replication").await;
+    let replication = parse_replication(replication.as_bytes().unwrap()).unwrap();
+    let info = call(&mut control, "INFO server").await;
+    let run_id = parse_server(info.as_bytes().unwrap()).unwrap().run_id;
+    let hold = Hold::new(replication.offset, env.now().plus(lease), env.clone());
+    let (replid, upstream) = (replication.replid, server.upstream());
+    let session = Session::new(
         Epoch::FIRST,
         replid,
         run_id,
-        server.upstream(),
+        upstream,
         hold,
         UNCOMMITTED_BYTES_MAX,
-    ))
+    );
+    Arc::new(session)
 }
 
-async fn identity_of(env: &Env, server: &Server) -> (ReplId, RunId, Offset) {
-    let mut control = server.control(env).await;
-    let replication = control.call(&[b"INFO", b"replication"], TIMEOUT).await.unwrap();
-    let replication = parse_replication(replication.as_bytes().unwrap()).unwrap();
-    let info = control.call(&[b"INFO", b"server"], TIMEOUT).await.unwrap();
-    let info = parse_server(info.as_bytes().unwrap()).unwrap();
-    (replication.replid, info.run_id, replication.offset)
+/// Sends a command whose arguments are separated by spaces, and returns the reply.
+pub(crate) async fn call(control: &mut Control, command: &str) -> Value {
+    let args: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+    control.call(&args, TIMEOUT).await.unwrap()
+}
+
+pub(crate) fn eval_command(script: &str) -> String {
+    format!("*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n", script.len())
+}
+
+pub(crate) fn set_command(key: &str, value: &str) -> String {
+    let (key_len, len) = (key.len(), value.len());
+    format!("*3\r\n$3\r\nSET\r\n${key_len}\r\n{key}\r\n${len}\r\n{value}\r\n")
 }
 
 /// A client that sends and expects raw bytes.
@@ -326,11 +325,8 @@ impl Client {
     }
 
     pub(crate) async fn send_raw(&mut self, bytes: impl AsRef<[u8]>) {
-        self.env
-            .timeout(TIMEOUT, self.conn.write_all(bytes.as_ref()))
-            .await
-            .unwrap()
-            .unwrap();
+        let write = self.conn.write_all(bytes.as_ref());
+        self.env.timeout(TIMEOUT, write).await.unwrap().unwrap();
     }
 
     /// Sends bytes to a peer that may close before it has read them all.
@@ -350,8 +346,14 @@ impl Client {
         }
     }
 
+    /// Asserts that the next bytes are `start`, and skips the rest of their last line.
+    pub(crate) async fn expect_line(&mut self, start: &str) {
+        self.expect(start).await;
+        self.read_line().await;
+    }
+
     /// Sends `commands`, and asserts that the next bytes are `replies`.
-    pub(crate) async fn exchange(&mut self, commands: &str, replies: &str) {
+    pub(crate) async fn exchange(&mut self, commands: impl AsRef<[u8]>, replies: impl AsRef<[u8]>) {
         self.send(commands).await;
         self.expect(replies).await;
     }
@@ -366,13 +368,8 @@ impl Client {
     pub(crate) async fn read_line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
-            line.push(
-                self.env
-                    .timeout(TIMEOUT, self.conn.read_u8())
-                    .await
-                    .unwrap()
-                    .unwrap(),
-            );
+            let byte = self.env.timeout(TIMEOUT, self.conn.read_u8()).await;
+            line.push(byte.unwrap().unwrap());
         }
         line.truncate(line.len() - 2);
         String::from_utf8(line).unwrap()
@@ -411,11 +408,8 @@ impl Client {
     pub(crate) async fn read_to_end(&mut self) -> Vec<u8> {
         let mut all = Vec::new();
         // A reset also counts as the end.
-        let _ = self
-            .env
-            .timeout(TIMEOUT, self.conn.read_to_end(&mut all))
-            .await
-            .expect("the connection must end");
+        let read = self.env.timeout(TIMEOUT, self.conn.read_to_end(&mut all));
+        let _ = read.await.expect("the connection must end");
         all
     }
 }

@@ -22,8 +22,7 @@ fn peak_memory() -> usize {
 async fn a_large_value_is_never_held_as_a_whole() {
     let mb = std::env::var(VALUE_MB).map_or(256, |mb| mb.parse().unwrap());
     let lab = Lab::committing().await;
-    let mut client = lab.client().await;
-    client.exchange("PING\r\n", "+PONG\r\n").await;
+    let mut client = lab.pinged_client().await;
     let chunk: Vec<u8> = (0..MB).map(|i| (i % 251) as u8).collect();
     let mut received = vec![0; MB];
     let before = peak_memory();

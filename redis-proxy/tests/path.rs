@@ -1,4 +1,4 @@
-//! Tests of the client path that run with both shared and dedicated connections.
+//! Tests the client path, with both shared and dedicated connections.
 
 mod busy;
 mod client_path;

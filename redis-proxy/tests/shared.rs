@@ -7,7 +7,7 @@ mod fake_journal;
 mod path;
 mod unread;
 
-use fake_journal::{Client, Lab, LabOptions, QUIET_PERIOD, TIMEOUT};
+use fake_journal::{Client, Lab, QUIET_PERIOD, TIMEOUT, call, eval_command, set_command};
 use redoubt_env::planted::assert_catches;
 use redoubt_proxy::upstream::Control;
 use redoubt_types::limits::SPARES_MAX;
@@ -22,28 +22,17 @@ const SCRIPT: &str = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000
 /// Counts the server's normal connections, including the proxy's own.
 async fn connections(lab: &Lab) -> usize {
     let mut control = lab.server.control(&lab.env).await;
-    let list = control
-        .call(&[b"CLIENT", b"LIST", b"TYPE", b"normal"], TIMEOUT)
-        .await;
-    list.unwrap().as_str().unwrap().lines().count()
+    let list = call(&mut control, "CLIENT LIST TYPE normal").await;
+    list.as_str().unwrap().lines().count()
 }
 
 /// Returns the id that the server gave to the proxy's shared connection.
 async fn shared_connection_id(control: &mut Control) -> String {
-    let list = control.call(&[b"CLIENT", b"LIST"], TIMEOUT).await.unwrap();
+    let list = call(control, "CLIENT LIST").await;
     let list = list.as_str().unwrap();
     let shared = list.lines().find(|l| l.contains("name=redoubt-shared")).unwrap();
     let id = shared.split(' ').next().unwrap();
     id.strip_prefix("id=").unwrap().to_owned()
-}
-
-async fn eval(client: &mut Client, script: &str) {
-    client
-        .send(format!(
-            "*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n",
-            script.len()
-        ))
-        .await;
 }
 
 #[test]
@@ -60,11 +49,8 @@ async fn plain_clients_take_no_connection_of_the_server() {
     let mut clients = Vec::new();
     for n in 0..50 {
         let mut client = lab.client().await;
-        client
-            .send(format!(
-                "CLIENT SETINFO LIB-NAME x\r\nSELECT 0\r\nSET k:{n} {n}\r\n"
-            ))
-            .await;
+        let commands = format!("CLIENT SETINFO LIB-NAME x\r\nSELECT 0\r\nSET k:{n} {n}\r\n");
+        client.send(commands).await;
         // Redis 7.0 does not know SETINFO, and refuses it on a dedicated connection.
         client.expect("-ERR unknown subcommand").await;
         clients.push(client);
@@ -109,10 +95,7 @@ async fn commands_stay_in_order_when_a_client_changes_connections() {
     client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await;
     lab.env.sleep(Duration::from_millis(50)).await;
     let before = connections(&lab).await;
-    // Send enough plain commands, one by one, to return to the shared connection.
-    for _ in 0..20 {
-        client.exchange("PING\r\n", "+PONG\r\n").await;
-    }
+    return_to_shared(&mut client).await;
     lab.env.sleep(Duration::from_millis(50)).await;
     assert!(connections(&lab).await < before, "it has kept its connection");
 }
@@ -175,12 +158,8 @@ async fn shared_clients_get_replies_in_their_own_resp_version() {
         // both.
         client.send("CLIENT GETNAME\r\nHGETALL h\r\n").await;
         let name = format!("c{n}");
-        client
-            .expect(format!(
-                "${}\r\n{name}\r\n%1\r\n$1\r\nf\r\n$1\r\n1\r\n",
-                name.len()
-            ))
-            .await;
+        let replies = format!("${}\r\n{name}\r\n%1\r\n$1\r\nf\r\n$1\r\n1\r\n", name.len());
+        client.expect(replies).await;
     }
     assert_eq!(lab.session.ended(), None);
 }
@@ -195,18 +174,15 @@ async fn a_client_may_change_its_version_of_resp_and_back() {
             let (reported_version, id) = hello(&mut client, &format!("HELLO {version}")).await;
             assert_eq!(reported_version, version);
             ids.push(id);
-            client.send("GET none\r\n").await;
-            client.expect(null_reply).await;
+            client.exchange("GET none\r\n", null_reply).await;
             return_to_shared(&mut client).await;
             lab.env.sleep(Duration::from_millis(50)).await;
-            client.send("GET none\r\n").await;
-            client.expect(null_reply).await;
+            client.exchange("GET none\r\n", null_reply).await;
             // A refused HELLO changes nothing.
             client.send("HELLO 7\r\n").await;
             client.expect("-NOPROTO unsupported protocol version\r\n").await;
             return_to_shared(&mut client).await;
-            client.send("GET none\r\n").await;
-            client.expect(null_reply).await;
+            client.exchange("GET none\r\n", null_reply).await;
         }
     }
     ids.dedup();
@@ -224,7 +200,7 @@ async fn h11_a_client_of_resp3_that_shared_its_connection_can_end_a_script() {
     hello(&mut busy, "HELLO 3").await;
     return_to_shared(&mut busy).await;
     lab.env.sleep(Duration::from_millis(100)).await;
-    eval(&mut busy, "while true do end").await;
+    busy.send(eval_command("while true do end")).await;
     lab.env.sleep(Duration::from_millis(200)).await;
     killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
     busy.expect("-ERR Script killed by user").await;
@@ -243,9 +219,8 @@ async fn a_clients_name_moves_to_its_dedicated_connection() {
 #[tokio::test]
 async fn h11_a_busy_script_delays_no_shared_client_and_ends_no_session() {
     let lab = Lab::committing().await;
-    let (mut busy, mut other) = (lab.client().await, lab.client().await);
-    other.exchange("PING\r\n", "+PONG\r\n").await;
-    eval(&mut busy, SCRIPT).await;
+    let (mut busy, mut other) = (lab.client().await, lab.pinged_client().await);
+    busy.send(eval_command(SCRIPT)).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     other.send("GET n\r\nSET n 7\r\nECHO x\r\n").await;
     for _ in 0..3 {
@@ -259,9 +234,8 @@ async fn h11_a_busy_script_delays_no_shared_client_and_ends_no_session() {
 #[tokio::test]
 async fn h11_a_shared_client_can_kill_an_endless_script() {
     let lab = Lab::committing().await;
-    let (mut busy, mut other) = (lab.client().await, lab.client().await);
-    other.exchange("PING\r\n", "+PONG\r\n").await;
-    eval(&mut busy, "while true do end").await;
+    let (mut busy, mut other) = (lab.client().await, lab.pinged_client().await);
+    busy.send(eval_command("while true do end")).await;
     lab.env.sleep(Duration::from_millis(200)).await;
     other.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
     busy.expect("-ERR Script killed by user").await;
@@ -274,7 +248,7 @@ async fn stall(lab: &Lab) -> (Client, Client) {
     for client in [&mut busy, &mut reader] {
         client.exchange("PING\r\n", "+PONG\r\n").await;
     }
-    eval(&mut busy, "while true do end").await;
+    busy.send(eval_command("while true do end")).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     reader.send("GET n\r\n").await;
     reader.expect_busy().await;
@@ -291,8 +265,7 @@ async fn end_stall(lab: &Lab, killer: &mut Client, (mut busy, mut reader): (Clie
 #[tokio::test]
 async fn h11_a_script_can_be_ended_although_others_wait_behind_it() {
     let lab = Lab::committing().await;
-    let mut killer = lab.client().await;
-    killer.exchange("PING\r\n", "+PONG\r\n").await;
+    let mut killer = lab.pinged_client().await;
     let stalled = stall(&lab).await;
     end_stall(&lab, &mut killer, stalled).await;
 }
@@ -323,13 +296,8 @@ async fn h11_a_script_can_be_killed_after_the_shared_connection_is_lost() {
     let mut control = lab.server.control(&lab.env).await;
     let id = shared_connection_id(&mut control).await;
     let mut direct = lab.direct_client().await;
-    let script = "while true do end";
-    direct
-        .send(format!(
-            "CLIENT KILL ID {id}\r\n*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n",
-            script.len()
-        ))
-        .await;
+    let eval = eval_command("while true do end");
+    direct.send(format!("CLIENT KILL ID {id}\r\n{eval}")).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     other.send("GET n\r\n").await;
     other.expect_busy().await;
@@ -343,8 +311,7 @@ async fn h11_a_script_can_be_killed_after_the_shared_connection_is_lost() {
 async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_ended() {
     let lab = Lab::committing().await;
     let before = connections(&lab).await;
-    let mut first = lab.client().await;
-    first.exchange("PING\r\n", "+PONG\r\n").await;
+    let _first = lab.pinged_client().await;
     let mut control = lab.server.control(&lab.env).await;
     // Wait for the shared connection, the spares, and this test's own connection.
     let spares = async {
@@ -355,11 +322,8 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
     lab.env.timeout(TIMEOUT, spares).await.unwrap();
     let id = shared_connection_id(&mut control).await;
     let mut direct = lab.direct_client().await;
-    direct
-        .send(format!(
-            "CONFIG SET requirepass secret\r\nCLIENT KILL ID {id}\r\n"
-        ))
-        .await;
+    let commands = format!("CONFIG SET requirepass secret\r\nCLIENT KILL ID {id}\r\n");
+    direct.send(commands).await;
     direct.expect("+OK\r\n:1\r\n").await;
 
     // WATCH needs a dedicated connection.
@@ -369,14 +333,9 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
 
 #[tokio::test]
 async fn a_disconnect_is_noticed_while_the_server_is_busy() {
-    let lab = Lab::with_options(LabOptions {
-        clients_max: 3,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.clients_max = 3).await;
     lab.commit_forever();
-    let mut idle = lab.client().await;
-    idle.exchange("PING\r\n", "+PONG\r\n").await;
+    let idle = lab.pinged_client().await;
     let stalled = stall(&lab).await;
     drop(idle);
     lab.env.sleep(Duration::from_millis(500)).await;
@@ -387,11 +346,7 @@ async fn a_disconnect_is_noticed_while_the_server_is_busy() {
 
 #[tokio::test]
 async fn an_endless_script_causes_refusals_but_closes_no_client() {
-    let lab = Lab::with_options(LabOptions {
-        release_deadline: 4 * QUIET_PERIOD,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.release_deadline = 4 * QUIET_PERIOD).await;
     lab.commit_forever();
     let stalled = stall(&lab).await;
     let (mut waiting_client, mut killer) = (lab.client().await, lab.client().await);
@@ -425,18 +380,16 @@ async fn the_servers_idle_timeout_spares_the_shared_connection() {
     let lab = Lab::committing().await;
     let mut control = lab.server.control(&lab.env).await;
     let mut shared = async || {
-        let list = control.call(&[b"CLIENT", b"LIST"], TIMEOUT).await.unwrap();
+        let list = call(&mut control, "CLIENT LIST").await;
         let list = list.as_str().unwrap().to_owned();
         let line = list.lines().find(|l| l.contains("name=redoubt-shared"));
         line.map(|l| l.split(' ').next().unwrap().to_owned())
     };
-    let mut client = lab.client().await;
-    client.exchange("PING\r\n", "+PONG\r\n").await;
+    let _client = lab.pinged_client().await;
     let before = shared().await;
     assert!(before.is_some());
     let mut other = lab.server.control(&lab.env).await;
-    let timeout: &[&[u8]] = &[b"CONFIG", b"SET", b"timeout", b"5"];
-    other.call(timeout, TIMEOUT).await.unwrap();
+    call(&mut other, "CONFIG SET timeout 5").await;
     // A server checks each client about once a second. The test's own connection must not be idle for too long either.
     for _ in 0..4 {
         lab.env.sleep(Duration::from_secs(2)).await;
@@ -450,12 +403,10 @@ async fn a_lost_connection_closes_only_clients_that_await_replies() {
     let (mut idle, mut waiting) = (lab.client().await, lab.client().await);
     idle.exchange("SET k v\r\n", "+OK\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
-    let pause: &[&[u8]] = &[b"CLIENT", b"PAUSE", b"60000", b"WRITE"];
-    control.call(pause, TIMEOUT).await.unwrap();
+    call(&mut control, "CLIENT PAUSE 60000 WRITE").await;
     waiting.send_unanswered("SET k w\r\n").await;
-    let kill: &[&[u8]] = &[b"CLIENT", b"KILL", b"TYPE", b"normal"];
-    control.call(kill, TIMEOUT).await.unwrap();
-    control.call(&[b"CLIENT", b"UNPAUSE"], TIMEOUT).await.unwrap();
+    call(&mut control, "CLIENT KILL TYPE normal").await;
+    call(&mut control, "CLIENT UNPAUSE").await;
     waiting.expect_end().await;
     idle.exchange("GET k\r\n", "$1\r\nv\r\n").await;
     assert_eq!(lab.session.ended(), None);
@@ -485,11 +436,7 @@ async fn hostile_neighbours_change_nothing_for_the_others() {
 
 #[tokio::test]
 async fn a_client_beyond_the_dedicated_limit_gets_an_error() {
-    let plan = LabOptions {
-        dedicated_max: 1,
-        ..LabOptions::default()
-    };
-    let lab = Lab::with_options(plan).await;
+    let lab = Lab::with(|o| o.dedicated_max = 1).await;
     lab.commit_forever();
     let (mut first, mut second) = (lab.client().await, lab.client().await);
     first.exchange("WATCH k\r\n", "+OK\r\n").await;
@@ -506,17 +453,11 @@ async fn a_client_beyond_the_dedicated_limit_gets_an_error() {
 
 #[tokio::test]
 async fn a_connection_error_never_appears_among_a_clients_replies() {
-    let plan = LabOptions {
-        dedicated_max: 0,
-        ..LabOptions::default()
-    };
-    let lab = Lab::with_options(plan).await;
+    let lab = Lab::with(|o| o.dedicated_max = 0).await;
     lab.commit_forever();
     let mut client = lab.client().await;
     let value = "v".repeat(60_000);
-    client
-        .send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$60000\r\n{value}\r\n"))
-        .await;
+    client.send_raw(set_command("k", &value)).await;
     client.expect("+OK\r\n").await;
     let reply = format!("$60000\r\n{value}\r\n");
     // The unread replies exceed the socket buffers. The client must then move to a dedicated connection, but none is allowed.
@@ -540,17 +481,15 @@ async fn every_thread_takes_plain_clients_when_the_server_takes_no_more_connecti
     let mut control = lab.server.control(&lab.env).await;
     let all_connected = async {
         loop {
-            let list = control.call(&[b"CLIENT", b"LIST"], TIMEOUT).await.unwrap();
+            let list = call(&mut control, "CLIENT LIST").await;
             if list.as_str().unwrap().matches("name=redoubt-shared").count() == 3 {
                 break;
             }
         }
     };
     lab.env.timeout(TIMEOUT, all_connected).await.unwrap();
-    let full = control
-        .call(&[b"CONFIG", b"SET", b"maxclients", b"1"], TIMEOUT)
-        .await;
-    assert_eq!(full.unwrap().as_error(), None);
+    let full = call(&mut control, "CONFIG SET maxclients 1").await;
+    assert_eq!(full.as_error(), None);
     for mut client in [lab.client().await, lab.client().await, lab.client().await] {
         client.exchange("SET k v\r\n", "+OK\r\n").await;
     }
@@ -558,11 +497,7 @@ async fn every_thread_takes_plain_clients_when_the_server_takes_no_more_connecti
 
 #[tokio::test]
 async fn a_script_requests_no_barrier_when_sharing_is_impossible() {
-    let lab = Lab::with_options(LabOptions {
-        barrier_failing_max: QUIET_PERIOD,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.barrier_failing_max = QUIET_PERIOD).await;
     lab.commit_forever();
     let mut direct = lab.direct_client().await;
     direct.exchange("ACL SETUSER default -echo\r\n", "+OK\r\n").await;

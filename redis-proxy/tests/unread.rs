@@ -1,6 +1,6 @@
 //! Tests how much memory unread replies take on a shared connection.
 
-use crate::fake_journal::{Lab, LabOptions, TIMEOUT};
+use crate::fake_journal::{Lab, TIMEOUT};
 use redoubt_types::limits::{SHARED_CLIENT_IN_FLIGHT_INITIAL, SHARED_CLIENT_IN_FLIGHT_MAX};
 use std::time::Duration;
 
@@ -22,8 +22,7 @@ async fn a_pipeline_of_large_replies_takes_little_memory() {
     let value = vec![b'x'; VALUE];
     let set: &[&[u8]] = &[b"SET", b"k", &value];
     control.call(set, TIMEOUT).await.unwrap();
-    let mut client = lab.client().await;
-    client.exchange("PING\r\n", "+PONG\r\n").await;
+    let mut client = lab.pinged_client().await;
     let before = memory();
     // The replies add up to 600 MB.
     client.send("GET k\r\n".repeat(60)).await;
@@ -48,11 +47,7 @@ async fn a_pipeline_of_large_replies_takes_little_memory() {
 
 #[tokio::test]
 async fn only_a_client_over_the_reply_budget_is_closed() {
-    let lab = Lab::with_options(LabOptions {
-        reply_bytes_max: 8 * MIB,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.reply_bytes_max = 8 * MIB).await;
     lab.commit_forever();
     let value = vec![b'x'; 2 * MIB];
     let mut control = lab.server.control(&lab.env).await;

@@ -1,4 +1,4 @@
-//! Fuzz targets for the code that reads a disk (`tests/fuzz/`).
+//! Defines the fuzz targets for the code that reads a disk (`tests/fuzz/`).
 //!
 //! Decoders ignore checksums during fuzzing. A checksum would stop almost every changed input, and the code behind it
 //! must not rely on it. A target panics or hangs if it finds a fault.
@@ -6,7 +6,7 @@
 use super::files::log_end::Witness;
 use super::files::merged::{Member, MergeTable};
 use super::files::summary::Summary;
-use super::files::{editlog, vote_and_identity};
+use super::files::{editlog, log_end, slots, vote_and_identity};
 use super::record::format;
 use super::record::format::{
     EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader,
@@ -17,7 +17,7 @@ use super::{MapMetadata, OpenError, Salvage, Storage};
 use futures_util::FutureExt;
 use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use target::Target;
 
@@ -66,10 +66,7 @@ const FILES: [&str; 7] = [
 
 /// Decodes `bytes` as a record and as an editlog's header.
 fn record(bytes: &[u8]) {
-    let at = Position {
-        editlog: 1,
-        offset: EDITLOG_HEADER_BYTES,
-    };
+    let at = Position::new(1, EDITLOG_HEADER_BYTES);
     if let Some((header, _)) = RecordHeader::decode(bytes, GENERATION, at) {
         let payload = bytes.get(RECORD_HEADER_BYTES as usize..).unwrap_or_default();
         let payload = payload.get(..header.payload_bytes as usize).unwrap_or_default();
@@ -98,7 +95,7 @@ fn values(bytes: &[u8]) {
     }
     let _ = vote_and_identity::decode_vote(bytes);
     let _ = vote_and_identity::decode_identity(bytes);
-    let _ = super::files::slots::decode(&vote_and_identity::VOTE_MAGIC, bytes);
+    let _ = slots::decode(&vote_and_identity::VOTE_MAGIC, bytes);
 }
 
 /// Uses `bytes` as the files of a node's directory. Each file is preceded by its 16-bit length.
@@ -138,10 +135,7 @@ fn directory(mut bytes: &[u8]) {
         Box::new(|done| assert!(done.is_ok(), "{done:?}")),
     );
     drop(storage);
-    let storage = match open(&env) {
-        Ok(storage) => storage,
-        Err(e) => panic!("it opened before: {e}"),
-    };
+    let storage = open(&env).unwrap_or_else(|e| panic!("it opened before: {e}"));
     let read = storage.read(next, next + 1, 1 << 16).now_or_never();
     let read = read.and_then(Result::ok).unwrap_or_default();
     assert!(read == [appended], "what was appended is not there");
@@ -161,11 +155,7 @@ fn open(env: &Env) -> Result<Storage, OpenError> {
 
 fn log_record(term: u64, index: u64, payload: &'static [u8]) -> LogRecord {
     LogRecord {
-        id: LogId {
-            term,
-            leader: 0,
-            index,
-        },
+        id: LogId::new(term, 0, index),
         kind: RecordKind::Normal,
         payload: payload.into(),
     }
@@ -182,14 +172,11 @@ fn formatted_directory() -> SimFiles {
         name: "n1".to_owned(),
         cluster: None,
     });
-    let slot = super::files::slots::encode(&vote_and_identity::IDENTITY_MAGIC, 1, &identity);
-    files.put(
-        &path(super::files::vote_and_identity::IDENTITY),
-        &[slot.clone(), slot].concat(),
-    );
-    let first: PathBuf = editlog::path_of(Path::new(DIR), 1);
+    let slot = slots::encode(&vote_and_identity::IDENTITY_MAGIC, 1, &identity);
+    files.put(&path(vote_and_identity::IDENTITY), &[slot.clone(), slot].concat());
+    let first = editlog::path_of(Path::new(DIR), 1);
     files.put(&first, &encode_editlog(&first_header(), &[]));
-    files.lose(&path(super::files::log_end::END));
+    files.lose(&path(log_end::END));
     files
 }
 
@@ -220,10 +207,7 @@ fn encode_editlog(header: &EditlogHeader, records: &[Record<'_>]) -> Vec<u8> {
     let (mut bytes, crc) = header.encode();
     let mut end = Cursor::start(crc);
     for (kind, (term, leader, index), payload) in records {
-        let at = Position {
-            editlog: header.editlog,
-            offset: end.offset,
-        };
+        let at = Position::new(header.editlog, end.offset);
         let record = RecordHeader {
             kind: *kind,
             payload_bytes: payload.len() as u32,
@@ -231,10 +215,7 @@ fn encode_editlog(header: &EditlogHeader, records: &[Record<'_>]) -> Vec<u8> {
             term: *term,
             leader: *leader,
             index: *index,
-            durable: Position {
-                editlog: header.editlog,
-                offset: EDITLOG_HEADER_BYTES,
-            },
+            durable: Position::new(header.editlog, EDITLOG_HEADER_BYTES),
             committed_end: index.saturating_sub(1),
             link: end.link,
         };
@@ -242,10 +223,7 @@ fn encode_editlog(header: &EditlogHeader, records: &[Record<'_>]) -> Vec<u8> {
         bytes.extend_from_slice(&head);
         bytes.extend_from_slice(payload);
         bytes.resize(at.offset as usize + record.span() as usize, 0);
-        end = Cursor {
-            offset: bytes.len() as u32,
-            link: crc,
-        };
+        end = Cursor::new(bytes.len() as u32, crc);
     }
     bytes
 }
@@ -273,10 +251,7 @@ fn record_seeds() -> Vec<Vec<u8>> {
 
 fn value_seeds() -> Vec<Vec<u8>> {
     let witness = Witness {
-        durable: Position {
-            editlog: 1,
-            offset: 5000,
-        },
+        durable: Position::new(1, 5000),
         header: first_header(),
     };
     let vote = super::Vote {
@@ -287,17 +262,14 @@ fn value_seeds() -> Vec<Vec<u8>> {
     let vote = vote_and_identity::encode_vote(Some(vote));
     vec![
         witness.encode(),
-        super::files::slots::encode(&vote_and_identity::VOTE_MAGIC, 4, &vote),
+        slots::encode(&vote_and_identity::VOTE_MAGIC, 4, &vote),
         vote,
     ]
 }
 
 /// Returns the header of the editlog that follows the sealed editlog in `bytes`.
 fn next_header(before: &EditlogHeader, bytes: &[u8], next_index: u64) -> EditlogHeader {
-    let at = |offset: usize| Position {
-        editlog: before.editlog,
-        offset: offset as u32,
-    };
+    let at = |offset: usize| Position::new(before.editlog, offset as u32);
     let seal = bytes.len() - RECORD_HEADER_BYTES as usize;
     let sealed = RecordHeader::decode(&bytes[seal..], before.generation, at(seal));
     EditlogHeader {

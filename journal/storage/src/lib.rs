@@ -1,4 +1,4 @@
-//! The storage of a journal node. The Raft log *is* the journal.
+//! Stores a journal node's log, vote and identity. The Raft log *is* the journal.
 //!
 //! The storage decides which data is durable, where it is stored, and what survives a crash. It gives four guarantees (H5, H7, H8):
 //!
@@ -7,7 +7,8 @@
 //! - The vote never reverts to an earlier one.
 //! - No damaged byte is returned.
 //!
-//! It knows no consensus library, so terms and indexes are plain numbers here. docs/internals/disk-format.md has the byte tables and the reasoning.
+//! It knows no consensus library, so terms and indexes are plain numbers here. docs/internals/disk-format.md has the byte tables and
+//! the reasoning.
 
 // Each of these five uses only those above it.
 mod record;

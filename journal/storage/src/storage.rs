@@ -133,8 +133,8 @@ impl Storage {
         background::check(&self.handle.core, on_progress, || self.process_if_immediate())
     }
 
-    /// Merges one series of adjacent small editlogs, if there is one. `on_progress` gets the size of each read and write, and returns whether to
-    /// continue. Blocks.
+    /// Merges one series of adjacent small editlogs, if there is one. `on_progress` gets the size of each read and write, and returns
+    /// whether to continue. Blocks.
     pub fn merge(&self, on_progress: &mut dyn FnMut(u64) -> bool) -> Merging {
         background::merge(&self.handle.core, on_progress)
     }
@@ -213,8 +213,7 @@ impl Storage {
 
     /// Saves the vote. `done` is called once both copies on disk hold it (H5) and all earlier operations are durable.
     pub fn save_vote(&self, vote: Vote, done: Done) {
-        self.handle.core.submit(Op::Vote(vote, done));
-        self.process_if_immediate();
+        self.submit(Op::Vote(vote, done));
     }
 
     /// Removes every record after `last_kept`, or all records if it is `None`. Readers stop seeing them on return. The removal is durable
@@ -233,8 +232,7 @@ impl Storage {
     ///
     /// When `done` is called, the trim is durable and readers no longer see the records. Their files are removed later.
     pub fn trim_through(&self, trimmed: LogId, state: Vec<u8>, done: Done) {
-        self.handle.core.submit(Op::Trim { trimmed, state, done });
-        self.process_if_immediate();
+        self.submit(Op::Trim { trimmed, state, done });
     }
 
     /// Returns the last trimmed record.
@@ -262,20 +260,17 @@ impl Storage {
 
     /// Stores `value` under `key` in the metadata. It may be lost at any time, so it must be rebuildable from the log.
     pub fn keep(&self, key: Vec<u8>, value: Vec<u8>) {
-        self.handle.core.submit(Op::PutMetadata { key, value });
-        self.process_if_immediate();
+        self.submit(Op::PutMetadata { key, value });
     }
 
     /// Removes `key` from the metadata.
     pub fn forget(&self, key: Vec<u8>) {
-        self.handle.core.submit(Op::RemoveMetadata { key });
-        self.process_if_immediate();
+        self.submit(Op::RemoveMetadata { key });
     }
 
     /// Removes all metadata keys from `from` to `to`, inclusive. It is queued like a write, and does not block.
     pub fn forget_between(&self, from: Vec<u8>, to: Vec<u8>) {
-        self.handle.core.submit(Op::RemoveMetadataRange { from, to });
-        self.process_if_immediate();
+        self.submit(Op::RemoveMetadataRange { from, to });
     }
 
     /// Returns the last metadata key from `from` to `to`, inclusive, with its value. The value may be of any age, so the caller must check
@@ -291,16 +286,14 @@ impl Storage {
             let message = format!("the identity takes {bytes} bytes, more than {SLOT_PAYLOAD_BYTES_MAX}");
             return done(Err(io::Error::new(io::ErrorKind::InvalidInput, message)));
         }
-        self.handle.core.submit(Op::Identity(Box::new(identity), done));
-        self.process_if_immediate();
+        self.submit(Op::Identity(Box::new(identity), done));
     }
 
     /// Closes the storage cleanly. When `done` is called, all submitted operations are durable and the directory is unlocked. The log then
     /// ends with a mark (a record that states that it is durable), unless the disk is full. Later operations fail.
     pub fn close(&self, done: Done) {
         self.hurry();
-        self.handle.core.submit(Op::Close(done));
-        self.process_if_immediate();
+        self.submit(Op::Close(done));
     }
 
     /// Returns the records from `start` up to `end` (exclusive): at most `max_bytes` of payload, but at least one record if any exists. The
@@ -412,15 +405,14 @@ impl Storage {
         super::log::locate::open(&**files, &core.shared, &core.dir, number).expect("a segment's file")
     }
 
-    /// Lets a test inspect the state that submitters, the writer and the reader share.
-    #[cfg(test)]
-    pub(crate) fn with_shared(&self, inspect: impl FnOnce(&super::log::state::LogState)) {
-        inspect(&lock(&self.handle.core.shared));
-    }
-
     #[cfg(test)]
     pub(crate) fn core(&self) -> &Arc<WriteQueue> {
         &self.handle.core
+    }
+
+    fn submit(&self, op: Op) {
+        self.handle.core.submit(op);
+        self.process_if_immediate();
     }
 
     fn process_if_immediate(&self) {

@@ -25,13 +25,13 @@ use super::record::{format, image};
 use super::recovery::recover;
 use super::*;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use tokio::runtime::{Builder, Runtime};
 
 pub(super) const DIR: &str = "/node";
 
@@ -67,8 +67,44 @@ impl Node {
     }
 
     pub(super) fn open(&self) -> Result<(Storage, Recovered), OpenError> {
-        let env = Env::real().with_files(Arc::new(self.files.clone()));
-        Storage::open(&env, Path::new(DIR), "n1", self.options, self.metadata.clone())
+        Storage::open(
+            &self.env(),
+            Path::new(DIR),
+            "n1",
+            self.options,
+            self.metadata.clone(),
+        )
+    }
+
+    /// Opens the storage, which must succeed.
+    #[track_caller]
+    pub(super) fn start(&self) -> Storage {
+        self.open().unwrap().0
+    }
+
+    pub(super) fn env(&self) -> Env {
+        Env::real().with_files(Arc::new(self.files.clone()))
+    }
+
+    /// Returns a node with the same disk and other metadata.
+    pub(super) fn with_metadata(&self, metadata: Arc<MapMetadata>) -> Node {
+        Node {
+            files: self.files.clone(),
+            metadata,
+            options: self.options,
+        }
+    }
+
+    /// Empties the metadata in place, so that an open storage loses it too.
+    pub(super) fn clear_metadata(&self) {
+        for (key, _) in self.metadata.all() {
+            self.metadata.remove(&key).unwrap();
+        }
+    }
+
+    /// Flips a bit of an editlog that has its own file.
+    pub(super) fn flip_bit(&self, editlog: u32, byte: u32, bit: u8) {
+        self.files.flip_bit(&self.editlog(editlog), byte.into(), bit);
     }
 
     pub(super) fn editlog(&self, number: u32) -> PathBuf {
@@ -102,10 +138,8 @@ impl Node {
         let holds = |m: &merged::MergeTable| (m.range().0..=m.range().1).contains(&number);
         let merged = tables.filter(holds).max_by_key(|m| m.range().1 - m.range().0);
         let merged_location = merged.and_then(|m| {
-            let found = m
-                .locations(dir)
-                .find(|(member, _)| member.header.editlog == number);
-            found.map(|(_, location)| location)
+            let mut locations = m.locations(dir);
+            locations.find_map(|(member, at)| (member.header.editlog == number).then_some(at))
         });
         merged_location.unwrap_or_else(|| layout::EditlogLocation::in_own_file(dir, number))
     }
@@ -119,12 +153,6 @@ impl Node {
             bytes.truncate(part.bytes as usize);
         }
         Some(bytes)
-    }
-
-    /// Merges until nothing is left to merge. Returns the number of merges.
-    pub(super) fn merge_all(&self, storage: &Storage) -> usize {
-        let merged = std::iter::repeat_with(|| storage.merge(&mut |_| true));
-        merged.take_while(|m| matches!(m, Merging::Done { .. })).count()
     }
 
     pub(super) fn bytes(&self, path: &Path) -> Vec<u8> {
@@ -153,14 +181,14 @@ impl Completion {
 
 pub(super) fn record(term: u64, index: u64, payload: impl Into<Bytes>) -> LogRecord {
     LogRecord {
-        id: LogId {
-            term,
-            leader: 7,
-            index,
-        },
+        id: LogId::new(term, 7, index),
         kind: RecordKind::Normal,
         payload: payload.into(),
     }
+}
+
+pub(super) fn sized_record(term: u64, index: u64, bytes: usize) -> LogRecord {
+    record(term, index, payload(term, index, bytes))
 }
 
 /// Returns a payload that differs for each term and index.
@@ -179,7 +207,7 @@ pub(super) fn append(storage: &Storage, records: Vec<LogRecord>) {
 /// Appends records `from` up to `end`, one batch each.
 pub(super) fn fill(storage: &Storage, term: u64, from: u64, end: u64, bytes: usize) {
     for i in from..end {
-        append(storage, vec![record(term, i, payload(term, i, bytes))]);
+        append(storage, vec![sized_record(term, i, bytes)]);
     }
 }
 
@@ -197,8 +225,39 @@ pub(super) fn read_all(storage: &Storage) -> Result<Vec<LogRecord>, ReadError> {
 
 /// Returns the result of a future that must be ready at once. Reads are ready at once if the storage has no workers.
 pub(super) fn ready<F: Future>(f: F) -> F::Output {
-    match Box::pin(f).as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(out) => out,
-        Poll::Pending => panic!("in-line storage answers at once"),
+    f.now_or_never().expect("in-line storage answers at once")
+}
+
+/// Returns whether a merge was done.
+pub(super) fn merge_once(storage: &Storage) -> bool {
+    matches!(storage.merge(&mut |_| true), Merging::Done { .. })
+}
+
+/// Merges until nothing is left to merge. Returns the number of merges.
+pub(super) fn merge_all(storage: &Storage) -> usize {
+    (0..).take_while(|_| merge_once(storage)).count()
+}
+
+/// Returns a callback that ignores the result.
+pub(super) fn ignore_result() -> Done {
+    Box::new(drop)
+}
+
+/// Submits an operation to a storage with workers, and waits for the result.
+pub(super) fn wait_for(submit: impl FnOnce(Done)) -> io::Result<()> {
+    let (sender, results) = std::sync::mpsc::channel();
+    submit(Box::new(move |result| sender.send(result).unwrap()));
+    results.recv().unwrap()
+}
+
+pub(super) fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+pub(super) const fn vote_for(node: u64, term: u64, committed: bool) -> Vote {
+    Vote {
+        term,
+        node,
+        committed,
     }
 }

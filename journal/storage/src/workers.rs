@@ -1,4 +1,4 @@
-//! The threads that do the blocking work of all journals in this process.
+//! Manages the threads that do the blocking work of all journals in this process.
 //!
 //! A job never waits for another job: the pool starts a thread whenever all its threads are busy. So a journal that waits for space or
 //! syncs slowly delays no other journal, and an idle journal has no thread at all.
@@ -17,7 +17,6 @@ pub use time_slice::TimeSlice;
 
 use redoubt_env::Env;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 use tracing::Span;
 
@@ -41,9 +40,4 @@ where
             .await
             .map_err(|_| io::Error::other("a job panicked"))
     }
-}
-
-/// Locks `mutex` even if it is poisoned. No job runs under a lock of this module, so a job's panic leaves no data half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

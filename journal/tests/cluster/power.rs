@@ -2,10 +2,9 @@
 
 use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
-use redoubt_journal::base::{CompactionThresholds, Retention};
-use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig, NodeError};
+use redoubt_journal::raft::{MetadataStore, NodeConfig, NodeError};
 use redoubt_journal::storage::Options;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -39,23 +38,9 @@ impl SimNode {
     /// Boots the node. The start may fail if the disk is damaged.
     pub fn boot(&mut self) {
         let config = NodeConfig {
-            name: self.name.clone(),
-            address: self.address.clone(),
-            metrics: None,
-            peers: Vec::new(),
-            dir: PathBuf::from("/data"),
             storage: self.storage,
             metadata: MetadataStore::Memory,
-            checkpoint_every: CheckpointEvery {
-                entries: 8,
-                bytes: 4096,
-            },
-            fold_after: CompactionThresholds::default(),
-            retention: Retention::default(),
-            archive: None,
-            tls: Default::default(),
-            ports: Default::default(),
-            limits: Default::default(),
+            ..super::node_config(&self.name, &self.address, Path::new("/data"))
         };
         let files = self.files.clone();
         let (crash, crashed) = oneshot::channel::<()>();
@@ -68,9 +53,9 @@ impl SimNode {
                 let env = Env::real().with_files(Arc::new(files));
                 let node = redoubt_journal::server::run(env, config, std::future::pending());
                 tokio::select! {
-                    biased; // nothing is ended in order here
+                    biased; // A crash wins, because a power cut allows no clean stop.
                     _ = crashed => None,
-                    wait_for_exit = node => wait_for_exit.err(),
+                    ended = node => ended.err(),
                 }
             });
             runtime.shutdown_background();
@@ -92,11 +77,7 @@ impl SimNode {
 
     /// Waits until the node ends by itself, and returns its error. The power stays on.
     pub async fn wait_for_exit(&mut self) -> NodeError {
-        while self
-            .running
-            .as_ref()
-            .is_some_and(|(_, thread)| !thread.is_finished())
-        {
+        while matches!(&self.running, Some((_, thread)) if !thread.is_finished()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let (_, thread) = self.running.take().expect("it runs");

@@ -1,12 +1,11 @@
-//! A writer and a reader that need only the nodes' addresses, so they work with real and simulated disks.
+//! Provides a writer and a reader that need only the nodes' addresses, so they work with real and simulated disks.
 
-use super::{REPLID, append, bytes, outcome};
+use super::{REPLID, append, bytes, message, outcome};
 use redoubt_env::planted::patience;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_types::Chain;
-use std::future::Future;
 use std::time::Duration;
 
 /// All bytes that the test's writer has sent, and how many of them were acknowledged.
@@ -65,15 +64,7 @@ pub async fn bootstrap(addresses: &[String]) {
     let request = super::first_membership(&"ab".repeat(16), members);
     for address in addresses {
         let mut client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
-        assert_eq!(
-            client
-                .bootstrap(request.clone())
-                .await
-                .unwrap()
-                .into_inner()
-                .refused,
-            None
-        );
+        assert_eq!(message(client.bootstrap(request.clone())).await.refused, None);
     }
 }
 
@@ -119,7 +110,7 @@ pub async fn load(address: &str, epoch: u64, written: &mut Written, stop: impl F
     let mut chain = Chain::EMPTY.extend(&written.sent);
     loop {
         tokio::select! {
-            biased; // the cut is the end, whatever else is ready
+            biased; // Stop at once, even if a response is ready.
             () = &mut stop => return,
             response = responses.message() => match response {
                 Ok(Some(response)) => match outcome(&response) {

@@ -1,4 +1,4 @@
-//! A real redis-server that counts replication offsets from 0. The system tests of capture use this file too.
+//! Runs a real redis-server that counts replication offsets from 0. The system tests of capture use this file too.
 
 use super::TIMEOUT;
 use bytes::{Bytes, BytesMut};
@@ -73,10 +73,8 @@ impl Server {
         ] {
             replica.write_all(command.as_bytes()).await.unwrap();
             while !received.windows(reply.len()).any(|w| w == reply.as_bytes()) {
-                env.timeout(TIMEOUT, replica.read_buf(&mut received))
-                    .await
-                    .unwrap()
-                    .unwrap();
+                let read = env.timeout(TIMEOUT, replica.read_buf(&mut received)).await;
+                read.unwrap().unwrap();
             }
         }
         drop(replica);

@@ -1,7 +1,7 @@
 //! While a script keeps the server busy, every client gets the replies that the server would give. Replies to executed commands are still
 //! held.
 
-use crate::fake_journal::{Client, Lab};
+use crate::fake_journal::{Client, Lab, eval_command, set_command};
 use redoubt_env::planted::assert_catches;
 use std::time::Duration;
 
@@ -10,9 +10,7 @@ const BUSY: &str = "BUSY Redis is busy running a script. You can only call SCRIP
 /// Starts an endless script directly on the server, and waits until the server is busy.
 async fn keep_busy(lab: &Lab) -> Client {
     let mut script = lab.direct_client().await;
-    script
-        .send_raw("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
-        .await;
+    script.send_raw(eval_command("while true do end")).await;
     wait_until_busy(lab).await;
     script
 }
@@ -37,8 +35,7 @@ async fn end_script(lab: &Lab, script: &mut Client) {
 #[tokio::test]
 async fn h11_a_new_client_gets_the_busy_servers_replies() {
     let lab = Lab::committing().await;
-    let mut earlier_client = lab.client().await;
-    earlier_client.exchange("PING\r\n", "+PONG\r\n").await;
+    let mut earlier_client = lab.pinged_client().await;
     let mut script = keep_busy(&lab).await;
     earlier_client.send("GET k\r\nSET k v\r\n").await;
     earlier_client.expect(format!("-{BUSY}\r\n-{BUSY}\r\n")).await;
@@ -130,16 +127,12 @@ async fn a_command_refused_as_busy_is_never_executed() {
                 client.send("HELLO 3\r\n").await;
                 read_reply(&mut client).await;
             }
-            _ => {
-                client.exchange("RESET\r\n", "+RESET\r\n").await;
-            }
+            _ => client.exchange("RESET\r\n", "+RESET\r\n").await,
         }
         let value = "x".repeat(1 + n * 20_000);
-        let set = format!(
-            "*3\r\n$3\r\nSET\r\n$9\r\nrefused:{n}\r\n${}\r\n{value}\r\n",
-            value.len()
-        );
-        client.send_raw(set).await;
+        client
+            .send_raw(set_command(&format!("refused:{n}"), &value))
+            .await;
         client.expect_busy().await;
         clients.push(client);
     }
@@ -159,9 +152,7 @@ async fn a_script_sent_to_a_silent_server_is_refused_as_busy() {
     direct.send("CONFIG SET busy-reply-threshold 500\r\n").await;
     direct.expect("+OK\r\n").await;
     // The server replies to no client until the threshold has passed.
-    direct
-        .send_raw("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
-        .await;
+    direct.send_raw(eval_command("while true do end")).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     dedicated_client.send("EVAL return(1) 0\r\n").await;
     dedicated_client.expect_busy().await;
@@ -196,12 +187,7 @@ async fn h25_a_script_that_forges_busy_waits_for_its_commit() {
     lab.commit_all().await;
     let mut forger = lab.client().await;
     let forged = format!("redis.call('SET', 'k', 'v') return redis.error_reply('{BUSY}')");
-    forger
-        .send_raw(format!(
-            "*3\r\n$4\r\nEVAL\r\n${}\r\n{forged}\r\n$1\r\n0\r\n",
-            forged.len()
-        ))
-        .await;
+    forger.send_raw(eval_command(&forged)).await;
     forger.expect_silence().await;
     let mut script = keep_busy(&lab).await;
     let mut other = lab.client().await;

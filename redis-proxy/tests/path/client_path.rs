@@ -1,6 +1,8 @@
 //! Tests the client path with a real server: which replies are held, and in which order they are released.
 
-use crate::fake_journal::{Lab, LabOptions, QUIET_PERIOD, TIMEOUT, session_on};
+use crate::fake_journal::{
+    Lab, QUIET_PERIOD, SUBSCRIBED, TIMEOUT, call, eval_command, session_on, set_command,
+};
 use redoubt_proxy::session::{EndReason, Session};
 use redoubt_types::Offset;
 use redoubt_types::limits::PASSED_BYTES_MAX;
@@ -37,9 +39,7 @@ async fn a_reader_never_sees_uncommitted_data() {
 async fn errors_and_pushes_are_held_as_well() {
     let lab = Lab::new().await;
     let (mut writer, mut subscriber) = (lab.client().await, lab.client().await);
-    subscriber
-        .exchange("SUBSCRIBE c\r\n", "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n")
-        .await;
+    subscriber.exchange("SUBSCRIBE c\r\n", SUBSCRIBED).await;
     lab.write(&mut writer, "SET k v\r\nINCR k\r\nPUBLISH c m\r\n")
         .await;
     writer.expect_silence().await;
@@ -80,8 +80,7 @@ async fn a_long_pipeline_keeps_its_order() {
         );
         replies += &format!(":{i}\r\n${}\r\n{i}\r\n", i.to_string().len());
     }
-    client.send(commands).await;
-    client.expect(replies).await;
+    client.exchange(commands, replies).await;
 }
 
 #[tokio::test]
@@ -108,12 +107,7 @@ async fn a_script_may_nest_its_reply_as_deeply_as_the_server_allows() {
     let (mut client, mut other) = (lab.client().await, lab.client().await);
     let script = "local all={} local t=all for i=1,7000 do t[1]={} t=t[1] end return all";
     for _ in 0..3 {
-        client
-            .send(format!(
-                "*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n",
-                script.len()
-            ))
-            .await;
+        client.send(eval_command(script)).await;
         other.send("PING\r\n").await;
         client.expect("*1\r\n".repeat(7000) + "*0\r\n").await;
         other.expect("+PONG\r\n").await;
@@ -144,8 +138,7 @@ async fn held_replies_are_delivered_before_the_servers_close() {
 #[tokio::test]
 async fn the_sessions_end_closes_and_writes_nothing() {
     let lab = Lab::new().await;
-    let (mut writer, mut idle) = (lab.client().await, lab.client().await);
-    idle.exchange("PING\r\n", "+PONG\r\n").await;
+    let (mut writer, mut idle) = (lab.client().await, lab.pinged_client().await);
     writer.send_unanswered("SET k v\r\n").await;
     lab.session.end(EndReason::Fenced("by the test".to_owned()));
     writer.expect_end().await;
@@ -155,26 +148,16 @@ async fn the_sessions_end_closes_and_writes_nothing() {
 
 #[tokio::test]
 async fn a_reply_held_past_the_deadline_closes_and_is_never_written() {
-    let lab = Lab::with_options(LabOptions {
-        release_deadline: 2 * QUIET_PERIOD,
-        ..LabOptions::default()
-    })
-    .await;
-    let mut client = lab.client().await;
-    client.exchange("PING\r\n", "+PONG\r\n").await;
+    let lab = Lab::with(|o| o.release_deadline = 2 * QUIET_PERIOD).await;
+    let mut client = lab.pinged_client().await;
     client.send_unanswered("SET k v\r\n").await;
     client.expect_end().await;
 }
 
 #[tokio::test]
 async fn a_client_that_waits_for_its_own_command_is_not_past_the_deadline() {
-    let lab = Lab::with_options(LabOptions {
-        release_deadline: QUIET_PERIOD,
-        ..LabOptions::default()
-    })
-    .await;
-    let mut client = lab.client().await;
-    client.exchange("PING\r\n", "+PONG\r\n").await;
+    let lab = Lab::with(|o| o.release_deadline = QUIET_PERIOD).await;
+    let mut client = lab.pinged_client().await;
     client.send_unanswered("BLPOP l 0.5\r\n").await;
     client.expect_silence().await;
     client.expect("*-1\r\n").await;
@@ -209,11 +192,7 @@ async fn backpressure_stops_requests_but_not_replies() {
 
 #[tokio::test]
 async fn the_deadline_drops_waiting_requests_but_keeps_idle_clients() {
-    let lab = Lab::with_options(LabOptions {
-        release_deadline: 4 * QUIET_PERIOD,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.release_deadline = 4 * QUIET_PERIOD).await;
     let (mut client, mut silent) = (lab.client().await, lab.client().await);
     for client in [&mut client, &mut silent] {
         client.exchange("PING\r\n", "+PONG\r\n").await;
@@ -230,8 +209,7 @@ async fn the_deadline_drops_waiting_requests_but_keeps_idle_clients() {
 #[tokio::test]
 async fn requests_before_a_half_close_are_executed_although_they_had_to_wait() {
     let lab = Lab::committing().await;
-    let mut client = lab.client().await;
-    client.exchange("PING\r\n", "+PONG\r\n").await;
+    let mut client = lab.pinged_client().await;
     set_backpressure(&lab.session, true);
     client.send("INCR n\r\n").await;
     client.conn.shutdown().await.unwrap();
@@ -243,11 +221,7 @@ async fn requests_before_a_half_close_are_executed_although_they_had_to_wait() {
 
 #[tokio::test]
 async fn a_new_client_waits_for_a_session() {
-    let lab = Lab::with_options(LabOptions {
-        serving: false,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.serving = false).await;
     let mut client = lab.client().await;
     client.send_unanswered("PING\r\n").await;
     lab.serving.send_replace(Some(lab.session.clone()));
@@ -256,12 +230,7 @@ async fn a_new_client_waits_for_a_session() {
 
 #[tokio::test]
 async fn a_client_without_a_session_is_closed_at_the_deadline() {
-    let lab = Lab::with_options(LabOptions {
-        serving: false,
-        release_deadline: 2 * QUIET_PERIOD,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| (o.serving, o.release_deadline) = (false, 2 * QUIET_PERIOD)).await;
     let mut client = lab.client().await;
     client.expect_silence().await;
     client.expect_end().await;
@@ -269,11 +238,7 @@ async fn a_client_without_a_session_is_closed_at_the_deadline() {
 
 #[tokio::test]
 async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
-    let lab = Lab::with_options(LabOptions {
-        lease: Duration::ZERO,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.lease = Duration::ZERO).await;
     lab.commit_forever();
     let mut client = lab.client().await;
     client.send_unanswered("GET k\r\n").await;
@@ -297,11 +262,7 @@ async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
 
 #[tokio::test]
 async fn h09_another_process_at_the_address_ends_the_session() {
-    let lab = Lab::with_options(LabOptions {
-        serving: false,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.serving = false).await;
     let other = crate::fake_journal::Server::start(&lab.env).await;
     let expected = session_on(&lab.env, &other, TIMEOUT).await;
     let hold = lab.session.hold.clone();
@@ -331,14 +292,8 @@ async fn h09_an_outside_promotion_ends_the_session_and_drops_held_replies() {
     client.send_unanswered("SET k v\r\n").await;
     // After REPLICAOF and REPLICAOF NO ONE, the process is the same, the replid is new, and the offset need not be lower.
     let mut control = lab.server.control(&lab.env).await;
-    control
-        .call(&[b"REPLICAOF", b"127.0.0.1", b"1"], TIMEOUT)
-        .await
-        .unwrap();
-    control
-        .call(&[b"REPLICAOF", b"NO", b"ONE"], TIMEOUT)
-        .await
-        .unwrap();
+    call(&mut control, "REPLICAOF 127.0.0.1 1").await;
+    call(&mut control, "REPLICAOF NO ONE").await;
     let mut reader = lab.client().await;
     reader.send("GET k\r\n").await;
     let reason = lab.env.timeout(TIMEOUT, lab.session.wait_end()).await.unwrap();
@@ -363,19 +318,12 @@ async fn committed_replies_are_delivered_after_the_server_dies() {
 
 #[tokio::test]
 async fn failing_barriers_end_the_session_after_a_while() {
-    let lab = Lab::with_options(LabOptions {
-        barrier_failing_max: 2 * QUIET_PERIOD,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.barrier_failing_max = 2 * QUIET_PERIOD).await;
     lab.commit_forever();
     let mut client = lab.client().await;
     client.exchange("SET k v\r\n", "+OK\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
-    control
-        .call(&[b"ACL", b"SETUSER", b"default", b"-info"], TIMEOUT)
-        .await
-        .unwrap();
+    call(&mut control, "ACL SETUSER default -info").await;
     client.send("GET k\r\n").await;
     let reason = lab.env.timeout(TIMEOUT, lab.session.wait_end()).await.unwrap();
     assert!(
@@ -387,20 +335,11 @@ async fn failing_barriers_end_the_session_after_a_while() {
 
 #[tokio::test]
 async fn the_bytes_forwarded_between_two_barriers_are_bounded() {
-    let mut lab = Lab::with_options(LabOptions {
-        sends_barriers: false,
-        ..LabOptions::default()
-    })
-    .await;
+    let mut lab = Lab::with(|o| o.sends_barriers = false).await;
     lab.commit_forever();
     let (mut large, mut small) = (lab.client().await, lab.client().await);
     let value = "x".repeat(PASSED_BYTES_MAX as usize);
-    large
-        .send(format!(
-            "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n",
-            value.len()
-        ))
-        .await;
+    large.send(set_command("k", &value)).await;
     lab.env.sleep(QUIET_PERIOD).await;
     small.send_unanswered("INCR n\r\n").await;
     let mut direct = lab.direct_client().await;

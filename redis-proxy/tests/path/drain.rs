@@ -1,6 +1,6 @@
 //! Tests what clients see while the proxy shuts down, with a real server.
 
-use crate::fake_journal::{Lab, TIMEOUT};
+use crate::fake_journal::{Lab, SUBSCRIBED, TIMEOUT, eval_command, set_command};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 
 #[tokio::test]
@@ -10,9 +10,7 @@ async fn a_drain_answers_only_earlier_commands_and_closes() {
     let (mut idle, mut blocked, mut listener) = (lab.client().await, lab.client().await, lab.client().await);
     listener.send("SUBSCRIBE c\r\n").await;
     lab.commit_all().await;
-    listener
-        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n")
-        .await;
+    listener.expect(SUBSCRIBED).await;
     idle.exchange("PING\r\n", "+PONG\r\n").await;
     blocked.send("BLPOP list 0\r\n").await;
     midway
@@ -47,7 +45,7 @@ async fn a_drain_waits_for_a_slow_command() {
     let mut client = lab.client().await;
     let script = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+900000; \
                   repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
-    let eval = format!("*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n", script.len());
+    let eval = eval_command(script);
     client.send(format!("*1\r\n$4\r\nPING\r\n{eval}")).await;
     client.expect("+PONG\r\n").await;
     lab.drain.send_replace(true);
@@ -58,13 +56,10 @@ async fn a_drain_waits_for_a_slow_command() {
 #[tokio::test]
 async fn a_drain_answers_received_commands_and_waits_for_slow_readers() {
     let lab = Lab::new().await;
-    let mut client = lab.client().await;
-    client.exchange("PING\r\n", "+PONG\r\n").await;
+    let mut client = lab.pinged_client().await;
     // The commands fit in one read, so the drain sees all of them.
     let value = "v".repeat(20_000);
-    client
-        .send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$20000\r\n{value}\r\n"))
-        .await;
+    client.send(set_command("k", &value)).await;
     client.send("GET k\r\n".repeat(100)).await;
     lab.drain.send_replace(true);
     client.expect_silence().await;

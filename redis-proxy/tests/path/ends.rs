@@ -1,6 +1,6 @@
 //! Tests clients that turn replies off, reset, quit, half-close or stop reading.
 
-use crate::fake_journal::{Lab, QUIET_PERIOD};
+use crate::fake_journal::{Lab, QUIET_PERIOD, set_command};
 use std::fmt::Write;
 use tokio::io::AsyncWriteExt;
 
@@ -66,21 +66,12 @@ async fn a_half_closed_client_gets_every_reply_of_its_pipeline() {
     }
 }
 
-/// Returns a `SET` of `len` bytes, the `GET` of its key, and the reply to that `GET`.
-fn large_set_and_get(len: usize) -> (String, &'static str, String) {
-    let value = "v".repeat(len);
-    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{value}\r\n");
-    (
-        set,
-        "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n",
-        format!("${len}\r\n{value}\r\n"),
-    )
-}
-
 #[tokio::test]
 async fn a_client_with_large_unread_replies_may_keep_writing() {
     let lab = Lab::committing().await;
-    let (set, get, reply) = large_set_and_get(1_000_000);
+    let value = "v".repeat(1_000_000);
+    let (set, get) = (set_command("k", &value), "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
+    let reply = format!("$1000000\r\n{value}\r\n");
     let mut client = lab.client().await;
     client.send_raw(set.as_bytes()).await;
     client.expect("+OK\r\n").await;
@@ -93,15 +84,12 @@ async fn a_client_that_stops_reading_delays_no_other_client() {
     let lab = Lab::committing().await;
     let (mut slow, mut other) = (lab.client().await, lab.client().await);
     let value = "v".repeat(1_000_000);
-    other
-        .send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\n{value}\r\n"))
-        .await;
+    other.send(set_command("k", &value)).await;
     other.expect("+OK\r\n").await;
     slow.send("GET k\r\n".repeat(60)).await;
     lab.env.sleep(2 * QUIET_PERIOD).await;
     for n in 1..=100 {
-        other.send("INCR n\r\n").await;
-        other.expect(format!(":{n}\r\n")).await;
+        other.exchange("INCR n\r\n", format!(":{n}\r\n")).await;
     }
     for _ in 0..60 {
         slow.expect("$1000000\r\n").await;

@@ -1,7 +1,7 @@
 //! Checks held replies under load against the server's replication stream. Everything that a reply depends on must be committed before the
 //! client gets it.
 
-use crate::fake_journal::{Client, Lab, TIMEOUT};
+use crate::fake_journal::{Client, Lab, TIMEOUT, eval_command};
 use redoubt_types::Offset;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,11 +23,10 @@ async fn journal(lab: Arc<Lab>, from: Offset, stream: Arc<Mutex<Vec<u8>>>, done:
     while !done.load(Ordering::Relaxed) {
         lab.env.sleep(Duration::from_micros(100)).await;
         // The stream may be idle, so the read has a short timeout.
-        if let Ok(read) = lab
+        let read = lab
             .env
-            .timeout(Duration::from_millis(2), replica.read(&mut chunk))
-            .await
-        {
+            .timeout(Duration::from_millis(2), replica.read(&mut chunk));
+        if let Ok(read) = read.await {
             let n = read.unwrap();
             let mut stream = stream.lock().unwrap();
             stream.extend_from_slice(&chunk[..n]);
@@ -46,7 +45,7 @@ async fn client(lab: Arc<Lab>, number: usize, observations: Observations) {
             1 => write(&mut client, &format!("LPUSH list{number} {token}\r\n"), ":").await,
             2 => {
                 let script = format!("return redis.call('SET','last','{token}')");
-                let eval = format!("*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n", script.len());
+                let eval = eval_command(&script);
                 write(&mut client, &eval, "+OK").await;
             }
             _ => {

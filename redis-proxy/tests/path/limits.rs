@@ -1,6 +1,6 @@
 //! The server enforces its own limits: clients get its current settings and its own error messages.
 
-use crate::fake_journal::{Client, Lab, QUIET_PERIOD};
+use crate::fake_journal::{Client, Lab, QUIET_PERIOD, SUBSCRIBED};
 
 async fn config(direct: &mut Client, name: &str, value: &str) {
     direct.send(format!("CONFIG SET {name} {value}\r\n")).await;
@@ -28,8 +28,7 @@ async fn the_servers_setting_limits_an_arguments_length() {
         config(&mut direct, "proto-max-bulk-len", limit).await;
         // The server reports the error as soon as it has the length, whether or not more bytes follow.
         for sent in [0, 1, 70_000] {
-            let mut client = lab.client().await;
-            client.exchange("PING\r\n", "+PONG\r\n").await;
+            let mut client = lab.pinged_client().await;
             client.send_raw(partial_echo(bytes, sent)).await;
             if is_accepted {
                 client.expect_silence().await;
@@ -84,8 +83,7 @@ async fn a_query_beyond_the_servers_buffer_closes_the_connection() {
 async fn a_client_beyond_maxclients_gets_the_servers_error() {
     let lab = Lab::committing().await;
     let mut served = lab.client().await;
-    served.send("SUBSCRIBE c\r\n").await;
-    served.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
+    served.exchange("SUBSCRIBE c\r\n", SUBSCRIBED).await;
     lab.env.sleep(QUIET_PERIOD).await;
     let mut direct = lab.direct_client().await;
     direct.send("INFO clients\r\n").await;
@@ -144,8 +142,7 @@ async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner(
         .await;
     direct.expect("+OK\r\n").await;
     let mut slow = lab.client().await;
-    slow.send("SUBSCRIBE c\r\n").await;
-    slow.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
+    slow.exchange("SUBSCRIBE c\r\n", SUBSCRIBED).await;
     let message = format!(
         "*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$1000000\r\n{}\r\n",
         "m".repeat(1_000_000)

@@ -1,6 +1,6 @@
 //! MONITOR shows the clients' commands, and none of the proxy's own.
 
-use crate::fake_journal::{Client, Lab, QUIET_PERIOD, TIMEOUT};
+use crate::fake_journal::{Client, Lab, QUIET_PERIOD, call, set_command};
 use std::time::Duration;
 
 /// Reads the next line of MONITOR, and returns its command.
@@ -29,15 +29,13 @@ async fn monitor_shows_client_commands_and_hides_the_proxys() {
                  SHUTDOWN\r\nPING\r\nWAIT 1 0\r\n"
             ))
             .await;
-        client.expect("+OK\r\n-ERR MIGRATE is refused").await;
-        client.read_line().await;
+        client.expect_line("+OK\r\n-ERR MIGRATE is refused").await;
         client.expect(format!("$1\r\n{round}\r\n$")).await;
         let mut left: usize = client.read_line().await.parse().unwrap();
         while left > 0 {
             left -= client.read_line().await.len() + 2;
         }
-        client.expect("\r\n-ERR SHUTDOWN is refused").await;
-        client.read_line().await;
+        client.expect_line("\r\n-ERR SHUTDOWN is refused").await;
         client.expect("+PONG\r\n:1\r\n").await;
         client.send("CLIENT SETNAME me\r\nGET k\r\nQUIT\r\n").await;
         client.expect(format!("+OK\r\n$1\r\n{round}\r\n+OK\r\n")).await;
@@ -63,16 +61,16 @@ async fn an_idle_monitor_causes_no_barriers() {
     let lab = Lab::committing().await;
     let (mut watching, mut other) = (monitor(&lab).await, monitor(&lab).await);
     let mut control = lab.server.control(&lab.env).await;
-    control.call(&[b"CONFIG", b"RESETSTAT"], TIMEOUT).await.unwrap();
+    call(&mut control, "CONFIG RESETSTAT").await;
     lab.env.sleep(Duration::from_millis(300)).await;
-    let stats = control.call(&[b"INFO", b"commandstats"], TIMEOUT).await.unwrap();
+    let stats = call(&mut control, "INFO commandstats").await;
     assert!(!stats.as_str().unwrap().contains("cmdstat_info"), "{stats:?}");
     // A monitor's own command causes only a few barriers, although each monitor sees every barrier.
     for watching in [&mut watching, &mut other] {
         watching.exchange("PING\r\n", "+").await;
     }
     lab.env.sleep(QUIET_PERIOD).await;
-    let stats = control.call(&[b"INFO", b"commandstats"], TIMEOUT).await.unwrap();
+    let stats = call(&mut control, "INFO commandstats").await;
     let calls = stats.as_str().unwrap().split("cmdstat_info:calls=").nth(1);
     let calls: u64 = calls.unwrap().split(',').next().unwrap().parse().unwrap();
     assert!((1..=20).contains(&calls), "{calls} fences");
@@ -84,9 +82,7 @@ async fn monitor_ends_with_reset_and_shows_large_commands_whole() {
     let mut watching = monitor(&lab).await;
     let mut client = lab.client().await;
     let value = "v".repeat(300_000);
-    client
-        .send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$300000\r\n{value}\r\n"))
-        .await;
+    client.send(set_command("k", &value)).await;
     client.expect("+OK\r\n").await;
     assert_eq!(
         read_monitored_command(&mut watching).await,

@@ -1,6 +1,6 @@
 //! Tests that the server's reports about clients and commands omit the proxy's own connections.
 
-use crate::fake_journal::{Lab, TIMEOUT};
+use crate::fake_journal::{Lab, call};
 use redoubt_env::net::Conn;
 use redoubt_proxy::inspect::protected_connections::{OwnConnection, Purpose, Registered};
 use std::time::Duration;
@@ -9,10 +9,7 @@ use std::time::Duration;
 async fn capture(lab: &Lab) -> (Registered, Box<dyn Conn>) {
     let link = lab.stream(lab.offset().await).await;
     let mut control = lab.server.control(&lab.env).await;
-    let list = control
-        .call(&[b"CLIENT", b"LIST", b"TYPE", b"replica"], TIMEOUT)
-        .await
-        .unwrap();
+    let list = call(&mut control, "CLIENT LIST TYPE replica").await;
     let own = OwnConnection::of(&list, Purpose::Captures(0)).unwrap();
     (lab.session.peers.register(own), link)
 }
@@ -38,9 +35,8 @@ async fn info_and_role_hide_the_capture_link() {
     }
     client.send("MULTI\r\nPING\r\nROLE\r\nEXEC\r\n").await;
     client
-        .expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+PONG\r\n*3\r\n$6\r\nmaster\r\n:")
+        .expect_line("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+PONG\r\n*3\r\n$6\r\nmaster\r\n:")
         .await;
-    client.read_line().await;
     client.expect("*0\r\n").await;
 }
 
@@ -51,8 +47,7 @@ async fn client_list_shows_clients() {
     let (mut client, mut other) = (lab.client().await, lab.client().await);
     other.exchange("SUBSCRIBE c\r\n", "*3\r\n").await;
     client.send("CLIENT SETNAME me\r\nCLIENT ID\r\n").await;
-    client.expect("+OK\r\n:").await;
-    client.read_line().await;
+    client.expect_line("+OK\r\n:").await;
     // List the proxy's connections before CLIENT LIST runs. A connection that opens meanwhile is not registered yet.
     let own = lab.session.peers.own();
     assert!(own.len() >= 2, "{own:?}");
@@ -133,9 +128,8 @@ async fn the_capture_link_is_hidden_from_former_subscribers_too() {
     client.expect("+PONG\r\n:0\r\n$-1\r\n$1\r\nx\r\n").await;
     client.send("MULTI\r\nROLE\r\nEXEC\r\n").await;
     client
-        .expect("+OK\r\n+QUEUED\r\n*1\r\n*3\r\n$6\r\nmaster\r\n:")
+        .expect_line("+OK\r\n+QUEUED\r\n*1\r\n*3\r\n$6\r\nmaster\r\n:")
         .await;
-    client.read_line().await;
     client.expect("*0\r\n").await;
     client.send("INFO replication\r\n").await;
     let info = client.read_bulk().await;

@@ -1,6 +1,6 @@
 //! Tests which commands CLIENT PAUSE delays, and for how long. The proxy implements the pause, and the real server does not see it.
 
-use crate::fake_journal::{Client, Lab, LabOptions, QUIET_PERIOD};
+use crate::fake_journal::{Client, Lab, QUIET_PERIOD};
 use redoubt_proxy::session::EndReason;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -111,18 +111,13 @@ async fn the_latest_end_and_the_stronger_kind_win() {
 
 #[tokio::test]
 async fn a_paused_client_outlasts_the_deadline_but_not_the_session() {
-    let lab = Lab::with_options(LabOptions {
-        release_deadline: 2 * QUIET_PERIOD,
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.release_deadline = 2 * QUIET_PERIOD).await;
     let (mut one, mut other) = two_clients(&lab).await;
     for kind in ["WRITE", "ALL"] {
         one.send(format!("CLIENT PAUSE 1000 {kind}\r\n")).await;
         one.expect("+OK\r\n").await;
         other.send_unanswered("INCR n\r\n").await;
-        other.expect(":").await;
-        other.read_line().await;
+        other.expect_line(":").await;
     }
     one.exchange("CLIENT PAUSE 60000\r\n", "+OK\r\n").await;
     other.send_unanswered("INCR n\r\n").await;
@@ -179,14 +174,11 @@ async fn an_invalid_pause_gets_an_error_and_pauses_nothing() {
         assert_eq!(one.read_line().await, want);
     }
     one.send("MULTI\r\nCLIENT PAUSE 60000\r\nEXEC\r\n").await;
-    one.expect("+OK\r\n-ERR CLIENT PAUSE in a transaction").await;
-    one.read_line().await;
-    one.expect("-EXECABORT").await;
-    one.read_line().await;
+    one.expect_line("+OK\r\n-ERR CLIENT PAUSE in a transaction").await;
+    one.expect_line("-EXECABORT").await;
     one.send("CLIENT PAUSE 60000 ALL x\r\n").await;
-    one.expect("-ERR CLIENT PAUSE in a transaction, or with more")
+    one.expect_line("-ERR CLIENT PAUSE in a transaction, or with more")
         .await;
-    one.read_line().await;
     other.exchange("SET k v\r\n", "+OK\r\n").await;
     // This pause would end beyond the clock's range, so it lasts until CLIENT UNPAUSE.
     one.send("CLIENT PAUSE 9223372036854775807 WRITE\r\n").await;
@@ -205,8 +197,7 @@ async fn a_client_without_permission_cannot_pause() {
         .exchange("ACL SETUSER few on nopass ~* +@all -client|kill\r\n", "+OK\r\n")
         .await;
     one.send("AUTH few x\r\nCLIENT PAUSE 60000\r\nPING\r\n").await;
-    one.expect("+OK\r\n-NOPERM ").await;
-    one.read_line().await;
+    one.expect_line("+OK\r\n-NOPERM ").await;
     one.expect("+PONG\r\n").await;
     other.exchange("SET k v\r\n", "+OK\r\n").await;
     // A client with replies turned off can't pause either. Without a reply, the proxy can't learn whether it has the permission.

@@ -1,6 +1,6 @@
 //! Tests which commands the client path refuses, and how. The server is real, and gives its usual replies.
 
-use crate::fake_journal::{Lab, LabOptions, QUIET_PERIOD};
+use crate::fake_journal::{Lab, QUIET_PERIOD};
 
 #[tokio::test]
 async fn refusals_come_in_their_place_in_a_pipeline() {
@@ -10,13 +10,11 @@ async fn refusals_come_in_their_place_in_a_pipeline() {
         .send("INCR n\r\nREPLICAOF NO ONE\r\nINCR n\r\nCONFIG REWRITE\r\nINCR n\r\n")
         .await;
     client
-        .expect(":1\r\n-ERR REPLICAOF is refused by Redoubt: ")
+        .expect_line(":1\r\n-ERR REPLICAOF is refused by Redoubt: ")
         .await;
-    client.read_line().await;
     client
-        .expect(":2\r\n-ERR CONFIG REWRITE is refused by Redoubt: ")
+        .expect_line(":2\r\n-ERR CONFIG REWRITE is refused by Redoubt: ")
         .await;
-    client.read_line().await;
     client.expect(":3\r\n").await;
 }
 
@@ -79,9 +77,8 @@ async fn all_arguments_of_a_long_command_are_inspected() {
         ))
         .await;
     client
-        .expect("+OK\r\n-ERR CONFIG SET of this parameter is refused by Redoubt: ")
+        .expect_line("+OK\r\n-ERR CONFIG SET of this parameter is refused by Redoubt: ")
         .await;
-    client.read_line().await;
     client
         .expect("*2\r\n$12\r\nrepl-timeout\r\n$2\r\n60\r\n:0\r\n-ERR ACL of all users, or of one whose ")
         .await;
@@ -117,9 +114,8 @@ async fn a_refused_command_aborts_a_transaction() {
         .send("MULTI\r\nSET k v\r\nSHUTDOWN\r\nEXEC\r\nGET k\r\n")
         .await;
     client
-        .expect("+OK\r\n+QUEUED\r\n-ERR SHUTDOWN is refused by Redoubt: ")
+        .expect_line("+OK\r\n+QUEUED\r\n-ERR SHUTDOWN is refused by Redoubt: ")
         .await;
-    client.read_line().await;
     client
         .expect("-EXECABORT Transaction discarded because of previous errors.\r\n$-1\r\n")
         .await;
@@ -150,9 +146,8 @@ async fn resp3_passes_and_is_refused_alike() {
         .send("HSET h f v\r\nHGETALL h\r\nPSYNC ? -1\r\nGET none\r\n")
         .await;
     client
-        .expect(":1\r\n%1\r\n$1\r\nf\r\n$1\r\nv\r\n-ERR PSYNC is refused by Redoubt: ")
+        .expect_line(":1\r\n%1\r\n$1\r\nf\r\n$1\r\nv\r\n-ERR PSYNC is refused by Redoubt: ")
         .await;
-    client.read_line().await;
     client.expect("_\r\n").await;
 }
 
@@ -191,11 +186,8 @@ async fn a_protocol_error_within_a_large_command_executes_nothing_of_it() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let value = "x".repeat(200_000);
-    client
-        .send(format!(
-            "INCR n\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\n{value}!!"
-        ))
-        .await;
+    let commands = format!("INCR n\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\n{value}!!");
+    client.send(commands).await;
     assert_eq!(
         client.read_to_end().await,
         b":1\r\n-ERR Protocol error: invalid bulk length\r\n"
@@ -206,13 +198,8 @@ async fn a_protocol_error_within_a_large_command_executes_nothing_of_it() {
 
 #[tokio::test]
 async fn a_client_beyond_the_limit_gets_an_error() {
-    let lab = Lab::with_options(LabOptions {
-        clients_max: 1,
-        ..LabOptions::default()
-    })
-    .await;
-    let mut client = lab.client().await;
-    client.exchange("PING\r\n", "+PONG\r\n").await;
+    let lab = Lab::with(|o| o.clients_max = 1).await;
+    let client = lab.pinged_client().await;
     let mut second = lab.client().await;
     assert_eq!(
         second.read_to_end().await,
@@ -220,6 +207,5 @@ async fn a_client_beyond_the_limit_gets_an_error() {
     );
     drop(client);
     lab.env.sleep(QUIET_PERIOD).await;
-    let mut third = lab.client().await;
-    third.exchange("PING\r\n", "+PONG\r\n").await;
+    let _third = lab.pinged_client().await;
 }

@@ -1,6 +1,6 @@
 //! Tests the guarantees while one of the proxy's threads is blocked.
 
-use crate::fake_journal::{Client, Lab};
+use crate::fake_journal::{Client, Lab, eval_command};
 use redoubt_env::Task;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -76,15 +76,10 @@ async fn h11_a_script_is_refused_while_another_threads_script_runs() {
     let mut direct = lab.direct_client().await;
     direct.send("CONFIG SET busy-reply-threshold 2000\r\n").await;
     direct.expect("+OK\r\n").await;
-    long.send("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
-        .await;
+    long.send(eval_command("while true do end")).await;
     // The server is silent for two seconds before it says that it is busy.
-    while lab
-        .env
-        .timeout(Duration::from_secs(1), answers_ping(&mut direct))
-        .await
-        == Ok(true)
-    {}
+    let patience = Duration::from_secs(1);
+    while lab.env.timeout(patience, answers_ping(&mut direct)).await == Ok(true) {}
     short.send("EVAL return(1) 0\r\n").await;
     short.expect_busy().await;
     killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;

@@ -1,6 +1,6 @@
 //! Tests, with a real server, the proxy's implementation of WAIT, and which connections a client may kill.
 
-use crate::fake_journal::{Lab, LabOptions, TIMEOUT};
+use crate::fake_journal::{Lab, SUBSCRIBED, TIMEOUT};
 use redoubt_env::planted::assert_catches;
 use std::time::Duration;
 
@@ -22,11 +22,7 @@ async fn h12_a_wait_is_answered_when_all_before_it_is_committed() {
 
 #[tokio::test]
 async fn h12_a_wait_for_too_many_replicas_ends_at_its_timeout() {
-    let lab = Lab::with_options(LabOptions {
-        release_deadline: Duration::from_secs(2),
-        ..LabOptions::default()
-    })
-    .await;
+    let lab = Lab::with(|o| o.release_deadline = Duration::from_secs(2)).await;
     lab.commit_forever();
     let (mut client, mut other) = (lab.client().await, lab.client().await);
     client.send("INCR n\r\nWAIT 3 300\r\nINCR n\r\n").await;
@@ -49,11 +45,8 @@ async fn a_wait_within_a_transaction_is_answered_in_its_place() {
         .send("MULTI\r\nSET k v\r\nWAIT 1 0\r\nWAITAOF 0 1 0\r\nGET k\r\nEXEC\r\n")
         .await;
     let queued = "+QUEUED\r\n".repeat(4);
-    client
-        .expect(&format!(
-            "+OK\r\n{queued}*4\r\n+OK\r\n:1\r\n*2\r\n:1\r\n:1\r\n$1\r\nv\r\n"
-        ))
-        .await;
+    let replies = format!("+OK\r\n{queued}*4\r\n+OK\r\n:1\r\n*2\r\n:1\r\n:1\r\n$1\r\nv\r\n");
+    client.expect(replies).await;
 }
 
 #[tokio::test]
@@ -65,8 +58,7 @@ async fn an_invalid_wait_gets_the_servers_error() {
         ("WAIT x 0", "-ERR value is not an integer or out of range\r\n"),
         ("WAIT 1 -1", "-ERR timeout is negative\r\n"),
     ] {
-        client.send(format!("{wrong}\r\n")).await;
-        client.expect(error).await;
+        client.exchange(format!("{wrong}\r\n"), error).await;
     }
 }
 
@@ -76,8 +68,7 @@ async fn h11_a_client_may_kill_any_connection_except_the_proxys() {
     let (mut client, mut other, mut third) = (lab.client().await, lab.client().await, lab.client().await);
     client.send("CLIENT ID\r\n").await;
     let id: u64 = client.read_line().await[1..].parse().unwrap();
-    third.send("SUBSCRIBE c\r\n").await;
-    third.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
+    third.exchange("SUBSCRIBE c\r\n", SUBSCRIBED).await;
 
     // The barrier connection exists by now.
     let own = lab.session.peers.own();
@@ -94,15 +85,13 @@ async fn h11_a_client_may_kill_any_connection_except_the_proxys() {
     ] {
         other.send(format!("{refused}\r\n")).await;
         other
-            .expect("-ERR CLIENT KILL of the proxy's own connections is refused by Redoubt: ")
+            .expect_line("-ERR CLIENT KILL of the proxy's own connections is refused by Redoubt: ")
             .await;
-        other.read_line().await;
     }
     other.send(format!("CLIENT UNBLOCK {own_id}\r\n")).await;
     other
-        .expect("-ERR CLIENT UNBLOCK of the proxy's own connection is refused by Redoubt: ")
+        .expect_line("-ERR CLIENT UNBLOCK of the proxy's own connection is refused by Redoubt: ")
         .await;
-    other.read_line().await;
 
     other.send(format!("CLIENT KILL ID {id}\r\n")).await;
     other.expect(":1\r\n").await;

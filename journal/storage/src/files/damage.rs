@@ -1,8 +1,7 @@
-//! Describes where corruption was found, and which patches replace earlier corruption.
+//! Describes where corruption was found.
 
 use super::editlog::PATCH_BIT;
 use super::layout::EditlogLocation;
-use super::patch::Patches;
 use std::path::PathBuf;
 
 /// The location of corruption.
@@ -25,10 +24,4 @@ impl Rot {
             offset: location.file_offset(offset),
         }
     }
-}
-
-/// The facts that recovery finds at start. They do not change while the node runs.
-#[derive(Debug, Default)]
-pub(crate) struct RecoveredFacts {
-    pub(crate) patches: Patches,
 }

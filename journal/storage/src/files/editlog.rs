@@ -2,7 +2,7 @@
 
 use super::spares::Spare;
 use crate::record::error::{Failure, OpenError, SYNC};
-use crate::record::format::{EDITLOG_HEADER_BYTES, EditlogHeader, FORMAT_VERSION, HeaderError};
+use crate::record::format::{EDITLOG_HEADER_BYTES, EditlogHeader, HeaderError};
 use redoubt_env::files::{File, Files, Mode, is_unreadable};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -66,6 +66,11 @@ pub(crate) fn bytes_in(files: &dyn Files, dir: &Path) -> io::Result<u64> {
         }
     });
     bytes.sum()
+}
+
+/// Opens a file during recovery.
+pub(crate) fn open(files: &dyn Files, path: &Path, mode: Mode) -> Result<Arc<dyn File>, OpenError> {
+    files.open(path, mode).map_err(OpenError::io("open", path))
 }
 
 /// Removes a file if it exists. The removal is durable once the directory is synced.
@@ -162,17 +167,12 @@ pub(crate) fn create(
     let (block, header_crc) = header.encode();
     let filled = spare.as_ref().map_or(0, |s| s.filled.min(u32::MAX.into()) as u32);
     let from = filled.max(EDITLOG_HEADER_BYTES);
-    let file = publish(
-        files,
-        dir,
-        header.editlog,
-        spare.as_ref().map(|s| &*s.path),
-        |file| {
-            file.write_at(&[IoSlice::new(&block)], 0)
-                .map_err(fail("write the header of"))?;
-            write_zeros(file, from.into(), bytes.into()).map_err(fail("fill"))
-        },
-    )?;
+    let spare_path = spare.as_ref().map(|s| &*s.path);
+    let file = publish(files, dir, header.editlog, spare_path, |file| {
+        file.write_at(&[IoSlice::new(&block)], 0)
+            .map_err(fail("write the header of"))?;
+        write_zeros(file, from.into(), bytes.into()).map_err(fail("fill"))
+    })?;
     Ok(NewEditlog {
         file,
         header_crc,
@@ -195,18 +195,9 @@ pub(crate) fn read_header(
             let detail = format!("its header is that of segment {}", header.editlog);
             Err(OpenError::Contradiction { path, what: detail })
         }
-        Err(HeaderError::Version(found)) => Err(OpenError::Version {
-            path,
-            found,
-            supported: FORMAT_VERSION,
-        }),
+        Err(HeaderError::Version(found)) => Err(OpenError::version(&path, found)),
         // This is corruption, not a torn write: a file gets its name only after its header is durable.
-        Err(HeaderError::Damaged) => Err(OpenError::Rot {
-            path,
-            segment: number,
-            position: 0,
-            index: 0,
-        }),
+        Err(HeaderError::Damaged) => Err(OpenError::bad_header(path, number)),
     }
 }
 

@@ -19,6 +19,12 @@ pub(crate) struct Run {
     pub(crate) leader: u64,
 }
 
+impl Run {
+    const fn id(&self, index: u64) -> LogId {
+        LogId::new(self.term, self.leader, index)
+    }
+}
+
 /// The ids of the live records. Their indexes are consecutive from `first` to `end`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogIds {
@@ -45,11 +51,7 @@ impl LogIds {
 
     /// Returns the last record, or the last trimmed record if the log is empty.
     pub(crate) fn last(&self) -> Option<LogId> {
-        let last = self.runs.last().map(|r| LogId {
-            term: r.term,
-            leader: r.leader,
-            index: self.end - 1,
-        });
+        let last = self.runs.last().map(|r| r.id(self.end - 1));
         last.or(self.before)
     }
 
@@ -69,11 +71,8 @@ impl LogIds {
         if !contains_before && self.first_index() != Some(begins) {
             return false;
         }
-        let keep = self
-            .runs
-            .partition_point(|r| r.first_index <= begins)
-            .saturating_sub(1);
-        self.runs.drain(..keep);
+        let next = self.runs.partition_point(|r| r.first_index <= begins);
+        self.runs.drain(..next.saturating_sub(1));
         if let Some(first) = self.runs.first_mut() {
             first.first_index = first.first_index.max(begins);
         }
@@ -88,16 +87,8 @@ impl LogIds {
         if index >= self.end {
             return None;
         }
-        let at = self
-            .runs
-            .partition_point(|r| r.first_index <= index)
-            .checked_sub(1)?;
-        let r = self.runs[at];
-        Some(LogId {
-            term: r.term,
-            leader: r.leader,
-            index,
-        })
+        let next = self.runs.partition_point(|r| r.first_index <= index);
+        Some(self.runs[next.checked_sub(1)?].id(index))
     }
 
     /// Whether a record with this id may come next: it must have the next index, and at least the last term. An empty log accepts any id,
@@ -109,11 +100,8 @@ impl LogIds {
 
     /// Adds the next record, which must satisfy [`LogIds::accepts`].
     pub(crate) fn push(&mut self, id: LogId) {
-        let same = self
-            .runs
-            .last()
-            .is_some_and(|r| r.term == id.term && r.leader == id.leader);
-        if !same {
+        let is_same_run = |r: &Run| r.term == id.term && r.leader == id.leader;
+        if !self.runs.last().is_some_and(is_same_run) {
             self.runs.push(Run {
                 first_index: id.index,
                 term: id.term,
@@ -284,13 +272,9 @@ impl EditlogChanges {
         let Some(removed) = self.removes_from else {
             return before.accepts(id);
         };
-        match removed
-            .checked_sub(1)
-            .and_then(|i| before.get(i.min(before.end.saturating_sub(1))))
-        {
-            Some(last) => id.index == last.index + 1 && id.term >= last.term,
-            None => true,
-        }
+        let kept = removed.checked_sub(1);
+        let last = kept.and_then(|i| before.get(i.min(before.end.saturating_sub(1))));
+        last.is_none_or(|last| id.index == last.index + 1 && id.term >= last.term)
     }
 }
 
@@ -311,16 +295,9 @@ impl LogIndex {
             ids.truncate(from);
         }
         for (i, run) in editlog.ids.runs.iter().enumerate() {
-            let end = editlog
-                .ids
-                .runs
-                .get(i + 1)
-                .map_or(editlog.ids.end, |next| next.first_index);
-            let first = LogId {
-                term: run.term,
-                leader: run.leader,
-                index: run.first_index,
-            };
+            let next = editlog.ids.runs.get(i + 1);
+            let end = next.map_or(editlog.ids.end, |next| next.first_index);
+            let first = run.id(run.first_index);
             if end <= run.first_index || !ids.accepts(first) {
                 return false;
             }

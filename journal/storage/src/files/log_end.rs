@@ -5,11 +5,11 @@
 //! but is never ahead. It can reveal damage but never hide it, so a stale or lost file is safe.
 
 use super::slots::Slots;
-use crate::record::error::{Failure, OpenError};
+use crate::record::error::{Failure, OpenError, from_failure};
 use crate::record::format::{EditlogHeader, HEADER_FIELDS_BYTES, Position};
 use redoubt_env::files::{Files, is_unreadable};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The file's name.
 pub(crate) const END: &str = "end";
@@ -51,7 +51,7 @@ pub(crate) struct EndFile {
 
 /// Reads the file without changing it. Returns the witness, unless it is lost, and whether any copy is damaged or lost.
 pub(crate) fn peek(files: &dyn Files, dir: &Path) -> Result<(Option<Witness>, bool), OpenError> {
-    match Slots::peek(files, &path(dir), MAGIC) {
+    match Slots::peek(files, &dir.join(END), MAGIC) {
         Ok((payload, damaged)) => {
             let witness = Witness::decode(&payload);
             Ok((witness, damaged || witness.is_none()))
@@ -59,10 +59,6 @@ pub(crate) fn peek(files: &dyn Files, dir: &Path) -> Result<(Option<Witness>, bo
         Err(e) if is_lost(&e) => Ok((None, true)),
         Err(e) => Err(e),
     }
-}
-
-fn path(dir: &Path) -> PathBuf {
-    dir.join(END)
 }
 
 fn is_lost(e: &OpenError) -> bool {
@@ -80,7 +76,7 @@ fn is_lost(e: &OpenError) -> bool {
 impl EndFile {
     /// Opens the file and saves `current` in it. Recreates a lost file.
     pub(crate) fn open(files: &dyn Files, dir: &Path, current: Witness) -> Result<Self, OpenError> {
-        let loaded = match Slots::load(files, &path(dir), MAGIC) {
+        let loaded = match Slots::load(files, &dir.join(END), MAGIC) {
             Ok((slots, payload)) => Witness::decode(&payload).map(|saved| EndFile { slots, saved }),
             Err(e) if is_lost(&e) => None,
             Err(e) => return Err(e),
@@ -89,13 +85,13 @@ impl EndFile {
             tracing::warn!(dir = %dir.display(), "the file that tells where the log ends is lost: it is made anew");
             return Self::create(files, dir, current);
         };
-        end.save(current).map_err(crate::record::error::from_failure)?;
+        end.save(current).map_err(from_failure)?;
         Ok(end)
     }
 
     /// Creates the file with the contents `current`.
     pub(crate) fn create(files: &dyn Files, dir: &Path, current: Witness) -> Result<Self, OpenError> {
-        let slots = Slots::create(files, &path(dir), MAGIC, &current.encode())?;
+        let slots = Slots::create(files, &dir.join(END), MAGIC, &current.encode())?;
         files.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
         Ok(EndFile {
             slots,

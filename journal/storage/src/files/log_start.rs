@@ -83,11 +83,7 @@ impl Beginning {
         (state.len() == get_u32(b, STATE_AT - 4) as usize).then_some(())?;
         Some(Beginning {
             editlog: get_u32(b, 12),
-            trimmed: LogId {
-                term: get_u64(b, 16),
-                leader: get_u64(b, 24),
-                index: get_u64(b, 32),
-            },
+            trimmed: LogId::new(get_u64(b, 16), get_u64(b, 24), get_u64(b, 32)),
             state: state.to_vec(),
         })
     }
@@ -169,18 +165,11 @@ pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<Lo
         });
     };
     let path = path_of(dir, editlog);
-    let opened = files
-        .open(&path, Mode::Write)
-        .map_err(OpenError::io("open", &path))?;
+    let opened = editlog::open(files, &path, Mode::Write)?;
     // The contents may be only in the page cache. Sync them, because from here on they count as durable.
     opened.sync_data().map_err(OpenError::io("sync", &path))?;
     let bytes = editlog::read_all_zeroing_unreadable(&*opened, &path)?;
-    let rot = || OpenError::Rot {
-        path: path.clone(),
-        segment: editlog,
-        position: 0,
-        index: 0,
-    };
+    let rot = || OpenError::bad_header(path.clone(), editlog);
     if bytes.len() > 2 * (STATE_AT + STATE_BYTES_MAX + 4) {
         return Err(rot());
     }
@@ -220,18 +209,10 @@ mod tests {
     use redoubt_env::sim_files::SimFiles;
     use std::sync::Arc;
 
-    fn id(index: u64) -> LogId {
-        LogId {
-            term: 0,
-            leader: 2,
-            index,
-        }
-    }
-
     fn beginning(editlog: u32) -> Beginning {
         Beginning {
             editlog,
-            trimmed: id(9),
+            trimmed: LogId::new(0, 2, 9),
             state: vec![editlog as u8; 5],
         }
     }
@@ -246,17 +227,12 @@ mod tests {
         let (files, dir) = (SimFiles::new(1), Path::new("/node"));
         files.create_dir(dir).unwrap();
         assert_eq!(found(&files).unwrap().beginning, None);
-        let shared: Arc<dyn Files> = Arc::new(files.clone());
+        let env = redoubt_env::Env::real().with_files(Arc::new(files.clone()));
         let options = Options {
             execution: Execution::Immediate,
             ..Options::default()
         };
-        let space = Space::open(
-            &redoubt_env::Env::real().with_files(shared.clone()),
-            dir,
-            &options,
-        )
-        .unwrap();
+        let space = Space::open(&env, dir, &options).unwrap();
         for editlog in [1, 7] {
             beginning(editlog).publish(&files, dir, &space).unwrap();
         }

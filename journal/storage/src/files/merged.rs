@@ -194,11 +194,7 @@ fn read(files: &dyn Files, path: &Path) -> Result<(Option<MergeTable>, Option<u6
     match MergeTable::decode(&table) {
         Ok(merged) => Ok((Some(merged), Some(len))),
         Err(HeaderError::Damaged) => Ok((None, Some(len))),
-        Err(HeaderError::Version(found)) => Err(OpenError::Version {
-            path: path.to_owned(),
-            found,
-            supported: FORMAT_VERSION,
-        }),
+        Err(HeaderError::Version(found)) => Err(OpenError::version(path, found)),
     }
 }
 
@@ -230,12 +226,9 @@ pub(crate) fn read_tables(
     let (contents_table, _) = read(files, &contents_path(dir, range))?;
     let (front, contents_table) = (front.filter(matches_range), contents_table.filter(matches_range));
     let (front_is_damaged, contents_is_damaged) = (front.is_none(), contents_table.is_none());
-    let merged = front.or(contents_table).ok_or(OpenError::Rot {
-        path,
-        segment: range.0,
-        position: 0,
-        index: 0,
-    })?;
+    let merged = front
+        .or(contents_table)
+        .ok_or(OpenError::bad_header(path, range.0))?;
     Ok(FoundMergedFile {
         merged,
         file_bytes,
@@ -271,18 +264,15 @@ impl FoundMergedFile {
     pub(crate) fn repair_tables(&self, files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
         if self.front_is_damaged {
             let path = path_of(dir, self.merged.range());
-            let file = files
-                .open(&path, Mode::Write)
-                .map_err(OpenError::io("open", &path))?;
+            let file = editlog::open(files, &path, Mode::Write)?;
             file.write_at(&[IoSlice::new(&self.merged.encode())], 0)
                 .map_err(Failure::new("write", &path))
                 .and_then(|()| editlog::sync(&*file, &path))
                 .map_err(from_failure)?;
         }
         if self.contents_is_damaged {
-            self.merged
-                .write_contents_file(files, dir)
-                .map_err(from_failure)?;
+            let written = self.merged.write_contents_file(files, dir);
+            written.map_err(from_failure)?;
         }
         Ok(())
     }

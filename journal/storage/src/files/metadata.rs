@@ -1,4 +1,4 @@
-//! A key-value store for data that can be rebuilt: summaries of sealed editlogs, and checkpoints of the state machine.
+//! Defines a key-value store for data that can be rebuilt: summaries of sealed editlogs, and checkpoints of the state machine.
 //!
 //! An implementation MUST return either nothing or a value that was once stored under the key. It SHOULD keep the newest value, but MAY
 //! lose anything at any time, especially in a crash. Callers check every value. Losing or corrupting the whole store costs a rescan but no

@@ -201,11 +201,7 @@ impl Patch {
     pub(crate) fn placeholder_for(gap: &Gap) -> Patch {
         let term = gap.last.map_or(0, |id| id.term);
         let missing = gap.first..gap.end.unwrap_or(gap.first);
-        let id = |index| LogId {
-            term,
-            leader: MISSING_LEADER,
-            index,
-        };
+        let id = |index| LogId::new(term, MISSING_LEADER, index);
         Patch {
             number: 0,
             file_generation: 0,
@@ -238,8 +234,7 @@ impl Patches {
     /// Removes and returns the patches of editlogs before `editlog`.
     pub(crate) fn take_before(&mut self, editlog: u32) -> Vec<Patch> {
         let all = std::mem::take(self).list.into_iter();
-        let (stale, kept) = all.partition(|p| p.from.editlog < editlog);
-        let kept: Vec<Patch> = kept;
+        let (stale, kept): (_, Vec<_>) = all.partition(|p| p.from.editlog < editlog);
         kept.into_iter().for_each(|patch| self.push(patch));
         stale
     }
@@ -279,10 +274,7 @@ pub(crate) fn write(
         follows: Follows::Gap,
         previous_end: gap.from,
         previous_link: gap.from_link,
-        durable: Position {
-            editlog: gap.from.editlog,
-            offset: gap.resume.offset,
-        },
+        durable: Position::new(gap.from.editlog, gap.resume.offset),
         next_index: gap.first,
         before: None,
     };
@@ -290,29 +282,15 @@ pub(crate) fn write(
     let mut end = Cursor::start(crc);
     let records_end = records.last().map_or(gap.first, |r| r.id.index + 1);
     let next_index = gap.end.unwrap_or(records_end).max(records_end);
-    let last = LogId {
-        term: gap.resume.link.into(),
-        leader: gap.generation,
-        index: next_index,
-    };
+    let last = LogId::new(gap.resume.link.into(), gap.generation, next_index);
     // Records that were truncated later may exist on no node. Blanks fill their indexes.
     let term = records.last().map(|r| r.id).or(gap.last).map_or(0, |id| id.term);
     let filler = (records_end..next_index).map(|index| {
-        let id = LogId {
-            term,
-            leader: FILLER_LEADER,
-            index,
-        };
+        let id = LogId::new(term, FILLER_LEADER, index);
         (Kind::Log(RecordKind::Blank), id, &[][..])
     });
-    let removal = gap.removes_from.map(|index| {
-        let id = LogId {
-            term: 0,
-            leader: 0,
-            index,
-        };
-        (Kind::Truncate, id, &[][..])
-    });
+    let removal = |index| (Kind::Truncate, LogId::new(0, 0, index), &[][..]);
+    let removal = gap.removes_from.map(removal);
     let all = removal
         .into_iter()
         .chain(records.iter().map(|r| (Kind::Log(r.kind), r.id, &r.payload[..])))
@@ -321,10 +299,7 @@ pub(crate) fn write(
     editlog::publish(files, dir, number, None, |file| {
         let mut written = 0;
         for (kind, id, payload) in all {
-            let at = Position {
-                editlog: number,
-                offset: end.offset,
-            };
+            let at = Position::new(number, end.offset);
             let record = RecordHeader {
                 kind,
                 payload_bytes: payload.len() as u32,
@@ -332,10 +307,7 @@ pub(crate) fn write(
                 term: id.term,
                 leader: id.leader,
                 index: id.index,
-                durable: Position {
-                    editlog: 0,
-                    offset: 0,
-                },
+                durable: Position::default(),
                 committed_end: 0,
                 link: end.link,
             };
@@ -348,10 +320,8 @@ pub(crate) fn write(
                 .map_err(Failure::new("write", &path))?;
             written = offset;
             block.clear();
-            end = Cursor {
-                offset: u32::try_from(offset).map_err(|_| Failure::too_large(&path))?,
-                link,
-            };
+            let offset = u32::try_from(offset).map_err(|_| Failure::too_large(&path))?;
+            end = Cursor::new(offset, link);
         }
         Ok(())
     })
@@ -365,9 +335,7 @@ pub(crate) fn load(files: &dyn Files, dir: &Path, node: NodeId) -> Result<(Patch
     for number in names.iter().filter_map(|n| editlog::patch_number_of(n)) {
         highest = number & !PATCH_BIT;
         let path = editlog::path_of(dir, number);
-        let file = files
-            .open(&path, Mode::Read)
-            .map_err(OpenError::io("open", &path))?;
+        let file = editlog::open(files, &path, Mode::Read)?;
         let bytes = editlog::read_all_zeroing_unreadable(&*file, &path)?;
         match decode(&bytes, number, node) {
             Some(patch) => patches.push(patch),
@@ -386,16 +354,9 @@ fn decode(bytes: &[u8], number: u32, node: NodeId) -> Option<Patch> {
     let mut end = Cursor::start(crc);
     let (mut removes_from, mut records) = (None, Vec::new());
     loop {
-        let at = Position {
-            editlog: number,
-            offset: end.offset,
-        };
+        let at = Position::new(number, end.offset);
         let (record, link) = record_at(&image, at).filter(|(r, _)| r.link == end.link)?;
-        let id = LogId {
-            term: record.term,
-            leader: record.leader,
-            index: record.index,
-        };
+        let id = record.id();
         match record.kind {
             Kind::Log(_) => records.push((id, Some(at))),
             Kind::Seal => {
@@ -407,10 +368,7 @@ fn decode(bytes: &[u8], number: u32, node: NodeId) -> Option<Patch> {
                     file_generation: header.generation,
                     from: header.previous_end,
                     from_link: header.previous_link,
-                    resume: Cursor {
-                        offset: header.durable.offset,
-                        link: u32::try_from(id.term).ok()?,
-                    },
+                    resume: Cursor::new(header.durable.offset, u32::try_from(id.term).ok()?),
                     generation: id.leader,
                     removes_from,
                     records,
@@ -419,9 +377,6 @@ fn decode(bytes: &[u8], number: u32, node: NodeId) -> Option<Patch> {
             Kind::Truncate if end.offset == EDITLOG_HEADER_BYTES => removes_from = Some(id.index),
             Kind::Truncate | Kind::Mark => return None,
         }
-        end = Cursor {
-            offset: at.offset + record.span() as u32,
-            link,
-        };
+        end = Cursor::new(at.offset + record.span() as u32, link);
     }
 }

@@ -120,9 +120,7 @@ impl Slots {
     /// Returns the newest value, and whether a slot is damaged. Changes nothing, so a caller that acts on the value MUST use
     /// [`Slots::load`].
     pub(crate) fn peek(files: &dyn Files, path: &Path, magic: [u8; 8]) -> Result<(Vec<u8>, bool), OpenError> {
-        let file = files
-            .open(path, Mode::Read)
-            .map_err(OpenError::io("open", path))?;
+        let file = editlog::open(files, path, Mode::Read)?;
         let read = read(&*file, path, magic)?;
         Ok((read.payload, read.damaged))
     }
@@ -136,8 +134,7 @@ impl Slots {
         self.payload = payload.to_vec();
         let block = encode(&self.magic, self.sequence, payload);
         if redoubt_env::planted::on("h05_vote_one_slot") {
-            self.write(self.sequence as usize % 2, &block)?;
-            return Ok(());
+            return self.write(self.sequence as usize % 2, &block);
         }
         self.write(self.first_to_write, &block)?;
         self.write(1 - self.first_to_write, &block)
@@ -199,27 +196,17 @@ fn read(file: &dyn File, path: &Path, magic: [u8; 8]) -> Result<SlotContents, Op
     // A slot of a newer format version must not count as damage, because the other slot may hold an older value.
     for s in [&a, &b] {
         if let Err(HeaderError::Version(found)) = s {
-            let path = path.to_owned();
-            return Err(OpenError::Version {
-                path,
-                found: *found,
-                supported: FORMAT_VERSION,
-            });
+            return Err(OpenError::version(path, *found));
         }
     }
     let damaged = a.is_err() || b.is_err();
-    let (newest, stale) = match (a, b) {
+    let ((sequence, payload), stale) = match (a, b) {
         (Ok(a), Ok(b)) if a == b => (a, None),
         (Ok(a), Ok(b)) if b.0 > a.0 => (b, Some(0)),
         (Ok(a), _) => (a, Some(1)),
         (_, Ok(b)) => (b, Some(0)),
-        _ => {
-            return Err(OpenError::Slots {
-                path: path.to_owned(),
-            });
-        }
+        _ => return Err(OpenError::Slots { path: path.into() }),
     };
-    let (sequence, payload) = newest;
     Ok(SlotContents {
         sequence,
         payload,

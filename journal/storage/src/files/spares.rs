@@ -13,8 +13,9 @@
 //! Only a new base lets the node trim its log, and that base must be written first (H4). Spares therefore leave enough free space for the
 //! next base, if the disk has that much ([`NextBase`]).
 //!
-//! An essential call may still find no space (`retry_when_full.rs`). Spares are then removed for it, and no new spares are made until it succeeds.
-//! The log can be trimmed meanwhile, because the file that records the log's beginning has its own small spare, [`BEGINNING_SPARE`].
+//! An essential call may still find no space (`retry_when_full.rs`). Spares are then removed for it, and no new spares are made until
+//! it succeeds. The log can be trimmed meanwhile, because the file that records the log's beginning has its own small spare,
+//! [`BEGINNING_SPARE`].
 
 mod allocate;
 

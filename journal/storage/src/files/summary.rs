@@ -3,7 +3,7 @@
 //! A summary is trusted only if its checksum is valid and it matches the file's generation and seal. Otherwise the file is scanned.
 
 use super::index::{EditlogChanges, LogIds, Place, Places, Run};
-use crate::record::format::{FORMAT_VERSION, Position};
+use crate::record::format::{FORMAT_VERSION, Position, get_u64};
 use crate::record::image::{Cursor, Sealed};
 
 /// The result of scanning a sealed editlog.
@@ -40,14 +40,12 @@ impl Summary {
             log.ids.runs.len() as u64,
             log.places.list.len() as u64,
         ]);
-        log.ids
-            .runs
-            .iter()
-            .for_each(|r| u64s(&[r.first_index, r.term, r.leader]));
-        log.places
-            .list
-            .iter()
-            .for_each(|p| u64s(&[p.first_index, p.at.to_u64()]));
+        for r in &log.ids.runs {
+            u64s(&[r.first_index, r.term, r.leader]);
+        }
+        for p in &log.places.list {
+            u64s(&[p.first_index, p.at.to_u64()]);
+        }
         let crc = crc32fast::hash(&b);
         b.extend_from_slice(&crc.to_le_bytes());
         b
@@ -59,20 +57,13 @@ impl Summary {
         if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {
             return None;
         }
-        let mut numbers = b.chunks_exact(8).map(|c| {
-            let mut n = [0; 8];
-            n.copy_from_slice(c);
-            u64::from_le_bytes(n)
-        });
+        let mut numbers = b.chunks_exact(8).map(|c| get_u64(c, 0));
         let mut next = || numbers.next();
         if next()? != u64::from(FORMAT_VERSION) {
             return None;
         }
         let generation = next()?;
-        let end = Cursor {
-            offset: u32::try_from(next()?).ok()?,
-            link: u32::try_from(next()?).ok()?,
-        };
+        let end = Cursor::new(u32::try_from(next()?).ok()?, u32::try_from(next()?).ok()?);
         let sealed = Sealed {
             next_editlog: next()?,
             next_generation: next()?,

@@ -3,7 +3,7 @@
 use crate::workers::RecurringJob;
 use redoubt_env::Env;
 
-/// The duties of one log. They run only with [`Execution::Threads`](crate::Execution::Threads). Otherwise waking them does
+/// The background jobs of one log. They run only with [`Execution::Threads`](crate::Execution::Threads). Otherwise waking them does
 /// nothing.
 pub(crate) struct BackgroundJobs {
     /// Processes the write queue. Due with every operation.

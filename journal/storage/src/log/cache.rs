@@ -28,13 +28,11 @@ impl Cache {
 
     /// Removes every record from `first_removed` on.
     pub(crate) fn truncate(&mut self, first_removed: u64) {
-        while self
-            .records
-            .back()
-            .is_some_and(|(_, r)| r.id.index >= first_removed)
+        while let Some((_, last)) = self.records.back()
+            && last.id.index >= first_removed
         {
-            let last = self.records.pop_back();
-            self.bytes -= last.map_or(0, |(_, r)| r.payload.len() as u64);
+            self.bytes -= last.payload.len() as u64;
+            self.records.pop_back();
         }
     }
 

@@ -33,11 +33,9 @@ impl FileReads {
         let (read_task, env, mut last_read) = (RecurringJob::new(env), env.clone(), env.now());
         read_task.assign(move || {
             for job in inbox.try_iter() {
+                let read = reader.read(job.start, job.end, job.bytes_max);
                 // The send fails if the caller has stopped waiting.
-                drop(
-                    job.result_sender
-                        .send(reader.read(job.start, job.end, job.bytes_max)),
-                );
+                drop(job.result_sender.send(read));
                 last_read = env.now();
             }
             let until_close = CLOSE_FILES_AFTER.checked_sub(env.now().since(last_read));

@@ -10,7 +10,7 @@ use crate::files::summary::{self, Summary};
 use crate::mutex::lock;
 use crate::record::error::ReadError;
 use crate::record::format::{EDITLOG_HEADER_BYTES, Kind, Position, RECORD_HEADER_BYTES, RecordHeader};
-use crate::record::types::{LogId, LogRecord, PAYLOAD_BYTES_MAX};
+use crate::record::types::{LogRecord, PAYLOAD_BYTES_MAX};
 use bytes::Bytes;
 use redoubt_env::files::{File, Files, is_unreadable};
 use redoubt_env::planted;
@@ -36,7 +36,7 @@ pub(crate) struct Reader {
     metadata: Option<Weak<dyn Metadata>>,
     open: BTreeMap<u32, Arc<dyn File>>,
     /// The value of [`Layout::change_count`](crate::files::layout::Layout::change_count) when the files in `open` were opened.
-    moves: u64,
+    change_count: u64,
     /// The places of the most recently read sealed editlogs, newest first.
     places: VecDeque<(u32, u64, Arc<Places>)>,
 }
@@ -72,7 +72,7 @@ impl Reader {
             shared,
             metadata,
             open: BTreeMap::new(),
-            moves: 0,
+            change_count: 0,
             places: VecDeque::new(),
         }
     }
@@ -94,11 +94,8 @@ impl Reader {
             return Err(ReadError::NotFound { index: start });
         }
         let mut records = read?;
-        let live = records
-            .iter()
-            .take_while(|r| shared.ids.get(r.id.index) == Some(r.id))
-            .count();
-        records.truncate(live);
+        let is_live = |r: &&LogRecord| shared.ids.get(r.id.index) == Some(r.id);
+        records.truncate(records.iter().take_while(is_live).count());
         if records.is_empty() {
             return Err(ReadError::NotFound { index: start });
         }
@@ -122,19 +119,15 @@ impl Reader {
             let Some((place, place_end, generation)) = found else {
                 return out.records_or(ReadError::NotFound { index });
             };
-            match self.read_from_place(place, place_end, generation, &mut chunk, &mut out) {
-                Ok(()) => {}
-                Err(ReadStop::Damaged) => {
-                    let index = out.next;
-                    return out.records_or(ReadError::Damaged { index });
-                }
-                Err(ReadStop::Io(e)) => {
-                    let index = out.next;
-                    return out.records_or(ReadError::Io {
+            if let Err(stop) = self.read_from_place(place, place_end, generation, &mut chunk, &mut out) {
+                let index = out.next;
+                return out.records_or(match stop {
+                    ReadStop::Damaged => ReadError::Damaged { index },
+                    ReadStop::Io(e) => ReadError::Io {
                         index,
                         message: e.to_string(),
-                    });
-                }
+                    },
+                });
             }
         }
         Ok(out.records)
@@ -156,10 +149,8 @@ impl Reader {
             (place, place_end) = (found, end.min(place_end));
         }
         let file = self.file(place.at.editlog)?;
-        let read_bytes = out
-            .bytes_max
-            .saturating_sub(out.bytes)
-            .saturating_add(CHUNK_BYTES_MIN);
+        let bytes_left = out.bytes_max.saturating_sub(out.bytes);
+        let read_bytes = bytes_left.saturating_add(CHUNK_BYTES_MIN);
         chunk.take_if(|chunk| !Arc::ptr_eq(&chunk.file, &file));
         let chunk = chunk.get_or_insert_with(|| Chunk::new(file, 0));
         chunk.read_bytes = read_bytes.min(CHUNK_BYTES_MAX);
@@ -182,21 +173,14 @@ impl Reader {
                     {
                         return Err(ReadStop::Damaged);
                     }
-                    let id = LogId {
-                        term: header.term,
-                        leader: header.leader,
-                        index: header.index,
-                    };
+                    let id = header.id();
                     out.push(LogRecord { id, kind, payload });
                 }
                 Kind::Log(_) if header.index > out.next => return Err(ReadStop::Damaged),
                 Kind::Seal => return Err(ReadStop::Damaged),
                 Kind::Log(_) | Kind::Truncate | Kind::Mark => {}
             }
-            at = Position {
-                offset: at.offset + header.span() as u32,
-                ..at
-            };
+            at.offset += header.span() as u32;
         }
         Ok(())
     }
@@ -227,10 +211,7 @@ impl Reader {
     fn places_from_file(&mut self, editlog: u32, generation: u64) -> Result<Places, ReadStop> {
         let mut chunk = Chunk::new(self.file(editlog)?, CHUNK_BYTES_MAX);
         let mut places = Places::default();
-        let mut at = Position {
-            editlog,
-            offset: EDITLOG_HEADER_BYTES,
-        };
+        let mut at = Position::new(editlog, EDITLOG_HEADER_BYTES);
         loop {
             let header = match chunk.get(at.offset, RECORD_HEADER_BYTES as usize) {
                 Ok(bytes) => RecordHeader::decode(&bytes, generation, at),
@@ -252,8 +233,8 @@ impl Reader {
     }
 
     fn file(&mut self, editlog: u32) -> std::io::Result<Arc<dyn File>> {
-        let moves = lock(&self.shared).layout.change_count;
-        if std::mem::replace(&mut self.moves, moves) != moves {
+        let change_count = lock(&self.shared).layout.change_count;
+        if std::mem::replace(&mut self.change_count, change_count) != change_count {
             self.close_files();
         }
         if let Some(file) = self.open.get(&editlog) {

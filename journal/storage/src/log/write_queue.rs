@@ -12,10 +12,11 @@ use super::locate;
 use super::state::LogState;
 use super::sync_latency::SyncTimes;
 use super::writer::{Change, Writer};
-use crate::files::damage::{RecoveredFacts, Rot};
+use crate::files::damage::Rot;
 use crate::files::dir_lock::{DirLockHandle, DirLockOwner};
 use crate::files::log_start::Beginning;
 use crate::files::metadata::{KeyValue, Metadata};
+use crate::files::patch::Patches;
 use crate::files::slots::Slots;
 use crate::files::spares::Space;
 use crate::files::summary;
@@ -102,7 +103,8 @@ pub(crate) struct WriteQueue {
     pub(crate) jobs: BackgroundJobs,
     io: Mutex<Option<WriterState>>,
     pub(crate) shared: Arc<Mutex<LogState>>,
-    pub(crate) known_damage: Arc<RecoveredFacts>,
+    /// The patches that recovery found. They do not change while the node runs.
+    pub(crate) patches: Arc<Patches>,
     pub(crate) space: Arc<Space>,
     pub(crate) files: Arc<dyn Files>,
     pub(crate) dir_lock: DirLockHandle,
@@ -130,7 +132,7 @@ impl WriteQueue {
     pub(crate) fn new(
         io: WriterState,
         shared: Arc<Mutex<LogState>>,
-        known_damage: RecoveredFacts,
+        patches: Patches,
         space: Arc<Space>,
         env: &Env,
         options: Options,
@@ -150,7 +152,7 @@ impl WriteQueue {
             jobs: BackgroundJobs::new(env, space.provider().clone()),
             io: Mutex::new(Some(io)),
             shared,
-            known_damage: Arc::new(known_damage),
+            patches: Arc::new(patches),
             space,
             files: env.files().clone(),
             closed: AtomicBool::new(false),
@@ -269,9 +271,7 @@ impl WriteQueue {
     /// Shows readers the changes that `writer` has made durable, up to the record with `number`.
     fn publish_written(&self, writer: &mut Writer, number: u64) {
         let changes = writer.take_changes();
-        let has_rolled = changes
-            .iter()
-            .any(|change| matches!(change, Change::Opened { .. }));
+        let has_rolled = changes.iter().any(|c| matches!(c, Change::Opened { .. }));
         lock(&self.shared).apply_written(changes, number, writer.durable(), self.options.cache_bytes);
         if has_rolled {
             self.jobs.merge.wake_within(self.options.merge_every);
@@ -356,9 +356,11 @@ impl WriteQueue {
         keep_first(&self.failed, failure);
     }
 
-    /// Makes the log begin after `trimmed`. It begins in the editlog `new_editlog` if that is given, or else in the file with the next record.
+    /// Makes the log begin after `trimmed`. It begins in the editlog `new_editlog` if that is given, or else in the file of the next
+    /// record.
     fn trim_log(&self, new_editlog: Option<u32>, trimmed: LogId, state: &[u8]) -> Result<(), Failure> {
-        // Do all this under one lock, so that no merged file can span the new beginning. `Merge::write_and_publish` checks whether the log was trimmed.
+        // Do all this under one lock, so that no merged file can span the new beginning.
+        // `Merge::write_and_publish` checks whether the log was trimmed.
         let result = self.dir_lock.run_if_locked(|| {
             let editlog =
                 new_editlog.unwrap_or_else(|| lock(&self.shared).file_start_before(trimmed.index + 1));
@@ -368,10 +370,8 @@ impl WriteQueue {
                 state: state.to_vec(),
             };
             if !lock(&self.shared).can_begin_after(trimmed) {
-                let description = format!("{trimmed:?} is not a record of it");
-                return Err(Failure::new("trim the log in", &self.dir)(io::Error::other(
-                    description,
-                )));
+                let error = io::Error::other(format!("{trimmed:?} is not a record of it"));
+                return Err(Failure::new("trim the log in", &self.dir)(error));
             }
             if !redoubt_env::planted::on("trimmed_without_a_beginning") {
                 beginning.publish(&*self.files, &self.dir, &self.space)?;

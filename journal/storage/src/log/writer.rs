@@ -16,8 +16,8 @@ use crate::record::batch::Batch;
 use crate::record::error::{Failure, OpenError};
 use crate::record::format::{
     EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader,
+    checksum, record_span,
 };
-use crate::record::format::{checksum, record_span};
 use crate::record::image::{Cursor, Sealed};
 use crate::record::types::{Execution, LogId, LogRecord, Options};
 use bytes::Bytes;
@@ -69,6 +69,21 @@ pub(crate) struct ActiveEditlog {
     pub(crate) log: EditlogChanges,
     /// Whether patches (records fetched from other nodes) replace unreadable parts of this editlog.
     pub(crate) is_patched: bool,
+}
+
+impl ActiveEditlog {
+    /// Starts writing in an editlog that has only its header.
+    pub(crate) fn new(header: EditlogHeader, created: editlog::NewEditlog) -> Self {
+        ActiveEditlog {
+            file: created.file,
+            header,
+            header_crc: created.header_crc,
+            end: Cursor::start(created.header_crc),
+            file_bytes: created.bytes,
+            log: EditlogChanges::default(),
+            is_patched: false,
+        }
+    }
 }
 
 /// How far a log extends, and how far it is committed.
@@ -123,10 +138,7 @@ impl Writer {
         extent: LogExtent,
     ) -> Result<Self, OpenError> {
         let header = active.header;
-        let durable = Position {
-            editlog: header.editlog,
-            offset: active.end.offset,
-        };
+        let durable = Position::new(header.editlog, active.end.offset);
         // Update `end` first: its copy of the last editlog's header must be correct before the first record is written.
         let end_file = EndFile::open(&**env.files(), dir, Witness { durable, header })?;
         let mut writer = Writer {
@@ -189,15 +201,7 @@ impl Writer {
     /// Adds a record that truncates the log from `first_removed` on. The truncated records stay in the file. They can't come back, because
     /// recovery reads this record after them.
     pub(crate) fn truncate(&mut self, first_removed: u64) {
-        self.stage(
-            Kind::Truncate,
-            LogId {
-                term: 0,
-                leader: 0,
-                index: first_removed,
-            },
-            &Bytes::new(),
-        );
+        self.stage(Kind::Truncate, LogId::new(0, 0, first_removed), &Bytes::new());
         self.active.log.truncate(first_removed);
         self.changes.push(Change::Truncated { first_removed });
         self.next_index = self.next_index.min(first_removed);
@@ -294,15 +298,7 @@ impl Writer {
             self.committed_stated = self.committed_end;
             return Ok(());
         }
-        self.stage(
-            Kind::Mark,
-            LogId {
-                term: 0,
-                leader: 0,
-                index: 0,
-            },
-            &Bytes::new(),
-        );
+        self.stage(Kind::Mark, LogId::new(0, 0, 0), &Bytes::new());
         let ahead = self.active.file_bytes.saturating_sub(self.active.end.offset);
         if ahead < self.options.zero_ahead_bytes / 2 {
             self.write_zeros_ahead(self.active.file_bytes.max(self.active.end.offset))?;
@@ -313,7 +309,7 @@ impl Writer {
         Ok(())
     }
 
-    fn end_state(&self) -> Witness {
+    fn witness(&self) -> Witness {
         Witness {
             durable: self.durable,
             header: self.active.header,
@@ -322,13 +318,12 @@ impl Writer {
 
     /// Whether the file `end` is behind the log.
     pub(crate) fn is_end_file_behind(&self) -> bool {
-        self.end_file.is_outdated(self.end_state())
+        self.end_file.is_outdated(self.witness())
     }
 
     /// Saves the log's durable position in the file `end`.
     pub(crate) fn save_end_file(&mut self) -> Result<(), Failure> {
-        let now = self.end_state();
-        self.end_file.save(now)?;
+        self.end_file.save(self.witness())?;
         self.end_file_saved_at = self.env.now();
         Ok(())
     }
@@ -388,17 +383,11 @@ impl Writer {
     }
 
     fn stage(&mut self, kind: Kind, id: LogId, payload: &Bytes) -> Position {
-        let at = Position {
-            editlog: self.active.header.editlog,
-            offset: self.active.end.offset,
-        };
+        let at = Position::new(self.active.header.editlog, self.active.end.offset);
         let header = self.header(kind, id, payload, at);
         let (bytes, crc) = header.encode(self.active.header.generation, at);
         self.batch.push(&bytes, payload, header.span());
-        self.active.end = Cursor {
-            offset: at.offset + header.span() as u32,
-            link: crc,
-        };
+        self.active.end = Cursor::new(at.offset + header.span() as u32, crc);
         self.active.log.committed_end = self.active.log.committed_end.max(header.committed_end);
         self.committed_stated = header.committed_end;
         self.marked = false;
@@ -414,15 +403,8 @@ impl Writer {
         self.flush()?;
         let number = self.active.header.editlog + 1;
         let generation = self.env.random_nonzero();
-        let seal = LogId {
-            term: number.into(),
-            leader: generation,
-            index: self.next_index,
-        };
-        let at = Position {
-            editlog: self.active.header.editlog,
-            offset: self.active.end.offset,
-        };
+        let seal = LogId::new(number.into(), generation, self.next_index);
+        let at = Position::new(self.active.header.editlog, self.active.end.offset);
         let (_, link) = self
             .header(Kind::Seal, seal, &Bytes::new(), at)
             .encode(self.active.header.generation, at);
@@ -431,10 +413,7 @@ impl Writer {
             generation,
             node: self.active.header.node,
             follows: Follows::Seal,
-            previous_end: Position {
-                offset: at.offset + RECORD_HEADER_BYTES,
-                ..at
-            },
+            previous_end: Position::new(at.editlog, at.offset + RECORD_HEADER_BYTES),
             previous_link: link,
             durable: self.durable,
             next_index: self.next_index,
@@ -452,23 +431,11 @@ impl Writer {
             "the seal differs from what the next segment's header says"
         );
         self.flush()?;
-        let next = ActiveEditlog {
-            file: created.file,
-            header,
-            header_crc: created.header_crc,
-            end: Cursor::start(created.header_crc),
-            file_bytes: created.bytes,
-            log: EditlogChanges::default(),
-            is_patched: false,
-        };
-        let sealed = std::mem::replace(&mut self.active, next);
+        let sealed = std::mem::replace(&mut self.active, ActiveEditlog::new(header, created));
         self.free_unused_space(&sealed);
         self.path = editlog::path_of(&self.dir, number);
         self.preallocate();
-        self.durable = Position {
-            editlog: number,
-            offset: EDITLOG_HEADER_BYTES,
-        };
+        self.durable = Position::new(number, EDITLOG_HEADER_BYTES);
         let editlog = sealed.header.editlog;
         if self.store_summary(sealed) {
             self.changes.push(Change::Sealed { editlog });

@@ -1,5 +1,6 @@
 //! Defines the storage's errors. Each says what went wrong, in which file, and what a person can do.
 
+use super::format::FORMAT_VERSION;
 use redoubt_env::files::is_out_of_space;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -112,6 +113,24 @@ impl OpenError {
     pub fn io(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError + use<> {
         let path = path.to_owned();
         move |source| OpenError::Io { verb, path, source }
+    }
+
+    /// Reports corruption at the start of a file, where the lost records are unknown.
+    pub(crate) const fn bad_header(path: PathBuf, editlog: u32) -> OpenError {
+        OpenError::Rot {
+            path,
+            segment: editlog,
+            position: 0,
+            index: 0,
+        }
+    }
+
+    pub(crate) fn version(path: &Path, found: u32) -> OpenError {
+        OpenError::Version {
+            path: path.to_owned(),
+            found,
+            supported: FORMAT_VERSION,
+        }
     }
 }
 

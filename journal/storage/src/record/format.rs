@@ -3,7 +3,7 @@
 //! This module decides whether bytes are a valid record for a given position in a given file. It does no I/O. All numbers are
 //! little-endian.
 
-use super::types::RecordKind;
+use super::types::{LogId, RecordKind};
 
 /// The format version of every file that the storage writes.
 pub(crate) const FORMAT_VERSION: u32 = 1;
@@ -25,15 +25,16 @@ pub(crate) struct Position {
 }
 
 impl Position {
+    pub(crate) const fn new(editlog: u32, offset: u32) -> Self {
+        Position { editlog, offset }
+    }
+
     pub(crate) const fn to_u64(self) -> u64 {
         (self.editlog as u64) << 32 | self.offset as u64
     }
 
     pub(crate) const fn from_u64(n: u64) -> Self {
-        Position {
-            editlog: (n >> 32) as u32,
-            offset: n as u32,
-        }
+        Position::new((n >> 32) as u32, n as u32)
     }
 }
 
@@ -356,6 +357,10 @@ impl RecordHeader {
             link: get_u32(b, 56),
         };
         Some((header, crc))
+    }
+
+    pub(crate) const fn id(&self) -> LogId {
+        LogId::new(self.term, self.leader, self.index)
     }
 
     /// Returns the distance in bytes from the start of this record to the next.

@@ -1,6 +1,6 @@
 //! Holds the bytes of one editlog in memory, and finds records in them.
 
-use super::format::{EDITLOG_HEADER_BYTES, EditlogHeader, Position, RecordHeader};
+use super::format::{EDITLOG_HEADER_BYTES, EditlogHeader, Position, RECORD_HEADER_BYTES, RecordHeader};
 
 /// An editlog's header and bytes.
 pub(crate) struct EditlogImage<'a> {
@@ -11,12 +11,12 @@ pub(crate) struct EditlogImage<'a> {
     pub(crate) bytes: &'a [u8],
     /// Whether the file is lost, or ends within the header block.
     pub(crate) is_lost: bool,
-    /// Everything before this position was durable, according to the file `log_end`.
+    /// Everything before this position was durable, according to the file `end`.
     pub(crate) known_durable: Position,
 }
 
 impl<'a> EditlogImage<'a> {
-    /// Wraps a file that exists, without any evidence from the file `log_end`.
+    /// Wraps a file that exists, without any evidence from the file `end`.
     pub(crate) fn new(header: &'a EditlogHeader, header_crc: u32, bytes: &'a [u8]) -> Self {
         EditlogImage {
             header,
@@ -36,12 +36,13 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
+    pub(crate) const fn new(offset: u32, link: u32) -> Self {
+        Cursor { offset, link }
+    }
+
     /// Returns the cursor of an editlog without records.
     pub(crate) const fn start(header_crc: u32) -> Self {
-        Cursor {
-            offset: EDITLOG_HEADER_BYTES,
-            link: header_crc,
-        }
+        Cursor::new(EDITLOG_HEADER_BYTES, header_crc)
     }
 }
 
@@ -58,7 +59,7 @@ pub(crate) fn record_at(image: &EditlogImage<'_>, at: Position) -> Option<(Recor
     let bytes = image.bytes.get(at.offset as usize..)?;
     let (header, crc) = RecordHeader::decode(bytes, generation, at)?;
     let payload = bytes
-        .get(super::format::RECORD_HEADER_BYTES as usize..)?
+        .get(RECORD_HEADER_BYTES as usize..)?
         .get(..header.payload_bytes as usize)?;
     u32::try_from(u64::from(at.offset) + header.span()).ok()?;
     header

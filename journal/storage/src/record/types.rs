@@ -15,6 +15,12 @@ pub struct LogId {
     pub index: u64,
 }
 
+impl LogId {
+    pub(crate) const fn new(term: u64, leader: u64, index: u64) -> Self {
+        LogId { term, leader, index }
+    }
+}
+
 /// The role of a record in consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecordKind {

@@ -16,10 +16,7 @@ pub(crate) fn describe_gap(
     later_terms: &TermsAfterGaps,
 ) -> Option<Gap> {
     let editlog = image.header.editlog;
-    let from = Position {
-        editlog,
-        offset: walked.end.offset,
-    };
+    let from = Position::new(editlog, walked.end.offset);
     let next_index = walked.log.next_index(&before.ids);
     let id_at = |index: u64| walked.log.ids.get(index).or_else(|| before.ids.get(index));
     let later_term = later_terms.get(&from).copied();
@@ -29,7 +26,7 @@ pub(crate) fn describe_gap(
         let term_after = term_after.into_iter().chain(later_term).min();
         let mut first = end.map_or(next_index, |end| end.min(next_index));
         while let Some(last) = first.checked_sub(1).and_then(id_at)
-            && term_after.is_some_and(|written_end| last.term > written_end)
+            && term_after.is_some_and(|term| last.term > term)
         {
             first -= 1;
         }
@@ -72,10 +69,7 @@ pub(crate) fn describe_gap(
             at += RECORD_ALIGN;
             continue;
         };
-        let resume = Cursor {
-            offset: at,
-            link: header.link,
-        };
+        let resume = Cursor::new(at, header.link);
         match find_evidence(image, resume, limit) {
             ResumeEvidence::Record(index, term) => return plausible_gap(resume, index, Some(term)),
             ResumeEvidence::Truncation(index) => return plausible_gap(resume, index.max(next_index), None),
@@ -87,10 +81,7 @@ pub(crate) fn describe_gap(
         }
     }
     if let Some(next) = next {
-        let resume = Cursor {
-            offset: next.previous_end.offset,
-            link: next.previous_link,
-        };
+        let resume = Cursor::new(next.previous_end.offset, next.previous_link);
         return plausible_gap(resume, next.next_index, None);
     }
     // The damage is followed only by marks, by headers without payloads, or by nothing. The number of missing records is unknown, because
@@ -134,10 +125,7 @@ enum ResumeEvidence {
 fn find_evidence(image: &EditlogImage<'_>, from: Cursor, limit: u32) -> ResumeEvidence {
     let mut end = from;
     while end.offset < limit {
-        let at = Position {
-            editlog: image.header.editlog,
-            offset: end.offset,
-        };
+        let at = Position::new(image.header.editlog, end.offset);
         let Some((header, crc)) = record_at(image, at).filter(|(h, _)| h.link == end.link) else {
             break;
         };
@@ -147,10 +135,7 @@ fn find_evidence(image: &EditlogImage<'_>, from: Cursor, limit: u32) -> ResumeEv
             Kind::Seal => return ResumeEvidence::Seal(header.index),
             Kind::Mark => {}
         }
-        end = Cursor {
-            offset: end.offset + header.span() as u32,
-            link: crc,
-        };
+        end = Cursor::new(end.offset + header.span() as u32, crc);
     }
     ResumeEvidence::NoIndex(end.offset)
 }

@@ -3,7 +3,7 @@
 use crate::files::editlog;
 use crate::files::layout::{EditlogLocation, Layout};
 use crate::files::log_end::Witness;
-use crate::files::merged;
+use crate::files::merged::{self, FoundMergedFile};
 use crate::record::error::{Failure, OpenError, SYNC, from_failure};
 use crate::record::format::{EDITLOG_HEADER_BYTES, EditlogHeader, Position};
 use crate::record::image::EditlogImage;
@@ -61,24 +61,22 @@ impl FoundEditlog {
             return published.map(drop).map_err(from_failure);
         }
         let path = &self.location.path;
-        let file = files
-            .open(path, Mode::Write)
-            .map_err(OpenError::io("open", path))?;
+        let file = editlog::open(files, path, Mode::Write)?;
         write(&*file, self.location.file_offset(0))
             .and_then(|()| editlog::sync(&*file, &self.location.path))
             .map_err(from_failure)
     }
 
-    pub(crate) fn image<'a>(&'a self, bytes: &'a [u8], end_state: Position) -> EditlogImage<'a> {
+    pub(crate) fn image<'a>(&'a self, bytes: &'a [u8], witness: Position) -> EditlogImage<'a> {
         EditlogImage {
             is_lost: self.is_lost,
-            known_durable: end_state,
+            known_durable: witness,
             ..EditlogImage::new(&self.header, self.crc, bytes)
         }
     }
 }
 
-/// The maximum number of missing editlogs. Each missing header must be rebuilt from the next editlog or from the file `log_end`.
+/// The maximum number of missing editlogs. Each missing header must be rebuilt from the next editlog or from the file `end`.
 const MISSING_EDITLOGS_MAX: usize = 8;
 
 /// The files of a log that a directory holds.
@@ -86,7 +84,7 @@ pub(crate) struct LogFiles {
     /// The editlogs in order, each with a valid or rebuilt header.
     pub(crate) editlogs: Vec<FoundEditlog>,
     /// The merged files that hold some of these editlogs.
-    pub(crate) merged: Vec<merged::FoundMergedFile>,
+    pub(crate) merged: Vec<FoundMergedFile>,
     /// The names of the unused files that an interrupted merge or trim left behind.
     pub(crate) leftovers: Vec<String>,
 }
@@ -106,7 +104,7 @@ pub(crate) fn remove(files: &dyn Files, dir: &Path, leftovers: &[String]) -> Res
 #[derive(Default)]
 struct MergedFiles {
     /// The files whose table of contents is readable. The files with the fewest editlogs come first.
-    found: Vec<merged::FoundMergedFile>,
+    found: Vec<FoundMergedFile>,
     /// The files in which both copies of the table are damaged.
     damaged: Vec<((u32, u32), OpenError)>,
 }
@@ -150,11 +148,7 @@ type MergedLocations = BTreeMap<u32, (EditlogLocation, (EditlogHeader, u32))>;
 /// 1. A merged file that holds the whole editlog. If there are several, the file with the most editlogs wins.
 /// 2. The editlog's own file.
 /// 3. A merged file that holds only a part of the editlog.
-fn merged_locations(
-    dir: &Path,
-    merged: &[merged::FoundMergedFile],
-    standalone: &BTreeSet<u32>,
-) -> MergedLocations {
+fn merged_locations(dir: &Path, merged: &[FoundMergedFile], standalone: &BTreeSet<u32>) -> MergedLocations {
     let (mut whole, mut partly) = (MergedLocations::new(), MergedLocations::new());
     for found in merged.iter().rev() {
         for (member, location) in found.merged.locations(dir) {
@@ -178,7 +172,7 @@ pub(crate) fn find(
     files: &dyn Files,
     dir: &Path,
     node: NodeId,
-    end_state: Option<&Witness>,
+    witness: Option<&Witness>,
     first: u32,
 ) -> Result<LogFiles, OpenError> {
     let names = files.list(dir).map_err(OpenError::io("list", dir))?;
@@ -197,7 +191,7 @@ pub(crate) fn find(
             return Err(error);
         }
     }
-    let last = numbers.last().copied().max(end_state.map(|w| w.header.editlog));
+    let last = numbers.last().copied().max(witness.map(|w| w.header.editlog));
     let last = last.unwrap_or(first).max(first);
     if (last - first) as usize >= numbers.len() + MISSING_EDITLOGS_MAX {
         let missing = (first..).find(|n| !numbers.contains(n)).unwrap_or(last);
@@ -228,10 +222,8 @@ pub(crate) fn find(
             let before = at.checked_sub(1).and_then(|before| read[before].header);
             next.rebuild_previous(before.map(|(header, crc)| header.header_copy(crc)))
         };
-        let from_end_file = end_state.map(|w| w.header).filter(|h| h.editlog == number);
-        let from_table = merged_locations
-            .get(&number)
-            .map(|(_, table_header)| *table_header);
+        let from_end_file = witness.map(|w| w.header).filter(|h| h.editlog == number);
+        let from_table = merged_locations.get(&number).map(|(_, header)| *header);
         // Use the copy only if the rebuilt block has the original checksum, because the first record stores that checksum.
         let from_table = from_table.filter(|(header, crc)| header.encode().1 == *crc);
         read[at].header = from_table.or_else(|| from_next_header().or(from_end_file).map(with_crc));
@@ -241,12 +233,7 @@ pub(crate) fn find(
         let path = location.path.to_path_buf();
         let Some((header, crc)) = block.header else {
             return Err(match numbers.contains(&number) {
-                true => OpenError::Rot {
-                    path,
-                    segment: number,
-                    position: 0,
-                    index: 0,
-                },
+                true => OpenError::bad_header(path, number),
                 false => OpenError::Missing { path },
             });
         };
@@ -283,13 +270,9 @@ pub(crate) fn find(
         let range = editlog::range_of(named.unwrap_or(name));
         range.is_some_and(|range| named.is_some() || !in_use.contains(&*merged::path_of(dir, range)))
     };
-    let leftovers = names
-        .iter()
-        .filter(is_leftover)
-        .chain(&trimmed)
-        .cloned()
-        .collect();
-    let is_in_use = |m: &merged::FoundMergedFile| in_use.contains(&*merged::path_of(dir, m.merged.range()));
+    let leftovers = names.iter().filter(is_leftover).chain(&trimmed);
+    let leftovers = leftovers.cloned().collect();
+    let is_in_use = |m: &FoundMergedFile| in_use.contains(&*merged::path_of(dir, m.merged.range()));
     Ok(LogFiles {
         merged: merged.found.into_iter().filter(is_in_use).collect(),
         editlogs,
@@ -364,6 +347,5 @@ impl HeaderBlock {
 
 /// Returns a rebuilt header with the checksum of its block.
 fn with_crc(header: EditlogHeader) -> (EditlogHeader, u32) {
-    let (_, crc) = header.encode();
-    (header, crc)
+    (header, header.encode().1)
 }

@@ -2,7 +2,6 @@
 
 use super::list_files::{self, FoundEditlog};
 use super::scan::{Scan, rot_error};
-use crate::files::damage::RecoveredFacts;
 use crate::files::dir_lock::DirLockOwner;
 use crate::files::editlog;
 use crate::files::index::LogIndex;
@@ -23,7 +22,7 @@ use crate::log::writer::{ActiveEditlog, LogExtent, Writer, initial_file_bytes};
 use crate::record::error::{OpenError, from_failure};
 use crate::record::format::{EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Position};
 use crate::record::image::Cursor;
-use crate::record::types::{Identity, Options, Recovered};
+use crate::record::types::{Identity, Options, Recovered, Vote};
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files, Mode};
 use redoubt_types::NodeId;
@@ -81,11 +80,7 @@ pub(crate) fn open(
         truncated_bytes: log.torn_bytes,
         beginning: log.beginning.map(|b| b.state),
     };
-    let known_damage = RecoveredFacts { patches: log.patches };
-    let durable = Position {
-        editlog: log.active.header.editlog,
-        offset: log.active.end.offset,
-    };
+    let durable = Position::new(log.active.header.editlog, log.active.end.offset);
     let shared = LogState {
         ids,
         places: log.index.places,
@@ -115,18 +110,9 @@ pub(crate) fn open(
         metadata,
         dir_lock,
     };
-    Ok((
-        WriteQueue::new(
-            io,
-            Arc::new(Mutex::new(shared)),
-            known_damage,
-            space,
-            env,
-            options,
-            dir.to_owned(),
-        ),
-        recovered,
-    ))
+    let shared = Arc::new(Mutex::new(shared));
+    let queue = WriteQueue::new(io, shared, log.patches, space, env, options, dir.to_owned());
+    Ok((queue, recovered))
 }
 
 pub(crate) fn lock_dir(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenError> {
@@ -166,30 +152,17 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
         generation: env.random_nonzero(),
         node: node.get(),
         follows: Follows::Nothing,
-        previous_end: Position {
-            editlog: 0,
-            offset: 0,
-        },
+        previous_end: Position::default(),
         previous_link: 0,
-        durable: Position {
-            editlog: 0,
-            offset: 0,
-        },
+        durable: Position::default(),
         next_index: 0,
         before: None,
     };
     editlog::create(files, dir, &header, initial_file_bytes(options), None).map_err(from_failure)?;
-    let durable = Position {
-        editlog: 1,
-        offset: EDITLOG_HEADER_BYTES,
-    };
+    let durable = Position::new(1, EDITLOG_HEADER_BYTES);
     EndFile::create(files, dir, Witness { durable, header })?;
-    Slots::create(
-        files,
-        &dir.join(IDENTITY),
-        IDENTITY_MAGIC,
-        &encode_identity(&identity),
-    )?;
+    let identity = encode_identity(&identity);
+    Slots::create(files, &dir.join(IDENTITY), IDENTITY_MAGIC, &identity)?;
     files.sync_dir(dir).map_err(OpenError::io("sync", dir))
 }
 
@@ -214,17 +187,13 @@ fn check_identity_not_lost(files: &dyn Files, dir: &Path, names: &[String]) -> R
     if names.iter().any(|n| n == VOTE) && load_vote(files, dir)?.1.is_some() {
         return Err(missing());
     }
-    if names
-        .iter()
-        .any(|n| editlog::range_of(n).is_some() || log_start::is_beginning_file(n))
-    {
+    let is_from_upkeep = |n: &String| editlog::range_of(n).is_some() || log_start::is_beginning_file(n);
+    if names.iter().any(is_from_upkeep) {
         return Err(missing());
     }
     for number in names.iter().filter_map(|n| editlog::number_of(n)) {
         let path = editlog::path_of(dir, number);
-        let file = files
-            .open(&path, Mode::Read)
-            .map_err(OpenError::io("open", &path))?;
+        let file = editlog::open(files, &path, Mode::Read)?;
         let bytes = editlog::read_all(&*file, &path)?;
         if bytes.iter().skip(EDITLOG_HEADER_BYTES as usize).any(|b| *b != 0) {
             return Err(missing());
@@ -263,10 +232,7 @@ fn load_identity(files: &dyn Files, dir: &Path, name: &str) -> Result<(Slots, Id
     Ok((slots, identity))
 }
 
-fn load_vote(
-    files: &dyn Files,
-    dir: &Path,
-) -> Result<(Slots, Option<crate::record::types::Vote>), OpenError> {
+fn load_vote(files: &dyn Files, dir: &Path) -> Result<(Slots, Option<Vote>), OpenError> {
     let path = dir.join(VOTE);
     let (slots, payload) = Slots::load(files, &path, VOTE_MAGIC).map_err(|e| match e {
         OpenError::Io { source, path, .. } if source.kind() == io::ErrorKind::NotFound => {
@@ -375,10 +341,7 @@ fn cut_torn_end(
     space: &Space,
 ) -> Result<ActiveEditlog, OpenError> {
     let number = torn.header.editlog;
-    let cut_at = Position {
-        editlog: number,
-        offset: end.offset,
-    };
+    let cut_at = Position::new(number, end.offset);
     let header = EditlogHeader {
         editlog: number + 1,
         generation: env.random_nonzero(),
@@ -393,13 +356,5 @@ fn cut_torn_end(
     let spare = space.take();
     let created = editlog::create(&**env.files(), dir, &header, initial_file_bytes(options), spare)
         .map_err(from_failure)?;
-    Ok(ActiveEditlog {
-        file: created.file,
-        header,
-        header_crc: created.header_crc,
-        end: Cursor::start(created.header_crc),
-        file_bytes: created.bytes,
-        log: Default::default(),
-        is_patched: false,
-    })
+    Ok(ActiveEditlog::new(header, created))
 }

@@ -13,7 +13,6 @@ use crate::files::index::{EditlogChanges, LogIndex};
 use crate::files::patch::{Gap, Patches};
 use crate::record::format::{EDITLOG_HEADER_BYTES, Follows, Kind, Position, RECORD_ALIGN, RecordHeader};
 use crate::record::image::{Cursor, EditlogImage, Sealed, record_at};
-use crate::record::types::LogId;
 use std::collections::BTreeMap;
 
 /// The result of reading an editlog's records as far as they are valid.
@@ -78,10 +77,7 @@ pub(crate) fn walk(
     let (mut sealed, mut patched_to) = (None, None);
     let (mut truncations, mut terms) = (Vec::new(), Vec::new());
     while sealed.is_none() && stop != Some(end.offset) {
-        let at = Position {
-            editlog: image.header.editlog,
-            offset: end.offset,
-        };
+        let at = Position::new(image.header.editlog, end.offset);
         let record = record_at(image, at).filter(|(header, _)| header.link == end.link);
         let Some((header, crc)) = record else {
             let Some(patch) = patches.find_continuation(image.header.generation, at, end.link) else {
@@ -111,11 +107,7 @@ pub(crate) fn walk(
         };
         match header.kind {
             Kind::Log(_) => {
-                let id = LogId {
-                    term: header.term,
-                    leader: header.leader,
-                    index: header.index,
-                };
+                let id = header.id();
                 if !log.accepts(&before.ids, id) {
                     let description = format!("the record at byte {} has id {id:?}", end.offset);
                     return Err(RecoveryError::Contradiction {
@@ -143,10 +135,7 @@ pub(crate) fn walk(
         }
         log.committed_end = log.committed_end.max(header.committed_end);
         // `record_at` has refused any span that would overflow an editlog's 32-bit offsets.
-        end = Cursor {
-            offset: end.offset + header.span() as u32,
-            link: crc,
-        };
+        end = Cursor::new(end.offset + header.span() as u32, crc);
     }
     Ok(ValidRecords {
         log,
@@ -164,10 +153,7 @@ pub(crate) fn classify_tail(image: &EditlogImage<'_>, end: u32) -> TailState {
     let Some(last) = rest.iter().rposition(|b| *b != 0) else {
         return TailState::Clean;
     };
-    let position = Position {
-        editlog: image.header.editlog,
-        offset: end,
-    };
+    let position = Position::new(image.header.editlog, end);
     if highest_durable(image, end) > Some(position) && !redoubt_env::planted::on("h07_rot_is_cut") {
         return TailState::Rot;
     }
@@ -183,10 +169,7 @@ pub(crate) fn highest_durable(image: &EditlogImage<'_>, from: u32) -> Option<Pos
     (from as usize..image.bytes.len())
         .step_by(RECORD_ALIGN as usize)
         .filter_map(|offset| {
-            let at = Position {
-                editlog,
-                offset: offset as u32,
-            };
+            let at = Position::new(editlog, offset as u32);
             RecordHeader::decode(&image.bytes[offset..], image.header.generation, at)
         })
         .map(|(header, _)| header.durable)
@@ -260,10 +243,7 @@ pub(crate) fn editlog(
         // If a patch reaches the end, it replaces records that were lost there. The log must then continue in a new editlog, so that no new
         // record is written at a lost record's position.
         let patched = walked.patched_to == Some(walked.end.offset);
-        let position = Position {
-            editlog: number,
-            offset: walked.end.offset,
-        };
+        let position = Position::new(number, walked.end.offset);
         let has_lost_records = position < image.known_durable || (image.is_lost && !patched);
         if has_lost_records && !redoubt_env::planted::on("h07_rot_is_cut") {
             return Err(rot_error(&walked));
@@ -274,10 +254,8 @@ pub(crate) fn editlog(
             TailState::Rot => return Err(rot_error(&walked)),
         };
         let end = walked.end;
-        Ok(RecoveredEditlog::new(
-            walked,
-            EditlogEnd::Last { end, torn_bytes, cut },
-        ))
+        let last = EditlogEnd::Last { end, torn_bytes, cut };
+        Ok(RecoveredEditlog::new(walked, last))
     };
     let Some(next) = next else {
         if let Some(sealed) = walked.sealed {
@@ -287,10 +265,7 @@ pub(crate) fn editlog(
         }
         return end_log_here(walked, false);
     };
-    let position = Position {
-        editlog: number,
-        offset: walked.end.offset,
-    };
+    let position = Position::new(number, walked.end.offset);
     if position == next.header.previous_end && walked.end.link == next.header.previous_link {
         let named = walked.sealed.map(|s| (s.next_editlog, s.next_generation));
         let wanted = Some((next.header.editlog.into(), next.header.generation));

@@ -9,7 +9,7 @@ use crate::files::index::{EditlogChanges, LogIds, LogIndex};
 use crate::files::layout::Layout;
 use crate::files::log_end;
 use crate::files::log_start::{self, Beginning};
-use crate::files::merged;
+use crate::files::merged::FoundMergedFile;
 use crate::files::metadata::Metadata;
 use crate::files::patch::{self, Gap, Patch, Patches};
 use crate::files::summary::{self, Summary};
@@ -36,7 +36,7 @@ pub(crate) struct Scan {
     /// The editlogs whose header block is damaged and must be restored.
     pub(crate) damaged_headers: Vec<FoundEditlog>,
     /// Merged files with a damaged table.
-    pub(crate) damaged_tables: Vec<merged::FoundMergedFile>,
+    pub(crate) damaged_tables: Vec<FoundMergedFile>,
     /// The locations of the editlogs.
     pub(crate) layout: Layout,
     /// The names of unused files.
@@ -134,11 +134,8 @@ impl Scan {
             },
             ..LogIndex::default()
         };
-        let mut generations: BTreeMap<_, _> = patches
-            .all()
-            .iter()
-            .map(|p| (p.number, p.file_generation))
-            .collect();
+        let patch_generations = patches.all().iter().map(|p| (p.number, p.file_generation));
+        let mut generations = BTreeMap::from_iter(patch_generations);
         let mut gaps: Vec<Gap> = Vec::new();
         // The next editlog's bytes, if they were already read to check the previous editlog.
         let mut next_editlog_bytes: Option<Vec<u8>> = None;
@@ -245,6 +242,7 @@ impl Scan {
             // Every trimmed record was committed, even if the headers that stated the commit are trimmed too.
             let trimmed = log_start.beginning.as_ref().map_or(0, |b| b.trimmed.index + 1);
             index.committed_end = index.committed_end.max(trimmed);
+            let merged = directory.merged.into_iter();
             return Ok(Scan {
                 beginning: log_start.beginning,
                 is_beginning_damaged: log_start.has_damaged_copy,
@@ -252,11 +250,7 @@ impl Scan {
                 generations,
                 gaps,
                 damaged_headers: editlogs.iter().filter(|s| s.is_header_damaged).cloned().collect(),
-                damaged_tables: directory
-                    .merged
-                    .into_iter()
-                    .filter(merged::FoundMergedFile::has_damaged_table)
-                    .collect(),
+                damaged_tables: merged.filter(FoundMergedFile::has_damaged_table).collect(),
                 layout,
                 leftovers: directory.leftovers,
                 is_end_file_damaged,
@@ -270,10 +264,8 @@ impl Scan {
                 log,
             });
         }
-        Err(OpenError::Missing {
-            path: editlog::path_of(dir, first + editlogs.len() as u32),
-        }
-        .into())
+        let path = editlog::path_of(dir, first + editlogs.len() as u32);
+        Err(OpenError::Missing { path }.into())
     }
 }
 
@@ -343,10 +335,7 @@ fn trusted_summary(
 ) -> Option<Summary> {
     let value = metadata.get(&summary::key(found.header.editlog)).ok()??;
     let mut summary = Summary::decode(&value, found.header.editlog, found.header.generation)?;
-    let expected = Position {
-        editlog: found.header.editlog,
-        offset: summary.end.offset,
-    };
+    let expected = Position::new(found.header.editlog, summary.end.offset);
     if next.header.follows != Follows::Seal
         || next.header.previous_end != expected
         || next.header.previous_link != summary.end.link
@@ -359,11 +348,8 @@ fn trusted_summary(
         ..expected
     };
     let mut seal = [0; RECORD_HEADER_BYTES as usize];
-    found
-        .file(files)
-        .ok()?
-        .read_at(&mut seal, at.offset.into())
-        .ok()?;
+    let file = found.file(files).ok()?;
+    file.read_at(&mut seal, at.offset.into()).ok()?;
     let (seal, crc) = RecordHeader::decode(&seal, found.header.generation, at)?;
     // The places are loaded on demand, when a reader needs them.
     summary.log.places.replace_with_placeholder(found.header.editlog);

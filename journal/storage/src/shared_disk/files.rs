@@ -1,4 +1,4 @@
-//! The file system of the named journals.
+//! Implements the file system of the named journals.
 //!
 //! A file that is opened for reading is not wrapped, because its user closes it soon. A journal keeps its writable files for as long as it
 //! runs, so each of those gets a handle that can close and reopen the file. A caller MUST NOT open a file for writing while another thread

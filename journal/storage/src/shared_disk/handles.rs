@@ -1,4 +1,4 @@
-//! Handles of writable files that close while they are unused, and reopen on demand.
+//! Provides handles of writable files that close while they are unused, and reopen on demand.
 //!
 //! - A file closes only when all its writes are synced, because the kernel may forget a write error of a file that nobody has open.
 //! - A handle whose name is removed or replaced is *detached*. It stays open, and never opens a later file of that name.

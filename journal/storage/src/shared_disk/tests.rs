@@ -1,3 +1,5 @@
+//! Tests when shared files close and reopen, and that journals stay separate.
+
 use super::*;
 use redoubt_env::files::{File, Mode, read_small};
 use redoubt_env::sim_files::{Call, Fault, SimFiles};

@@ -20,7 +20,7 @@ fn h06_an_empty_directory_gets_a_new_node_id() {
 #[test]
 fn records_read_back_from_memory_and_from_many_editlogs() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let mut want = Vec::new();
     for i in 0..60 {
         let size = [0, 1, 7, 100, 3000, 5000, 40_000][i as usize % 7];
@@ -60,30 +60,21 @@ fn records_read_back_from_memory_and_from_many_editlogs() {
 fn a_long_read_does_not_read_the_file_again_for_each_place() {
     let mut node = Node::new(1);
     node.options.segment_bytes = 2 << 20;
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 20, 50_000);
     let before = node.files.calls(Call::Read);
     let records = ready(storage.read(0, 18, 1 << 20)).unwrap();
     assert_eq!(node.files.calls(Call::Read) - before, 1);
-    assert!(
-        records
-            .into_iter()
-            .eq((0..18).map(|i| record(1, i, payload(1, i, 50_000))))
-    );
+    let want = (0..18).map(|i| sized_record(1, i, 50_000));
+    assert!(records.into_iter().eq(want));
 }
 
 #[test]
 fn a_record_is_readable_before_it_is_durable() {
-    let node = Node::new(1);
-    let node = Node {
-        options: Options {
-            execution: Execution::Manual,
-            cache_bytes: 0,
-            ..node.options
-        },
-        ..node
-    };
-    let (storage, _) = node.open().unwrap();
+    let mut node = Node::new(1);
+    node.options.execution = Execution::Manual;
+    node.options.cache_bytes = 0;
+    let storage = node.start();
     let (a, b) = (Completion::default(), Completion::default());
     storage.append(vec![record(1, 0, "a")], a.callback());
     storage.append(vec![record(1, 1, "b")], b.callback());
@@ -103,48 +94,33 @@ fn a_record_is_readable_before_it_is_durable() {
 
 #[test]
 fn a_truncated_index_is_rewritten_while_its_old_record_is_queued() {
-    let node = Node::new(1);
-    let node = Node {
-        options: Options {
-            execution: Execution::Manual,
-            cache_bytes: 0,
-            ..node.options
-        },
-        ..node
-    };
-    let (storage, _) = node.open().unwrap();
-    let done = || Completion::default().callback();
-    storage.append((0..4).map(|i| record(1, i, payload(1, i, 50))).collect(), done());
-    storage.truncate_after(Some(1), done());
-    storage.append(vec![record(2, 2, "new")], done());
+    let mut node = Node::new(1);
+    node.options.execution = Execution::Manual;
+    node.options.cache_bytes = 0;
+    let storage = node.start();
+    storage.append((0..4).map(|i| sized_record(1, i, 50)).collect(), ignore_result());
+    storage.truncate_after(Some(1), ignore_result());
+    storage.append(vec![record(2, 2, "new")], ignore_result());
     let want = vec![
-        record(1, 0, payload(1, 0, 50)),
-        record(1, 1, payload(1, 1, 50)),
+        sized_record(1, 0, 50),
+        sized_record(1, 1, 50),
         record(2, 2, "new"),
     ];
     assert_eq!(read_all(&storage).unwrap(), want);
     while storage.turn() > 0 {}
     assert_eq!(read_all(&storage).unwrap(), want);
     drop(storage);
-    assert_eq!(read_all(&node.open().unwrap().0).unwrap(), want);
+    assert_eq!(read_all(&node.start()).unwrap(), want);
 }
 
 #[test]
 fn h08_the_committed_index_is_saved_with_the_next_batch_or_when_idle() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 5, 10);
-    storage.save_committed(LogId {
-        term: 1,
-        leader: 7,
-        index: 2,
-    });
+    storage.save_committed(LogId::new(1, 7, 2));
     fill(&storage, 1, 5, 6, 10);
-    storage.save_committed(LogId {
-        term: 1,
-        leader: 7,
-        index: 4,
-    });
+    storage.save_committed(LogId::new(1, 7, 4));
     drop(storage);
     let (storage, recovered) = node.open().unwrap();
     assert_eq!(
@@ -152,11 +128,7 @@ fn h08_the_committed_index_is_saved_with_the_next_batch_or_when_idle() {
         2,
         "the later one had no batch to ride with"
     );
-    storage.save_committed(LogId {
-        term: 1,
-        leader: 7,
-        index: 4,
-    });
+    storage.save_committed(LogId::new(1, 7, 4));
     storage.idle();
     let syncs = node.files.calls(Call::Sync);
     storage.idle();
@@ -174,21 +146,14 @@ fn h08_the_committed_index_is_saved_with_the_next_batch_or_when_idle() {
 fn a_failed_sync_is_final() {
     for (call, fault) in [(Call::Sync, Fault::Io), (Call::Write, Fault::NoSpace)] {
         let node = Node::new(3);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         fill(&storage, 1, 0, 3, 10);
         node.files.fail_nth(call, 1, fault);
         let failed = storage.failed();
         let completions = [(); 5].map(|()| Completion::default());
         storage.append(vec![record(1, 3, "x")], completions[0].callback());
         storage.append(vec![record(1, 4, "y")], completions[1].callback());
-        storage.save_vote(
-            Vote {
-                term: 5,
-                node: 1,
-                committed: false,
-            },
-            completions[2].callback(),
-        );
+        storage.save_vote(vote_for(1, 5, false), completions[2].callback());
         storage.truncate_after(Some(1), completions[3].callback());
         storage.close(completions[4].callback());
         assert!(completions.iter().all(Completion::is_err), "{call:?}");
@@ -203,25 +168,12 @@ fn a_failed_sync_is_final() {
 
 #[test]
 fn a_failed_vote_is_final_and_earlier_appends_are_durable() {
-    let node = Node::new(3);
-    let node = Node {
-        options: Options {
-            execution: Execution::Manual,
-            ..node.options
-        },
-        ..node
-    };
-    let (storage, _) = node.open().unwrap();
+    let mut node = Node::new(3);
+    node.options.execution = Execution::Manual;
+    let storage = node.start();
     let (a, v) = (Completion::default(), Completion::default());
     storage.append(vec![record(1, 0, "x")], a.callback());
-    storage.save_vote(
-        Vote {
-            term: 5,
-            node: 1,
-            committed: false,
-        },
-        v.callback(),
-    );
+    storage.save_vote(vote_for(1, 5, false), v.callback());
     node.files.fail_nth(Call::Sync, 2, Fault::Io);
     storage.turn();
     assert!(a.is_ok() && v.is_err());
@@ -231,20 +183,16 @@ fn a_failed_vote_is_final_and_earlier_appends_are_durable() {
 #[test]
 fn lost_or_corrupt_metadata_only_costs_a_rescan() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 40, 1500);
-    storage.truncate_after(Some(25), Completion::default().callback());
+    storage.truncate_after(Some(25), ignore_result());
     fill(&storage, 2, 26, 60, 1500);
     let want = read_all(&storage).unwrap();
     drop(storage);
     let reads = |metadata: Arc<MapMetadata>| {
-        let node = Node {
-            files: node.files.clone(),
-            metadata,
-            options: node.options,
-        };
+        let node = node.with_metadata(metadata);
         let before = node.files.calls(Call::Read);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         let reads = node.files.calls(Call::Read) - before;
         assert_eq!(read_all(&storage).unwrap(), want);
         reads
@@ -283,11 +231,8 @@ fn the_storage_works_with_a_real_disk_sled_and_threads() {
         cache_bytes: 8 * 1024,
         ..Options::default()
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    let want: Vec<_> = (0..200).map(|i| record(1, i, payload(1, i, 2000))).collect();
+    let runtime = runtime();
+    let want: Vec<_> = (0..200).map(|i| sized_record(1, i, 2000)).collect();
     let open = || {
         let sled = SledMetadata::new(&dir.join("metadata"));
         Storage::open(&Env::real(), &dir, "n1", options, Arc::new(sled)).unwrap()
@@ -354,7 +299,7 @@ fn the_identity_persists_and_files_of_another_node_are_refused() {
     drop(other.open().unwrap());
     other.files.put(&node.editlog(1), &node.bytes(&node.editlog(1)));
     assert!(matches!(other.open(), Err(OpenError::Foreign { .. })));
-    let env = Env::real().with_files(Arc::new(node.files.clone()));
+    let env = node.env();
     let named = Storage::open(&env, Path::new(DIR), "n2", node.options, node.metadata.clone());
     assert!(matches!(named, Err(OpenError::Foreign { .. })));
 }
@@ -363,15 +308,8 @@ fn the_identity_persists_and_files_of_another_node_are_refused() {
 fn opening_detects_a_lost_file_and_refuses_an_unknown_file() {
     let written = || {
         let node = Node::new(1);
-        let (storage, _) = node.open().unwrap();
-        storage.save_vote(
-            Vote {
-                term: 3,
-                node: 2,
-                committed: true,
-            },
-            Completion::default().callback(),
-        );
+        let storage = node.start();
+        storage.save_vote(vote_for(2, 3, true), ignore_result());
         fill(&storage, 1, 0, 40, 1500);
         node
     };
@@ -399,15 +337,11 @@ fn opening_detects_a_lost_file_and_refuses_an_unknown_file() {
 #[test]
 fn record_positions_of_sealed_editlogs_are_not_kept_in_memory() {
     let node = Node::new(1);
-    let places = |storage: &Storage| {
-        let mut found = 0;
-        storage.with_shared(|shared| found = shared.places.list.len());
-        found
-    };
-    let (storage, _) = node.open().unwrap();
+    let places = |storage: &Storage| crate::mutex::lock(&storage.core().shared).places.list.len();
+    let storage = node.start();
     fill(&storage, 1, 0, 200, 900);
     // Truncate into a sealed editlog, so that a part of it is replaced.
-    storage.truncate_after(Some(150), Completion::default().callback());
+    storage.truncate_after(Some(150), ignore_result());
     fill(&storage, 2, 151, 400, 900);
     let want = read_all(&storage).unwrap();
     assert_eq!(want.len(), 400);
@@ -420,7 +354,7 @@ fn record_positions_of_sealed_editlogs_are_not_kept_in_memory() {
         places(&storage)
     );
     drop(storage);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     assert!(places(&storage) < editlogs + 3);
     assert!(read_all(&storage).unwrap() == want, "from the summaries");
     for index in [399, 0, 150, 151, 152, 77] {
@@ -429,10 +363,8 @@ fn record_positions_of_sealed_editlogs_are_not_kept_in_memory() {
     }
     drop(storage);
     // If the summaries are lost while the node runs, the reader finds the record positions by scanning the files.
-    let (storage, _) = node.open().unwrap();
-    for (key, _) in node.metadata.all() {
-        node.metadata.remove(&key).unwrap();
-    }
+    let storage = node.start();
+    node.clear_metadata();
     assert!(read_all(&storage).unwrap() == want, "from the files");
 }
 

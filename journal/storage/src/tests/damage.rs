@@ -5,6 +5,7 @@ use super::repair::{patched_node, try_heal};
 use super::*;
 use redoubt_env::sim_files::{Call, Fault};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The maximum number of starts that a node needs to repair itself.
 const STARTS_MAX: usize = 9;
@@ -45,11 +46,7 @@ impl Random {
     }
 }
 
-const VOTE: Vote = Vote {
-    term: 3,
-    node: 7,
-    committed: true,
-};
+const VOTE: Vote = vote_for(7, 3, true);
 
 /// Files and their contents.
 type Contents = Vec<(PathBuf, Vec<u8>)>;
@@ -57,7 +54,7 @@ type Contents = Vec<(PathBuf, Vec<u8>)>;
 /// Returns the files, metadata and log of an idle node whose history includes a repair.
 fn template() -> (Contents, Vec<KeyValue>, Vec<LogRecord>) {
     let (node, _) = patched_node();
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 3, 32, 45, 900);
     let first = storage.merge(&mut |_| true);
     assert!(matches!(first, Merging::Done { files: 3, .. }), "{first:?}");
@@ -112,8 +109,7 @@ fn assert_reads_are_correct(storage: &Storage, log: &[LogRecord]) {
 
 /// Whether a full read-only check finds damage.
 fn is_damage_found(node: &Node) -> bool {
-    let env = Env::real().with_files(Arc::new(node.files.clone()));
-    match Salvage::open(&env, Path::new(DIR), &MapMetadata::default(), &mut |_| {}) {
+    match Salvage::open(&node.env(), Path::new(DIR), &MapMetadata::default(), &mut |_| {}) {
         Ok(s) => !(s.gaps().is_empty() && s.spoilt_copies().is_empty() && s.spoilt_headers().is_empty()),
         Err(_) => true,
     }
@@ -169,7 +165,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
         }
         let (path, _) = &files[random.below(files.len() as u64) as usize];
         // In half of the cases the node runs during the damage, with few records in its cache.
-        let running = (random.below(2) == 0).then(|| node.open().unwrap().0);
+        let running = (random.below(2) == 0).then(|| node.start());
         let harm = harm(&node, path, &mut random);
         if let Some(storage) = running {
             assert_reads_are_correct(&storage, &log);
@@ -189,7 +185,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
                 assert!(more.starts_with(&log) && more.len() == 59, "{case_name}");
                 storage.idle();
                 drop(storage);
-                let (storage, _) = node.open().unwrap();
+                let storage = node.start();
                 assert!(
                     read_all(&storage).unwrap() == more,
                     "{case_name}: another log later"
@@ -237,10 +233,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
     }));
     let repaired = |kind: &str, harm| {
         let outcomes = table.get(&(kind.to_owned(), harm));
-        outcomes
-            .and_then(|o| o.get(&Outcome::Repaired))
-            .copied()
-            .unwrap_or(0)
+        outcomes.map_or(0, |o| *o.get(&Outcome::Repaired).unwrap_or(&0))
     };
     for (kind, harm) in [
         ("editlog", Damage::BitFlipped),
@@ -258,9 +251,9 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
     }
 }
 
-/// Writes a log, saves the file `log_end`, and then appends `count` records that `log_end` does not cover.
+/// Writes a log, saves the file `end`, and then appends `count` records that `end` does not cover.
 fn write_past_end_file(node: &Node, count: u64) -> Vec<LogRecord> {
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 5, 100);
     storage.idle();
     let end_file = Path::new(DIR).join(log_end::END);
@@ -303,7 +296,8 @@ fn an_editlog_shortened_below_an_old_end_file_is_fully_repaired() {
                 log.len()
             );
         } else {
-            // Nothing on disk reveals a loss after the position in the file `log_end`. See "What remains" in docs/internals/disk-format.md.
+            // Nothing on disk reveals a loss after the position in the file `end`. See "What remains" in
+            // docs/internals/disk-format.md.
             assert!(read.len() >= 5 && log.starts_with(&read), "cut at {cut}");
             assert!(recovered.last.is_some());
         }
@@ -315,31 +309,23 @@ fn an_editlog_shortened_below_an_old_end_file_is_fully_repaired() {
 fn the_end_file_is_updated_while_the_log_is_busy() {
     let mut node = Node::new(1);
     node.options.execution = Execution::Threads;
-    node.options.idle_after = std::time::Duration::from_millis(1);
-    let (storage, _) = node.open().unwrap();
+    node.options.idle_after = Duration::from_millis(1);
+    let storage = node.start();
     let end_file = Path::new(DIR).join(log_end::END);
     let (mut updates, mut last) = (0, node.bytes(&end_file));
     let env = Env::real();
     let (began, (_pauses, pause)) = (env.now(), std::sync::mpsc::channel::<()>());
     // Append as regularly as lease renewals do, so that the log is never idle for a second.
     for n in 0.. {
-        let (done, results) = std::sync::mpsc::channel();
-        storage.append(
-            vec![record(1, n, "renewed")],
-            Box::new(move |r| done.send(r).unwrap()),
-        );
-        results.recv().unwrap().unwrap();
-        let _ = pause.recv_timeout(std::time::Duration::from_millis(100));
+        wait_for(|done| storage.append(vec![record(1, n, "renewed")], done)).unwrap();
+        let _ = pause.recv_timeout(Duration::from_millis(100));
         let now = node.bytes(&end_file);
         updates += u32::from(now != last);
         last = now;
         if updates == 2 {
             break;
         }
-        assert!(
-            env.now().since(began) < std::time::Duration::from_secs(20),
-            "{updates}"
-        );
+        assert!(env.now().since(began) < Duration::from_secs(20), "{updates}");
     }
 }
 

@@ -7,63 +7,40 @@ use super::*;
 use redoubt_env::sim_files::{Call, Fault};
 use std::collections::BTreeMap;
 
-fn append(sizes: &[usize], new_term: bool) -> Action {
-    Action::Append {
-        sizes: sizes.to_vec(),
-        new_term,
-    }
-}
-
 /// Returns a history with every kind of event: a first start, a bootstrap, votes, appends, rolls, truncations, marks, a clean close, starts
 /// with and without a torn end, corruption, its repair, a start with the patch, and merges before and after.
 fn history() -> Vec<Action> {
+    use Action::{Close, Identity, Idle, Kill, Merge, ProcessBatch, Read, Vote};
     let grow = |times: usize| {
-        let act = |i| [append(&[700, 10 * i, 2000], i == 1), Action::ProcessBatch];
+        let act = |i| [Action::append(&[700, 10 * i, 2000], i == 1), ProcessBatch];
         (0..times).flat_map(act).collect::<Vec<_>>()
     };
     let torn = [
-        append(&[900, 900, 900], true),
+        Action::append(&[900, 900, 900], true),
         // Kill the process during the write, so that only a prefix is in the page cache.
         Action::PowerOffAfter { calls: 0, kill: true },
-        Action::ProcessBatch,
+        ProcessBatch,
     ];
     let parts: [&[Action]; 10] = [
-        &[
-            Action::Identity,
-            Action::ProcessBatch,
-            Action::Vote,
-            Action::ProcessBatch,
-        ],
+        &[Identity, ProcessBatch, Vote, ProcessBatch],
         &grow(8),
         &[
             Action::Commit { upto: 8 },
             Action::Truncate { keep: 10 },
-            Action::ProcessBatch,
+            ProcessBatch,
         ],
-        &[
-            append(&[20_000], true),
-            Action::Vote,
-            Action::ProcessBatch,
-            Action::Read,
-        ],
-        &[Action::Idle, Action::Vote, append(&[30; 5], true), Action::Close],
-        &[Action::Merge, Action::Read],
+        &[Action::append(&[20_000], true), Vote, ProcessBatch, Read],
+        &[Idle, Vote, Action::append(&[30; 5], true), Close],
+        &[Merge, Read],
         &grow(3),
         &torn,
         // Corrupt the first editlog, so that sealed ones follow it.
-        &[Action::Rot { record: 4, byte: 70 }, Action::Read, Action::Vote],
-        &[append(&[100], true), Action::Idle, Action::Read, Action::Kill],
+        &[Action::Rot { record: 4, byte: 70 }, Read, Vote],
+        &[Action::append(&[100], true), Idle, Read, Kill],
     ];
     let mut history = parts.concat();
     history.extend(grow(8));
-    history.extend([
-        Action::Merge,
-        Action::Read,
-        Action::Vote,
-        Action::ProcessBatch,
-        Action::Kill,
-        Action::Read,
-    ]);
+    history.extend([Merge, Read, Vote, ProcessBatch, Kill, Read]);
     history
 }
 

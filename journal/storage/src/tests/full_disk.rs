@@ -2,7 +2,7 @@
 //! its own workers must still stay up, serve reads, restart and trim. It must accept records as soon as there is space.
 
 use super::*;
-use redoubt_env::files::Files;
+use redoubt_env::files::{Files, Mode};
 use redoubt_env::sim_files::{Call, Fault};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl LogUnderTest {
         node.options.merge_every = Duration::from_millis(300);
         node.files.set_capacity(Some(40 * EDITLOG));
         node.files.set_crowded(true);
-        let storage = node.open().unwrap().0;
+        let storage = node.start();
         LogUnderTest {
             node,
             storage: Some(storage),
@@ -66,9 +66,7 @@ impl LogUnderTest {
     fn describe_disk(&self) -> String {
         let files = &self.node.files;
         let describe_file = |path: &PathBuf| {
-            let taken = files
-                .open(path, redoubt_env::files::Mode::Read)
-                .and_then(|f| f.taken());
+            let taken = files.open(path, Mode::Read).and_then(|f| f.taken());
             format!("{} {:?}", path.display(), taken.ok())
         };
         let file_sizes: Vec<String> = files.paths().iter().map(describe_file).collect();
@@ -133,16 +131,13 @@ impl LogUnderTest {
     }
 
     fn assert_log_matches(&self) {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = runtime();
         let first = self.log.first().map_or(0, |r| r.id.index);
         let mut read = Vec::new();
         while read.len() < self.log.len() {
             let next = first + read.len() as u64;
-            read.extend(
-                runtime
-                    .block_on(self.storage().read(next, u64::MAX, 30_000))
-                    .unwrap(),
-            );
+            let part = self.storage().read(next, u64::MAX, 30_000);
+            read.extend(runtime.block_on(part).unwrap());
         }
         assert!(read == self.log, "{} records from {first} on", read.len());
     }
@@ -166,11 +161,7 @@ impl LogUnderTest {
             10 | 11 => self.trim(),
             12 => {
                 self.term += 1;
-                let vote = Vote {
-                    term: self.term,
-                    node: 1,
-                    committed: false,
-                };
+                let vote = vote_for(1, self.term, false);
                 self.submit_and_wait(|storage, done| storage.save_vote(vote, done));
             }
             13 => {
@@ -208,7 +199,7 @@ fn h04_a_trim_frees_space_for_a_waiting_record() {
     }
     // This record is larger than the free space and the reserve together.
     let index = subject.log.last().unwrap().id.index + 1;
-    let large = record(1, index, payload(1, index, 14 * EDITLOG as usize));
+    let large = sized_record(1, index, 14 * EDITLOG as usize);
     let (tx, written) = mpsc::channel();
     subject
         .storage()
@@ -235,19 +226,12 @@ fn h04_a_log_survives_a_disk_that_other_programs_fill() {
                 let mut subject = LogUnderTest::new(seed);
                 (0..80).for_each(|_| subject.random_action());
                 subject.set_disk_full(false);
-                let runtime = tokio::runtime::Builder::new_current_thread()
-                    .enable_time()
-                    .build()
-                    .unwrap();
+                let runtime = runtime();
                 let mut space = subject.storage().space();
                 // The log itself may fill more than half of the disk.
                 if subject.node.files.free_space() > 8 * EDITLOG {
-                    let plenty = async {
-                        Env::real()
-                            .timeout(SPACE_TIMEOUT, space.wait_for(|r| *r == FreeSpace::Plenty))
-                            .await
-                            .is_ok()
-                    };
+                    let plenty = space.wait_for(|r| *r == FreeSpace::Plenty);
+                    let plenty = async { Env::real().timeout(SPACE_TIMEOUT, plenty).await.is_ok() };
                     assert!(
                         runtime.block_on(plenty),
                         "seed {seed}: no room though the disk has some"

@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use recover::{ValidRecords, walk};
 use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::fmt::Write;
+use vote_and_identity::{IDENTITY_MAGIC, VOTE_MAGIC, decode_identity, encode_identity, encode_vote};
 
 const GENERATION: u64 = 0x1122_3344_5566_7788;
 
@@ -19,28 +20,16 @@ fn header() -> EditlogHeader {
         generation: GENERATION,
         node: 0xaabb,
         follows: Follows::Seal,
-        previous_end: Position {
-            editlog: 2,
-            offset: 9000,
-        },
+        previous_end: Position::new(2, 9000),
         previous_link: 0xdead_beef,
-        durable: Position {
-            editlog: 2,
-            offset: 8936,
-        },
+        durable: Position::new(2, 8936),
         next_index: 42,
         before: Some(HeaderCopy {
             generation: 0x99,
             follows: Follows::Cut,
-            previous_end: Position {
-                editlog: 1,
-                offset: 7000,
-            },
+            previous_end: Position::new(1, 7000),
             previous_link: 0xfeed,
-            durable: Position {
-                editlog: 1,
-                offset: 6936,
-            },
+            durable: Position::new(1, 6936),
             next_index: 21,
             crc: 0xbeef,
         }),
@@ -51,10 +40,7 @@ fn header() -> EditlogHeader {
 fn editlog(skew: u32) -> Vec<u8> {
     let (mut bytes, mut link) = header().encode();
     let mut add = |kind, payload: &[u8], (term, leader, index): (u64, u64, u64)| {
-        let at = Position {
-            editlog: 3,
-            offset: bytes.len() as u32,
-        };
+        let at = Position::new(3, bytes.len() as u32);
         let h = RecordHeader {
             kind,
             payload_bytes: payload.len() as u32,
@@ -62,10 +48,7 @@ fn editlog(skew: u32) -> Vec<u8> {
             term,
             leader,
             index,
-            durable: Position {
-                editlog: 3,
-                offset: EDITLOG_HEADER_BYTES,
-            },
+            durable: Position::new(3, EDITLOG_HEADER_BYTES),
             committed_end: 40,
             link: link.wrapping_add(skew),
         };
@@ -104,11 +87,8 @@ fn identity() -> Identity {
 /// Formats rows of 16 bytes, and omits rows that are all zeros.
 fn dump(name: &str, bytes: &[u8]) -> String {
     let mut out = format!("{name}, {} bytes\n", bytes.len());
-    for (i, row) in bytes
-        .chunks(16)
-        .enumerate()
-        .filter(|(_, row)| row.iter().any(|b| *b != 0))
-    {
+    let rows = bytes.chunks(16).enumerate();
+    for (i, row) in rows.filter(|(_, row)| row.iter().any(|b| *b != 0)) {
         let hex: Vec<_> = row.iter().map(|b| format!("{b:02x}")).collect();
         writeln!(out, "{:06x}  {}", i * 16, hex.join(" ")).unwrap();
     }
@@ -117,26 +97,11 @@ fn dump(name: &str, bytes: &[u8]) -> String {
 
 #[test]
 fn the_encoding_matches_the_golden_file() {
-    let vote = Vote {
-        term: 9,
-        node: 7,
-        committed: true,
-    };
-    let vote = slots::encode(
-        &vote_and_identity::VOTE_MAGIC,
-        3,
-        &vote_and_identity::encode_vote(Some(vote)),
-    );
-    let identity = slots::encode(
-        &vote_and_identity::IDENTITY_MAGIC,
-        2,
-        &vote_and_identity::encode_identity(&identity()),
-    );
+    let vote = vote_for(7, 9, true);
+    let vote = slots::encode(&VOTE_MAGIC, 3, &encode_vote(Some(vote)));
+    let identity = slots::encode(&IDENTITY_MAGIC, 2, &encode_identity(&identity()));
     let witness = log_end::Witness {
-        durable: Position {
-            editlog: 3,
-            offset: 5000,
-        },
+        durable: Position::new(3, 5000),
         header: header(),
     };
     assert_eq!(log_end::Witness::decode(&witness.encode()), Some(witness));
@@ -175,7 +140,7 @@ fn the_encoding_matches_the_golden_file() {
 fn an_editlog_whose_header_has_no_copies_is_read() {
     // Older files have zeros in place of the copies. The block's checksum covers those zeros.
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     drop(storage);
     let path = node.editlog(1);
     let mut bytes = node.bytes(&path);
@@ -186,7 +151,7 @@ fn an_editlog_whose_header_has_no_copies_is_read() {
     assert_eq!(read, crc);
     assert_ne!(header.encode().1, crc, "another block");
     node.files.put(&path, &bytes);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 40, 900);
     let want = read_all(&storage).unwrap();
     drop(storage);
@@ -195,13 +160,13 @@ fn an_editlog_whose_header_has_no_copies_is_read() {
     assert_eq!(recovered.truncated_bytes, 0);
     assert!(read_all(&storage).unwrap() == want);
     // After a merge, the table holds the header's fields, but they can't rebuild this older block.
-    assert!(node.merge_all(&storage) > 0);
+    assert!(merge_all(&storage) > 0);
     drop(storage);
     let location = node.location(1);
     node.files.flip_bit(&location.path, location.file_offset(30), 1);
     assert!(matches!(node.open(), Err(OpenError::Rot { .. })));
     node.files.flip_bit(&location.path, location.file_offset(30), 1);
-    assert!(read_all(&node.open().unwrap().0).unwrap() == want);
+    assert!(read_all(&node.start()).unwrap() == want);
 }
 
 /// Returns an editlog's header and the result of reading its records.
@@ -225,10 +190,10 @@ fn the_golden_format_is_read() {
         (walked.log.removes_from, walked.log.committed_end),
         (Some(44), 40)
     );
-    let payload = vote_and_identity::encode_identity(&identity());
-    assert_eq!(vote_and_identity::decode_identity(&payload), Some(identity()));
+    let payload = encode_identity(&identity());
+    assert_eq!(decode_identity(&payload), Some(identity()));
     for cut in 0..payload.len() {
-        assert_eq!(vote_and_identity::decode_identity(&payload[..cut]), None);
+        assert_eq!(decode_identity(&payload[..cut]), None);
     }
 }
 
@@ -281,7 +246,7 @@ proptest! {
         let at = Position { editlog: 1, offset: 4096 };
         prop_assert_eq!(RecordHeader::decode(&bytes, 1, at), None);
         prop_assert!(EditlogHeader::decode(&bytes).is_err());
-        vote_and_identity::decode_identity(&bytes);
+        decode_identity(&bytes);
         prop_assert_eq!(summary::Summary::decode(&bytes, header().editlog, header().generation), None);
     }
 }

@@ -62,6 +62,13 @@ pub(super) enum Action {
     MakeSpare,
 }
 
+impl Action {
+    pub(super) fn append(sizes: &[usize], new_term: bool) -> Action {
+        let sizes = sizes.to_vec();
+        Action::Append { sizes, new_term }
+    }
+}
+
 /// One change of the log.
 #[derive(Clone)]
 pub(super) enum Step {

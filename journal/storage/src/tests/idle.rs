@@ -29,7 +29,7 @@ fn append_all(storage: &Storage, indexes: std::ops::Range<u64>) {
     for index in indexes.clone() {
         let sender = sender.clone();
         let done = move |result: io::Result<()>| sender.send((index, result.is_ok())).unwrap();
-        storage.append(vec![record(1, index, payload(1, index, 1000))], Box::new(done));
+        storage.append(vec![sized_record(1, index, 1000)], Box::new(done));
     }
     indexes.for_each(|index| assert_eq!(results.recv_timeout(DEADLINE), Ok((index, true))));
 }
@@ -37,7 +37,7 @@ fn append_all(storage: &Storage, indexes: std::ops::Range<u64>) {
 #[test]
 fn background_work_sleeps_until_an_event_makes_it_due() {
     let node = with_workers(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let jobs = &storage.core().jobs;
     let all_sleep = || {
         [&jobs.make_spares, &jobs.merge, &jobs.remove]
@@ -56,11 +56,7 @@ fn background_work_sleeps_until_an_event_makes_it_due() {
     wait_until("spares are made again", || node.paths("spare-0").len() == 2);
     wait_until("it sleeps after the rolls", all_sleep);
 
-    storage.trim_through(
-        storage.last_log_id().unwrap(),
-        Vec::new(),
-        Completion::default().callback(),
-    );
+    storage.trim_through(storage.last_log_id().unwrap(), Vec::new(), ignore_result());
     wait_until("trimmed files go", || node.paths("editlog").len() == 1);
     wait_until("it sleeps after the trim", all_sleep);
 }
@@ -68,7 +64,7 @@ fn background_work_sleeps_until_an_event_makes_it_due() {
 #[test]
 fn h08_a_commit_that_no_append_follows_reaches_the_disk() {
     let node = with_workers(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let committed_on_disk = || {
         let copy = Node::new(2);
         redoubt_env::files::Files::create_dir(&copy.files, Path::new(DIR)).unwrap();
@@ -91,13 +87,13 @@ fn the_next_spare_is_filled_only_while_batches_are_small() {
     const EDITLOG: usize = 128 * 1024;
     let mut node = with_workers(1);
     node.options.segment_bytes = EDITLOG as u32;
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let has_filled_spare = || {
         let spares = node.paths("spare-0");
         spares.iter().any(|path| node.bytes(path).len() == EDITLOG)
     };
     let large = Completion::default();
-    storage.append(vec![record(1, 0, payload(1, 0, 70_000))], large.callback());
+    storage.append(vec![sized_record(1, 0, 70_000)], large.callback());
     wait_until("it is written", || large.is_ok());
     wait_until("the provider sleeps", || {
         storage.core().jobs.make_spares.is_asleep()
@@ -111,10 +107,10 @@ fn the_next_spare_is_filled_only_while_batches_are_small() {
 #[test]
 fn a_hanging_sync_delays_no_other_log_and_dropped_logs_are_freed() {
     let nodes: Vec<_> = (0..9).map(with_workers).collect();
-    let storages: Vec<_> = nodes.iter().map(|node| node.open().unwrap().0).collect();
+    let storages: Vec<_> = nodes.iter().map(|node| node.start()).collect();
     let hang = |(node, storage): (&Node, &Storage)| {
         let held = node.files.hold_syncs(1);
-        storage.append(vec![record(1, 0, "x")], Completion::default().callback());
+        storage.append(vec![record(1, 0, "x")], ignore_result());
         held.wait_for(1);
         held
     };
@@ -134,14 +130,9 @@ fn a_hanging_sync_delays_no_other_log_and_dropped_logs_are_freed() {
 fn a_record_leaves_the_cache_at_the_second_sweep_after_it_was_written() {
     let mut node = Node::new(1);
     node.options.execution = Execution::Manual;
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let is_cached = |index| storage.read_cached(index, index + 1, 100).is_some();
-    let renew = |index| {
-        storage.append(
-            vec![record(1, index, payload(1, index, 26))],
-            Completion::default().callback(),
-        )
-    };
+    let renew = |index| storage.append(vec![sized_record(1, index, 26)], ignore_result());
     renew(0);
     storage.turn();
     renew(1);
@@ -157,7 +148,7 @@ fn a_record_leaves_the_cache_at_the_second_sweep_after_it_was_written() {
 #[test]
 fn removing_a_metadata_range_includes_both_ends() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     (1..=5).for_each(|key| storage.keep(vec![key], Vec::new()));
     storage.forget_between(vec![2], vec![4]);
     assert_eq!(node.metadata.all(), [(vec![1], vec![]), (vec![5], vec![])]);

@@ -13,7 +13,7 @@ pub(super) fn editlogs(node: &Node) -> Vec<String> {
 
 /// Creates a log with several sealed editlogs.
 fn log_with_sealed_editlogs(node: &Node) -> (Storage, Vec<LogRecord>) {
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 60, 900);
     let log = read_all(&storage).unwrap();
     (storage, log)
@@ -46,15 +46,11 @@ fn a_merge_preserves_every_byte_of_every_editlog() {
     let log = read_all(&storage).unwrap();
     drop(storage);
     for metadata in [Arc::default(), node.metadata.clone()] {
-        let node = Node {
-            files: node.files.clone(),
-            metadata,
-            options: node.options,
-        };
+        let node = node.with_metadata(metadata);
         let (storage, recovered) = node.open().unwrap();
         assert_eq!(recovered.truncated_bytes, 0);
         assert!(read_all(&storage).unwrap() == log);
-        node.merge_all(&storage);
+        merge_all(&storage);
         assert!(read_all(&storage).unwrap() == log);
         assert_eq!(storage.check(&mut |_| true).rot, []);
     }
@@ -68,7 +64,7 @@ fn merged_files_are_merged_again() {
     node.options.merge_at_files = 2;
     let mut largest = 0;
     for round in 0..24 {
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         fill(&storage, 1, 10 * round, 10 * round + 10, 700);
         while let Merging::Done { bytes, .. } = storage.merge(&mut |_| true) {
             largest = largest.max(bytes);
@@ -89,7 +85,7 @@ fn an_open_file_stays_readable_after_its_merge() {
     let before = editlog::read_all(&*old, Path::new("old")).unwrap();
     // This reads from the files, and so keeps them open.
     assert!(read_all(&storage).unwrap() == log);
-    assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
+    assert!(merge_once(&storage));
     assert!(node.files.contents(&node.editlog(2)).is_none());
     assert!(editlog::read_all(&*old, Path::new("old")).unwrap() == before);
     assert!(read_all(&storage).unwrap() == log);
@@ -103,16 +99,11 @@ fn tailers_and_writers_are_not_disturbed() {
     node.options.merge_bytes_per_second = u64::MAX;
     node.options.merge_at_files = 2;
     node.options.reserve_bytes = 0;
-    let (storage, _) = node.open().unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let storage = node.start();
+    let runtime = runtime();
     let mut merged = false;
     for n in 0..400 {
-        let (done, results) = std::sync::mpsc::channel();
-        storage.append(
-            vec![record(1, n, payload(1, n, 900))],
-            Box::new(move |r| done.send(r).unwrap()),
-        );
-        results.recv().unwrap().unwrap();
+        wait_for(|done| storage.append(vec![sized_record(1, n, 900)], done)).unwrap();
         let from = n.saturating_sub(60);
         let read = runtime.block_on(storage.read(from, n + 1, u64::MAX)).unwrap();
         assert_eq!(read.first().map(|r| r.id.index), Some(from));
@@ -156,7 +147,7 @@ fn nothing_is_changed_once_the_storage_is_closed() {
     let before = editlogs(&node);
     let merging = storage.clone();
     let stopped = merging.merge(&mut |_| {
-        storage.close(Completion::default().callback());
+        storage.close(ignore_result());
         true
     });
     assert!(matches!(stopped, Merging::NotNow(_)), "{stopped:?}");
@@ -166,7 +157,7 @@ fn nothing_is_changed_once_the_storage_is_closed() {
         "{left:?}"
     );
     drop((storage, merging));
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     assert_eq!(editlogs(&node), before, "what was left is removed");
     assert!(read_all(&storage).unwrap() == log);
 }
@@ -181,17 +172,14 @@ fn a_damaged_editlog_is_repaired_before_it_is_merged() {
     assert!(matches!(stopped, Merging::NotNow(_)), "{stopped:?}");
     assert_eq!(editlogs(&node), before);
     assert_eq!(storage.rot().borrow().as_ref().unwrap().segment, Some(2));
-    storage.close(Completion::default().callback());
+    storage.close(ignore_result());
     drop(storage);
     assert_eq!(heal(&node, &log), 1);
-    let (storage, _) = node.open().unwrap();
-    assert!(
-        matches!(storage.merge(&mut |_| true), Merging::Done { .. }),
-        "with the patch"
-    );
+    let storage = node.start();
+    assert!(merge_once(&storage), "with the patch");
     assert!(read_all(&storage).unwrap() == log);
     drop(storage);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     assert!(read_all(&storage).unwrap() == log);
 }
 
@@ -222,7 +210,7 @@ fn a_merge_survives_a_power_cut_at_any_call() {
         let node = Node::new(1);
         let (storage, _) = log_with_sealed_editlogs(&node);
         let before = node.files.all_calls();
-        assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
+        assert!(merge_once(&storage));
         node.files.all_calls() - before
     };
     let (mut merged, mut left) = (0, 0);
@@ -272,18 +260,18 @@ fn a_full_disk_postpones_a_merge_but_a_failed_sync_is_fatal() {
     assert!(storage.failed().borrow().is_some(), "a failed sync is final");
     drop(storage);
     node.files.kill();
-    let (storage, _) = node.open().unwrap();
-    assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
+    let storage = node.start();
+    assert!(merge_once(&storage));
     assert!(read_all(&storage).unwrap() == log);
 }
 
 #[test]
 fn a_repair_restores_all_records_of_a_lost_merged_file() {
     let (mut node, _) = patched_node();
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 3, 32, 60, 900);
     storage.idle();
-    assert!(node.merge_all(&storage) > 0);
+    assert!(merge_all(&storage) > 0);
     let log = read_all(&storage).unwrap();
     drop(storage);
     let merged = node.location(2);
@@ -291,12 +279,12 @@ fn a_repair_restores_all_records_of_a_lost_merged_file() {
     node.files.lose(&merged.path);
     node.metadata = Arc::default();
     assert!(heal(&node, &log) >= 3);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     assert!(read_all(&storage).unwrap() == log);
     assert_eq!(storage.check(&mut |_| true).rot, []);
     assert_eq!(node.location(2).part, None, "they have files of their own again");
     // These files are short, and patches hold all of their records.
-    assert!(node.merge_all(&storage) > 0);
+    assert!(merge_all(&storage) > 0);
     assert_eq!(*storage.rot().borrow(), None);
     assert!(read_all(&storage).unwrap() == log);
 }
@@ -317,7 +305,7 @@ fn a_merge_that_fills_the_disk_frees_its_space_again() {
         }
         drop(storage);
         node.files.kill();
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         assert!(read_all(&storage).unwrap() == log);
     }
     assert!(refused > 10, "{refused}");
@@ -328,7 +316,7 @@ fn a_log_that_ends_in_a_merged_file_accepts_appends() {
     let mut node = Node::new(1);
     node.options.merge_at_files = 2;
     for round in 0..4 {
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         fill(&storage, 1, 10 * round, 10 * round + 10, 100);
         drop(storage);
         // Tear the end, so that the next start cuts it off.
@@ -338,18 +326,18 @@ fn a_log_that_ends_in_a_merged_file_accepts_appends() {
         bytes[len - 100] = 7;
         node.files.put(&path, &bytes);
     }
-    let (storage, _) = node.open().unwrap();
-    assert!(node.merge_all(&storage) > 0);
+    let storage = node.start();
+    assert!(merge_all(&storage) > 0);
     let log = read_all(&storage).unwrap();
     drop(storage);
     node.files.lose(&node.editlog(5));
     node.files.lose(&Path::new(DIR).join(log_end::END));
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     append(&storage, vec![record(1, 40, "goes on")]);
     let more = read_all(&storage).unwrap();
     assert!(more.starts_with(&log) && more.len() == log.len() + 1);
     drop(storage);
-    assert!(read_all(&node.open().unwrap().0).unwrap() == more);
+    assert!(read_all(&node.start()).unwrap() == more);
 }
 
 /// Makes spares until there is nothing to do.
@@ -361,10 +349,10 @@ fn make_all_spares(storage: &Storage) {
 fn an_obsolete_file_is_recycled_as_an_editlog() {
     let mut node = Node::new(1);
     node.options.reserve_bytes = 0;
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     make_all_spares(&storage);
     fill(&storage, 1, 0, 60, 900);
-    assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
+    assert!(merge_once(&storage));
     let used = node.paths("used-");
     assert_eq!(used.len(), 1, "{used:?}");
     assert!(node.bytes(&used[0]).iter().any(|b| *b != 0));
@@ -397,7 +385,7 @@ fn an_open_file_is_not_recycled() {
     assert!(read_all(&storage).unwrap() == log);
     let before = node.editlog_bytes(1).unwrap();
     let open_file = storage.open_editlog(1);
-    assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
+    assert!(merge_once(&storage));
     make_all_spares(&storage);
     assert_eq!(node.paths("used-").len(), 0);
     assert!(editlog::read_all(&*open_file, Path::new("old")).unwrap() == before);
@@ -412,7 +400,7 @@ fn recycling_a_file_survives_a_power_cut_at_any_call() {
         storage.idle();
         drop(storage);
         // After the restart, no file is open and no spare is missing.
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         make_all_spares(&storage);
         if let Some(calls) = calls {
             node.files.power_off_after(calls);
@@ -428,7 +416,7 @@ fn recycling_a_file_survives_a_power_cut_at_any_call() {
         for seed in 0..8 {
             let (_, node, log) = run_history(seed, Some(nth));
             node.files.power_cut(seed);
-            let (storage, _) = node.open().unwrap();
+            let storage = node.start();
             assert!(read_all(&storage).unwrap() == log, "after {nth} calls");
             assert_eq!(storage.check(&mut |_| true).rot, [], "after {nth} calls");
             make_all_spares(&storage);
@@ -436,7 +424,7 @@ fn recycling_a_file_survives_a_power_cut_at_any_call() {
             let log = read_all(&storage).unwrap();
             drop(storage);
             assert!(
-                read_all(&node.open().unwrap().0).unwrap() == log,
+                read_all(&node.start()).unwrap() == log,
                 "after {nth} calls, later"
             );
         }

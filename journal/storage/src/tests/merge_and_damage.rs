@@ -4,22 +4,22 @@ use super::damage::{contents, open_after_repairs};
 use super::merge::editlogs;
 use super::*;
 
-/// Kills the process or cuts the power after `nth` calls of a merge. With `has_merged_input`, the merge's input includes a merged file. Returns the
-/// node, its log, and whether the merge had finished.
+/// Kills the process or cuts the power after `nth` calls of a merge. With `has_merged_input`, the merge's input includes a merged
+/// file. Returns the node, its log, and whether the merge had finished.
 fn interrupt_merge(nth: u64, has_merged_input: bool, kill: bool) -> (Node, Vec<LogRecord>, bool) {
     let mut node = Node::new(nth);
     node.options.merge_bytes = 1 << 20;
     node.options.merge_at_files = 2;
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 40, 900);
     if has_merged_input {
-        assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
+        assert!(merge_once(&storage));
         fill(&storage, 1, 40, 110, 900);
     }
     storage.idle();
     let log = read_all(&storage).unwrap();
     node.files.power_off_after(nth);
-    let done = matches!(storage.merge(&mut |_| true), Merging::Done { .. });
+    let done = merge_once(&storage);
     drop(storage);
     match kill {
         true => node.files.kill(),
@@ -30,16 +30,15 @@ fn interrupt_merge(nth: u64, has_merged_input: bool, kill: bool) -> (Node, Vec<L
 
 /// Removes a file, flips one of its bits, or shortens it.
 fn damage_file(node: &Node, path: &Path, bytes: &[u8], damage_kind: usize) {
+    let len = bytes.len();
     match damage_kind {
         0 => node.files.lose(path),
-        1..=3 => node.files.flip_bit(
-            path,
-            [30, bytes.len() / 2, bytes.len() / 3][damage_kind - 1] as u64,
-            1,
-        ),
+        1..=3 => node
+            .files
+            .flip_bit(path, [30, len / 2, len / 3][damage_kind - 1] as u64, 1),
         _ => node
             .files
-            .put(path, &bytes[..bytes.len() * (damage_kind - 3) / 4 - damage_kind]),
+            .put(path, &bytes[..len * (damage_kind - 3) / 4 - damage_kind]),
     }
 }
 
@@ -59,12 +58,11 @@ fn a_crash_within_a_merge_and_then_damage_of_any_file_lose_nothing() {
                     let mut node = Node::new(1);
                     node.options = template.options;
                     files.iter().for_each(|(path, bytes)| node.files.put(path, bytes));
-                    let summaries = template
-                        .metadata
-                        .all()
-                        .into_iter()
-                        .filter(|_| (nth as usize + damage_kind).is_multiple_of(2));
-                    summaries.for_each(|(k, v)| node.metadata.put(&k, &v).unwrap());
+                    if (nth as usize + damage_kind).is_multiple_of(2) {
+                        for (key, value) in template.metadata.all() {
+                            node.metadata.put(&key, &value).unwrap();
+                        }
+                    }
                     damage_file(&node, path, bytes, damage_kind);
                     let case_name = format!(
                         "{} harmed so: {damage_kind}, after {nth} calls, {has_merged_input}, {kill}: {logs:?}",
@@ -74,7 +72,7 @@ fn a_crash_within_a_merge_and_then_damage_of_any_file_lose_nothing() {
                     cases += 1;
                     repaired += usize::from(closed_gaps > 0);
                     assert!(read_all(&storage).unwrap() == log, "{case_name}");
-                    node.merge_all(&storage);
+                    merge_all(&storage);
                     assert_eq!(*storage.rot().borrow(), None, "{case_name}");
                     assert!(read_all(&storage).unwrap() == log, "{case_name}: merged");
                     drop(storage);

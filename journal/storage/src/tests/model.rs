@@ -77,10 +77,7 @@ fn a_start_goes_on_without_a_spare_that_fails_twice() {
             kill: false,
         },
         fail.clone(),
-        Action::Append {
-            sizes: vec![0],
-            new_term: false,
-        },
+        Action::append(&[0], false),
         Action::ProcessBatch,
         fail,
         Action::MakeSpare,
@@ -98,10 +95,7 @@ fn a_start_goes_on_without_a_spare_that_fails_twice() {
 fn a_log_closes_on_a_disk_that_has_no_space_for_its_last_mark() {
     let acts = [
         Action::Full { free: 4096 },
-        Action::Append {
-            sizes: vec![2281, 2641],
-            new_term: false,
-        },
+        Action::append(&[2281, 2641], false),
         Action::Close,
         Action::Commit { upto: 8 },
         Action::Close,
@@ -119,10 +113,7 @@ fn a_start_discards_a_usable_spare_that_the_disk_can_not_change() {
         fault,
         kill: false,
     };
-    let append = |sizes: &[usize]| Action::Append {
-        sizes: sizes.to_vec(),
-        new_term: false,
-    };
+    let append = |sizes: &[usize]| Action::append(sizes, false);
     let acts = [
         fail(1, Fault::Io),
         Action::MakeSpare,
@@ -142,11 +133,7 @@ fn a_start_discards_a_usable_spare_that_the_disk_can_not_change() {
     let seed = 43_458_665_893_895_397;
     let mut world = Simulation::new(SimFiles::new(seed), seed);
     let outcome = world.run(&acts);
-    assert!(
-        world
-            .files()
-            .failed_calls()
-            .ends_with(&[Call::Allocate, Call::Write])
-    );
+    let failed = world.files().failed_calls();
+    assert!(failed.ends_with(&[Call::Allocate, Call::Write]));
     assert_eq!(outcome, Ok(()));
 }

@@ -15,21 +15,21 @@ fn each_planted_bug_of_the_storage_is_caught() {
             "basics::h06_an_empty_directory_gets_a_new_node_id",
             "h06_identity_by_name",
         ),
-        ("torn_or_rotten::h07_torn_tail_is_cut", "h07_torn_end_is_kept"),
+        ("torn_or_corrupt::h07_torn_tail_is_cut", "h07_torn_end_is_kept"),
         (
-            "torn_or_rotten::h07_rot_below_the_mark_is_not_cut",
+            "torn_or_corrupt::h07_rot_below_the_mark_is_not_cut",
             "h07_rot_is_cut",
         ),
         (
-            "torn_or_rotten::h07_truncated_suffix_stays_dead",
+            "torn_or_corrupt::h07_truncated_suffix_stays_dead",
             "h07_rot_is_cut",
         ),
         (
-            "torn_or_rotten::h07_records_of_an_older_file_in_the_same_place_stay_dead",
+            "torn_or_corrupt::h07_records_of_an_older_file_in_the_same_place_stay_dead",
             "h07_no_generation",
         ),
         (
-            "torn_or_rotten::h07_the_mark_distinguishes_a_corrupt_last_record_from_a_torn_write",
+            "torn_or_corrupt::h07_the_mark_distinguishes_a_corrupt_last_record_from_a_torn_write",
             "h07_no_mark",
         ),
         (
@@ -41,7 +41,7 @@ fn each_planted_bug_of_the_storage_is_caught() {
             "fsync_retried",
         ),
         (
-            "merge::a_trim_survives_a_power_cut_at_any_call",
+            "merge::a_merge_survives_a_power_cut_at_any_call",
             "merge_not_synced",
         ),
         (

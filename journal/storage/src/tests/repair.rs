@@ -5,8 +5,7 @@ use format::{EDITLOG_HEADER_BYTES, EditlogHeader, Kind, Position, RecordHeader};
 use proptest::prelude::*;
 
 fn salvage(node: &Node) -> Result<Salvage, OpenError> {
-    let env = Env::real().with_files(Arc::new(node.files.clone()));
-    Salvage::open(&env, Path::new(DIR), &*node.metadata, &mut |_| {})
+    Salvage::open(&node.env(), Path::new(DIR), &*node.metadata, &mut |_| {})
 }
 
 /// Acts as a peer whose whole log, `peer_log`, is committed. Returns `gap`, adjusted to that log, and the records that fill it. Returns
@@ -29,11 +28,8 @@ fn fetch_from_peer(salvage: &Salvage, mut gap: Gap, peer_log: &[LogRecord]) -> O
         gap = gap.stepped_back(index, term, before);
     }
     let range = |gap: &Gap| gap.first_wanted() as usize..gap.end_wanted(|| peer_log.len() as u64) as usize;
-    if let Some(later) = peer_log
-        .get(range(&gap))?
-        .iter()
-        .find(|r| gap.is_later(r.id.term))
-    {
+    let wanted = peer_log.get(range(&gap))?;
+    if let Some(later) = wanted.iter().find(|r| gap.is_later(r.id.term)) {
         gap = gap.removed_from(later.id.index);
     }
     Some((gap, peer_log.get(range(&gap))?.to_vec()))
@@ -101,9 +97,9 @@ pub(super) fn flip_bit_in_editlog(node: &Node, editlog: u32, byte: u32) {
 
 /// Writes a log of three editlogs with records, a truncation, seals and marks. It ends with a mark.
 pub(super) fn long_log(node: &Node) -> Vec<LogRecord> {
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 12, 900);
-    storage.truncate_after(Some(8), Completion::default().callback());
+    storage.truncate_after(Some(8), ignore_result());
     fill(&storage, 2, 9, 30, 900);
     storage.idle();
     fill(&storage, 2, 30, 32, 900);
@@ -142,7 +138,7 @@ fn corruption_of_any_single_record_is_repaired() {
             fill(&storage, 3, 32, 40, 900);
             let more = read_all(&storage).unwrap();
             drop(storage);
-            assert_same(&read_all(&node.open().unwrap().0).unwrap(), &more, "opened again");
+            assert_same(&read_all(&node.start()).unwrap(), &more, "opened again");
             *kinds.entry(format!("{:?}", header.kind)).or_insert(0) += closed;
         }
     }
@@ -159,11 +155,8 @@ fn corruption_of_any_single_record_is_repaired() {
 fn a_damaged_or_lost_editlog_header_is_rebuilt_from_copies() {
     let template = Node::new(1);
     let want = long_log(&template);
-    let editlogs = record_positions(&template)
-        .iter()
-        .map(|(editlog, ..)| *editlog)
-        .max()
-        .unwrap();
+    let positions = record_positions(&template);
+    let editlogs = positions.iter().map(|(editlog, ..)| *editlog).max().unwrap();
     assert!(editlogs >= 3);
     for editlog in 1..=editlogs {
         let spoil = |byte| move |node: &Node| flip_bit_in_editlog(node, editlog, byte);
@@ -182,7 +175,7 @@ fn a_damaged_or_lost_editlog_header_is_rebuilt_from_copies() {
             let whole = node.bytes(&node.editlog(editlog));
             spoil(&node);
             assert_eq!(salvage(&node).unwrap().spoilt_headers(), [editlog]);
-            let (storage, _) = node.open().unwrap();
+            let storage = node.start();
             assert_same(&read_all(&storage).unwrap(), &want, "told by others");
             assert!(
                 node.bytes(&node.editlog(editlog)) == whole,
@@ -191,7 +184,7 @@ fn a_damaged_or_lost_editlog_header_is_rebuilt_from_copies() {
             fill(&storage, 3, 32, 60, 900);
             let more = read_all(&storage).unwrap();
             drop(storage);
-            assert_same(&read_all(&node.open().unwrap().0).unwrap(), &more, "opened again");
+            assert_same(&read_all(&node.start()).unwrap(), &more, "opened again");
         }
     }
 }
@@ -210,7 +203,7 @@ pub(super) fn patched_node() -> (Node, Vec<LogRecord>) {
 #[test]
 fn an_editlog_that_was_patched_before_it_was_sealed_is_read_without_its_summary() {
     let mut node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 5, 900);
     storage.idle();
     let want = read_all(&storage).unwrap();
@@ -219,18 +212,16 @@ fn an_editlog_that_was_patched_before_it_was_sealed_is_read_without_its_summary(
     flip_bit_in_editlog(&node, editlog, offset + 20);
     assert_eq!(heal(&node, &want), 1);
     // Records in the editlog itself now replace those of the patch.
-    let (storage, _) = node.open().unwrap();
-    storage.truncate_after(None, Completion::default().callback());
+    let storage = node.start();
+    storage.truncate_after(None, ignore_result());
     fill(&storage, 2, 0, 40, 900);
-    let want: Vec<_> = (0..40).map(|i| record(2, i, payload(2, i, 900))).collect();
+    let want: Vec<_> = (0..40).map(|i| sized_record(2, i, 900)).collect();
     assert!(node.editlog_bytes(3).is_some(), "it was sealed");
-    for (key, _) in node.metadata.all() {
-        node.metadata.remove(&key).unwrap();
-    }
+    node.clear_metadata();
     assert_same(&read_all(&storage).unwrap(), &want, "without summaries");
     drop(storage);
     node.metadata = Arc::default();
-    assert_same(&read_all(&node.open().unwrap().0).unwrap(), &want, "opened again");
+    assert_same(&read_all(&node.start()).unwrap(), &want, "opened again");
 }
 
 #[test]
@@ -244,7 +235,7 @@ fn a_patch_that_rots_is_replaced() {
             "byte {byte}"
         );
         assert_eq!(heal(&node, &want), 1);
-        assert_same(&read_all(&node.open().unwrap().0).unwrap(), &want, "healed");
+        assert_same(&read_all(&node.start()).unwrap(), &want, "healed");
     }
 }
 
@@ -286,11 +277,11 @@ fn a_crash_anywhere_in_a_repair_leaves_the_gap_or_the_patch() {
 fn a_later_gap_waits_until_the_earlier_gap_is_closed() {
     // The first gap held the truncation that replaced record 0. The repair must not attribute that truncation to the second gap.
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 1, 0);
-    storage.truncate_after(None, Completion::default().callback());
+    storage.truncate_after(None, ignore_result());
     fill(&storage, 2, 0, 4, 0);
-    storage.truncate_after(Some(0), Completion::default().callback());
+    storage.truncate_after(Some(0), ignore_result());
     fill(&storage, 3, 1, 2, 0);
     storage.idle();
     let want = read_all(&storage).unwrap();
@@ -312,7 +303,7 @@ fn a_later_gap_waits_until_the_earlier_gap_is_closed() {
     assert!(fetch_from_peer(&first_pass, gaps[1], &want).is_none());
     drop(first_pass);
     heal(&node, &want);
-    assert_same(&read_all(&node.open().unwrap().0).unwrap(), &want, "healed");
+    assert_same(&read_all(&node.start()).unwrap(), &want, "healed");
 }
 
 #[test]
@@ -322,12 +313,12 @@ fn rot_that_is_found_by_a_reader_is_repaired_at_the_next_start() {
     let (editlog, offset, header) = record_positions(&node)[4];
     flip_bit_in_editlog(&node, editlog, offset + 70);
     // The start skips the scan, because the editlog has a summary.
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let read = ready(storage.read(header.index, header.index + 1, 1));
     assert_eq!(read, Err(ReadError::Damaged { index: header.index }));
     drop(storage);
     assert_eq!(heal(&node, &want), 1);
-    assert_same(&read_all(&node.open().unwrap().0).unwrap(), &want, "healed");
+    assert_same(&read_all(&node.start()).unwrap(), &want, "healed");
 }
 
 /// Returns the logs that leaders could have had, one per term. Each is a prefix of an earlier log, followed by its own records. For each
@@ -352,7 +343,7 @@ proptest! {
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8), 1..7),
     ) {
         let mut node = Node::new(1);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         let logs = histories(&shape);
         let size = |term: u64, index: u64| if small { 0 } else { ((term * 977 + index * 613) % 2500) as usize };
         let log_record = |term: u64, index: u64| record(term, index, payload(term, index, size(term, index)));
@@ -361,7 +352,7 @@ proptest! {
         let mut switch = |log: &[u64]| {
             let same = node_terms.iter().zip(log).take_while(|(a, b)| a == b).count();
             if same < node_terms.len() && same < log.len() {
-                storage.truncate_after((same as u64).checked_sub(1), Completion::default().callback());
+                storage.truncate_after((same as u64).checked_sub(1), ignore_result());
                 node_terms.truncate(same);
             }
             for term in log.iter().skip(node_terms.len()) {
@@ -392,7 +383,7 @@ proptest! {
             node.files.flip_bit(&node.editlog(*editlog), u64::from(offset + byte), *bit);
         }
         let mut peer_log = want.clone();
-        peer_log.extend((length..60).map(|i| record(9, i, payload(9, i, 300))));
+        peer_log.extend((length..60).map(|i| sized_record(9, i, 300)));
         heal(&node, &peer_log);
         let (storage, recovered) = node.open().unwrap();
         prop_assert_eq!(recovered.truncated_bytes, 0);
@@ -403,6 +394,6 @@ proptest! {
         fill(&storage, 10, next, next + 3, 700);
         let more = read_all(&storage).unwrap();
         drop(storage);
-        assert_same(&read_all(&node.open().unwrap().0).unwrap(), &more, "opened again");
+        assert_same(&read_all(&node.start()).unwrap(), &more, "opened again");
     }
 }

@@ -22,25 +22,20 @@ fn the_scrub_finds_no_damage_after_cuts_and_repairs() {
     let mut node = Node::new(1);
     let want = long_log(&node);
     // Create a torn end, which the next start cuts off.
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     node.files.power_off_after(1);
     storage.append(
-        vec![
-            record(2, 32, payload(2, 32, 3000)),
-            record(2, 33, payload(2, 33, 3000)),
-        ],
-        Completion::default().callback(),
+        vec![sized_record(2, 32, 3000), sized_record(2, 33, 3000)],
+        ignore_result(),
     );
     drop(storage);
-    (0..)
-        .find(|seed| {
-            node.files.power_cut(*seed);
-            node.open()
-                .is_ok_and(|(_, recovered)| recovered.truncated_bytes > 0)
-                || *seed == 50
-        })
-        .unwrap();
-    let (storage, _) = node.open().unwrap();
+    for seed in 0..=50 {
+        node.files.power_cut(seed);
+        if node.open().is_ok_and(|(_, found)| found.truncated_bytes > 0) {
+            break;
+        }
+    }
+    let storage = node.start();
     let kept = read_all(&storage).unwrap();
     assert!(kept.starts_with(&want));
     fill(&storage, 3, kept.len() as u64, 50, 900);
@@ -64,7 +59,7 @@ fn the_scrub_finds_no_damage_after_cuts_and_repairs() {
     flip_bit_in_editlog(&node, seal.0, seal.1 + 20);
     assert_eq!(heal(&node, &want), 2);
     flip_bit_in_editlog(&node, 3, 100);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     assert_eq!(check(&storage).rot, []);
     assert_eq!(*storage.rot().borrow(), None);
 }
@@ -76,7 +71,7 @@ fn any_corrupt_record_is_found_and_repaired_at_the_next_start() {
     for (editlog, offset, header) in record_positions(&template) {
         let node = Node::new(1);
         let want = long_log(&node);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         let byte = if header.payload_bytes > 0 { 70 } else { 20 };
         flip_bit_in_editlog(&node, editlog, offset + byte);
         let rot = Rot {
@@ -87,10 +82,10 @@ fn any_corrupt_record_is_found_and_repaired_at_the_next_start() {
         assert_eq!(check(&storage).rot, std::slice::from_ref(&rot), "{header:?}");
         assert_eq!(*storage.rot().borrow(), Some(rot), "{header:?}");
         // A clean close marks the end. Otherwise damage there would look like a torn write.
-        storage.close(Completion::default().callback());
+        storage.close(ignore_result());
         drop(storage);
         heal(&node, &want);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         assert_eq!(check(&storage).rot, [], "{header:?}");
         let found = read_all(&storage).unwrap();
         assert!(found == want, "{header:?}: {} of {}", found.len(), want.len());
@@ -100,7 +95,7 @@ fn any_corrupt_record_is_found_and_repaired_at_the_next_start() {
 #[test]
 fn the_scrub_checks_durable_records_without_a_mark() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 3, 500);
     let (editlog, offset, _) = record_positions(&node)[2];
     flip_bit_in_editlog(&node, editlog, offset + 70);
@@ -117,7 +112,7 @@ fn the_scrub_checks_durable_records_without_a_mark() {
 #[test]
 fn a_patch_that_rots_is_found() {
     let (node, want) = patched_node();
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let patch = editlog::path_of(Path::new(DIR), editlog::PATCH_BIT | 1);
     node.files.flip_bit(&patch, 4096 + 100, 0);
     let rot = check(&storage).rot;
@@ -129,14 +124,10 @@ fn a_patch_that_rots_is_found() {
 #[test]
 fn h05_a_copy_of_the_vote_that_rots_is_made_again() {
     let node = Node::new(1);
-    let vote = Vote {
-        term: 9,
-        node: 3,
-        committed: true,
-    };
+    let vote = vote_for(3, 9, true);
     for bad in [100, 4096 + 30] {
-        let (storage, _) = node.open().unwrap();
-        storage.save_vote(vote, Completion::default().callback());
+        let storage = node.start();
+        storage.save_vote(vote, ignore_result());
         let path = Path::new(DIR).join("vote");
         let whole = node.bytes(&path);
         node.files.flip_bit(&path, bad, 2);
@@ -168,11 +159,11 @@ fn unreadable_sectors_are_repaired_like_corrupt_bytes() {
             Err(e) => panic!("{e}"),
         }
         while node.open().is_err() {}
-        assert!(read_all(&node.open().unwrap().0).unwrap() == want, "read {nth}");
+        assert!(read_all(&node.start()).unwrap() == want, "read {nth}");
     }
     assert!(repaired > 0);
     // Now make reads fail while the node runs.
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     node.files.fail_nth(Call::Read, 1, Fault::Io);
     let read = ready(storage.read(0, 1, 1)).unwrap();
     assert!(read == want[..1], "what can't be read lies behind it");
@@ -189,10 +180,10 @@ fn the_scrubbing_thread_finds_rot_by_itself_and_ends_with_its_storage() {
     long_log(&node);
     node.options.execution = Execution::Threads;
     node.options.scrub_every = Duration::from_millis(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let (editlog, offset, _) = record_positions(&node)[4];
     flip_bit_in_editlog(&node, editlog, offset + 70);
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = runtime();
     let mut rot = storage.rot();
     runtime.block_on(async {
         assert!(rot.wait_for(Option::is_some).await.is_ok());
@@ -206,7 +197,7 @@ fn the_scrubbing_thread_finds_rot_by_itself_and_ends_with_its_storage() {
 fn operations_after_the_close_complete_with_an_error() {
     let mut node = Node::new(1);
     node.options.execution = Execution::Threads;
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let (tx, rx) = std::sync::mpsc::channel();
     let done = |name: &'static str| {
         let tx = tx.clone();
@@ -214,7 +205,7 @@ fn operations_after_the_close_complete_with_an_error() {
     };
     storage.close(done("close"));
     assert_eq!(rx.recv().unwrap(), ("close", true));
-    storage.append(vec![record(1, 0, payload(1, 0, 9))], done("append"));
+    storage.append(vec![sized_record(1, 0, 9)], done("append"));
     assert_eq!(rx.recv().unwrap(), ("append", false));
     assert!(!storage.check(&mut |_| true).unchecked.is_empty());
 }

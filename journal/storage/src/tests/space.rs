@@ -2,21 +2,21 @@
 
 use super::*;
 use crate::files::spares::Space;
+use redoubt_env::files::{Files, Mode};
 use std::time::Duration;
 
 const EDITLOG: u64 = 16 * 1024;
 
-fn space(node: &Node) -> Space {
-    let files: Arc<dyn redoubt_env::files::Files> = Arc::new(node.files.clone());
-    files.create_dir(Path::new(DIR)).unwrap();
+fn open_space(node: &Node) -> Space {
+    node.files.create_dir(Path::new(DIR)).unwrap();
     let options = Options {
         reserve_bytes: 2 * EDITLOG,
         ..node.options
     };
-    Space::open(&Env::real().with_files(files), Path::new(DIR), &options).unwrap()
+    Space::open(&node.env(), Path::new(DIR), &options).unwrap()
 }
 
-fn free_space_level(space: &Space) -> FreeSpace {
+fn level(space: &Space) -> FreeSpace {
     *space.free_space().borrow()
 }
 
@@ -27,83 +27,61 @@ fn make_all_spares(space: &Space) -> usize {
 #[test]
 fn spares_are_made_until_the_disk_is_full_and_again_when_it_is_not() {
     let node = Node::new(1);
-    let files = || node.files.free_space();
-    let first_space = space(&node);
-    first_space.set_active_free_bytes(EDITLOG);
-    assert_eq!(
-        make_all_spares(&first_space),
-        3,
-        "the next segment, and two of reserve"
-    );
+    let free = || node.files.free_space();
+    let space = open_space(&node);
+    space.set_active_free_bytes(EDITLOG);
+    assert_eq!(make_all_spares(&space), 3, "the next segment, and two of reserve");
     // Other programs take all free space.
     node.files.set_capacity(Some(0));
     assert_eq!(
-        (
-            files(),
-            make_all_spares(&first_space),
-            free_space_level(&first_space)
-        ),
+        (free(), make_all_spares(&space), level(&space)),
         (0, 0, FreeSpace::Plenty),
         "nothing is missing"
     );
-    let taken = first_space.take().unwrap();
+    let taken = space.take().unwrap();
     assert_eq!(
-        free_space_level(&first_space),
+        level(&space),
         FreeSpace::Plenty,
         "another may be made in a moment"
     );
-    assert_eq!(
-        (make_all_spares(&first_space), free_space_level(&first_space)),
-        (0, FreeSpace::Low)
-    );
-    first_space.set_active_free_bytes(0);
-    assert_eq!(
-        free_space_level(&first_space),
-        FreeSpace::Low,
-        "the reserve is whole"
-    );
-    first_space.take().unwrap();
-    first_space.set_active_free_bytes(EDITLOG);
-    assert_eq!(free_space_level(&first_space), FreeSpace::Low);
-    first_space.take().unwrap();
-    first_space.set_active_free_bytes(EDITLOG / 2);
-    assert_eq!(free_space_level(&first_space), FreeSpace::None);
-    assert_eq!(first_space.take(), None);
+    assert_eq!((make_all_spares(&space), level(&space)), (0, FreeSpace::Low));
+    space.set_active_free_bytes(0);
+    assert_eq!(level(&space), FreeSpace::Low, "the reserve is whole");
+    space.take().unwrap();
+    space.set_active_free_bytes(EDITLOG);
+    assert_eq!(level(&space), FreeSpace::Low);
+    space.take().unwrap();
+    space.set_active_free_bytes(EDITLOG / 2);
+    assert_eq!(level(&space), FreeSpace::None);
+    assert_eq!(space.take(), None);
     node.files.set_capacity(None);
-    assert_eq!(
-        (make_all_spares(&first_space), free_space_level(&first_space)),
-        (3, FreeSpace::Plenty)
-    );
+    assert_eq!((make_all_spares(&space), level(&space)), (3, FreeSpace::Plenty));
     assert_eq!(taken.filled, 0);
 }
 
 #[test]
 fn spares_are_taken_over_at_the_next_opening_unless_they_have_the_wrong_size() {
     let node = Node::new(1);
-    let first_space = space(&node);
-    make_all_spares(&first_space);
-    let second_space = space(&node);
-    assert_eq!(make_all_spares(&second_space), 0);
-    let file = redoubt_env::files::Files::open(
-        &node.files,
-        &second_space.take().unwrap().path,
-        redoubt_env::files::Mode::Write,
-    );
+    let space = open_space(&node);
+    make_all_spares(&space);
+    let reopened = open_space(&node);
+    assert_eq!(make_all_spares(&reopened), 0);
+    let file = node.files.open(&reopened.take().unwrap().path, Mode::Write);
     file.unwrap().set_len(EDITLOG + 1).unwrap();
-    assert_eq!(make_all_spares(&space(&node)), 1);
+    assert_eq!(make_all_spares(&open_space(&node)), 1);
 }
 
 #[test]
 fn the_next_spare_is_zeroed_shortly_before_it_is_needed() {
     let node = Node::new(1);
-    let first_space = space(&node);
-    first_space.set_active_free_bytes(EDITLOG);
-    make_all_spares(&first_space);
-    assert_eq!(first_space.take().unwrap().filled, 0);
-    make_all_spares(&first_space);
-    first_space.set_active_free_bytes(EDITLOG / 4);
-    make_all_spares(&first_space);
-    assert_eq!(first_space.take().unwrap().filled, EDITLOG);
+    let space = open_space(&node);
+    space.set_active_free_bytes(EDITLOG);
+    make_all_spares(&space);
+    assert_eq!(space.take().unwrap().filled, 0);
+    make_all_spares(&space);
+    space.set_active_free_bytes(EDITLOG / 4);
+    make_all_spares(&space);
+    assert_eq!(space.take().unwrap().filled, EDITLOG);
 }
 
 /// Appends until the disk is full and the log's space has dropped to `until`. Returns the next index. On a busy machine, the log may use
@@ -111,7 +89,6 @@ fn the_next_spare_is_zeroed_shortly_before_it_is_needed() {
 fn fill_up(node: &Node, storage: &Storage, from: u64, until: FreeSpace) -> u64 {
     let is_full = || node.files.free_space() < EDITLOG + 8192;
     let mut next = from;
-    let (tx, rx) = std::sync::mpsc::channel();
     loop {
         if *storage.space().borrow() >= until {
             if is_full() {
@@ -120,19 +97,15 @@ fn fill_up(node: &Node, storage: &Storage, from: u64, until: FreeSpace) -> u64 {
             std::thread::yield_now();
             continue;
         }
-        let tx = tx.clone();
-        let done = Box::new(move |result: io::Result<()>| tx.send(result).unwrap());
-        storage.append(vec![record(1, next, payload(1, next, 1000))], done);
-        rx.recv().unwrap().expect("there is room for what is asked");
+        let records = vec![sized_record(1, next, 1000)];
+        wait_for(|done| storage.append(records, done)).expect("there is room for what is asked");
         next += 1;
         assert!(next < from + 10_000, "the disk is never full");
     }
 }
 
 fn close(storage: Storage) {
-    let (tx, rx) = std::sync::mpsc::channel();
-    storage.close(Box::new(move |result| tx.send(result).unwrap()));
-    rx.recv().unwrap().unwrap();
+    wait_for(|done| storage.close(done)).unwrap();
 }
 
 #[test]
@@ -141,7 +114,7 @@ fn h04_no_write_fails_on_a_full_disk_and_appends_resume_later() {
     node.options.execution = Execution::Threads;
     node.options.reserve_bytes = 4 * EDITLOG;
     node.files.set_capacity(Some(40 * EDITLOG));
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let low = fill_up(&node, &storage, 0, FreeSpace::Low);
     let none = fill_up(&node, &storage, low, FreeSpace::None);
     let between = (none - low) * 1000;
@@ -152,51 +125,32 @@ fn h04_no_write_fails_on_a_full_disk_and_appends_resume_later() {
     assert!(storage.failed().borrow().is_none());
     close(storage);
     // The storage starts, serves reads and votes on a full disk.
-    let (storage, _) = node.open().unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let mut free_space_level = storage.space();
-        assert!(
-            free_space_level
-                .wait_for(|r| *r != FreeSpace::Plenty)
-                .await
-                .is_ok()
-        );
-        let read = storage.read(0, 1, 1).await.unwrap();
-        assert_eq!(read[0].payload, payload(1, 0, 1000));
-    });
+    let storage = node.start();
+    let runtime = runtime();
+    let mut level = storage.space();
+    assert!(
+        runtime
+            .block_on(level.wait_for(|r| *r != FreeSpace::Plenty))
+            .is_ok()
+    );
+    let read = runtime.block_on(storage.read(0, 1, 1)).unwrap();
+    assert_eq!(read[0].payload, payload(1, 0, 1000));
     let (tx, rx) = std::sync::mpsc::channel();
-    let vote = Vote {
-        term: 3,
-        node: 1,
-        committed: false,
-    };
+    let vote = vote_for(1, 3, false);
     storage.save_vote(vote, Box::new(move |result| tx.send(result).unwrap()));
     rx.recv_timeout(Duration::from_secs(10)).unwrap().unwrap();
     node.files.set_capacity(None);
-    runtime.block_on(async {
-        let mut free_space_level = storage.space();
-        assert!(
-            free_space_level
-                .wait_for(|r| *r == FreeSpace::Plenty)
-                .await
-                .is_ok()
-        );
-    });
+    assert!(
+        runtime
+            .block_on(level.wait_for(|r| *r == FreeSpace::Plenty))
+            .is_ok()
+    );
     for i in none..none + 100 {
-        let (tx, rx) = std::sync::mpsc::channel();
-        storage.append(
-            vec![record(1, i, payload(1, i, 1000))],
-            Box::new(move |result| tx.send(result).unwrap()),
-        );
-        rx.recv().unwrap().unwrap();
+        wait_for(|done| storage.append(vec![sized_record(1, i, 1000)], done)).unwrap();
     }
     close(storage);
     node.options.execution = Execution::Immediate;
-    let log = read_all(&node.open().unwrap().0).unwrap();
+    let log = read_all(&node.start()).unwrap();
     assert_eq!(log.len() as u64, none + 100);
     assert!(log.iter().all(|r| r.payload == payload(1, r.id.index, 1000)));
 }

@@ -9,23 +9,22 @@ fn headers(node: &Node, editlog: u32) -> Vec<(u32, RecordHeader)> {
     let bytes = node.bytes(&node.editlog(editlog));
     let (header, _) = EditlogHeader::decode(&bytes[..EDITLOG_HEADER_BYTES as usize]).unwrap();
     let at = |offset| Position { editlog, offset };
-    (EDITLOG_HEADER_BYTES..bytes.len() as u32)
-        .filter_map(|o| {
-            Some((
-                o,
-                RecordHeader::decode(&bytes[o as usize..], header.generation, at(o))?.0,
-            ))
-        })
-        .collect()
+    let decode = |o: u32| RecordHeader::decode(&bytes[o as usize..], header.generation, at(o));
+    let offsets = EDITLOG_HEADER_BYTES..bytes.len() as u32;
+    offsets.filter_map(|o| Some((o, decode(o)?.0))).collect()
+}
+
+/// Returns the offset of the first record that `is_wanted` accepts.
+fn find_record(node: &Node, editlog: u32, is_wanted: impl Fn(&RecordHeader) -> bool) -> Option<u32> {
+    let found = headers(node, editlog).into_iter().find(|(_, h)| is_wanted(h));
+    found.map(|(offset, _)| offset)
 }
 
 fn offset_of(node: &Node, editlog: u32, index: u64) -> u32 {
-    let is_wanted = |h: &RecordHeader| matches!(h.kind, Kind::Log(_)) && h.index == index;
-    headers(node, editlog)
-        .into_iter()
-        .find(|(_, h)| is_wanted(h))
-        .unwrap()
-        .0
+    find_record(node, editlog, |h| {
+        matches!(h.kind, Kind::Log(_)) && h.index == index
+    })
+    .unwrap()
 }
 
 /// Overwrites a sector with zeros, as if it had never reached the disk.
@@ -46,12 +45,9 @@ fn h07_torn_tail_is_cut() {
     // One batch has eight records of 600 bytes. One of its sectors is lost, and the later sectors survive.
     for lost in 3..8 {
         let node = Node::new(1);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         fill(&storage, 1, 0, 3, 600);
-        append(
-            &storage,
-            (3..11).map(|i| record(1, i, payload(1, i, 600))).collect(),
-        );
+        append(&storage, (3..11).map(|i| sized_record(1, i, 600)).collect());
         drop(storage);
         lose_sector(&node, 1, offset_of(&node, 1, lost) + 512);
         let (storage, recovered) = node.open().unwrap();
@@ -79,7 +75,7 @@ fn h07_torn_tail_is_cut() {
 fn h07_rot_below_the_mark_is_not_cut() {
     for marked in [true, false] {
         let node = Node::new(1);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         fill(&storage, 1, 0, 6, 100);
         if marked {
             storage.idle();
@@ -87,7 +83,7 @@ fn h07_rot_below_the_mark_is_not_cut() {
         drop(storage);
         let before = node.files.clone();
         let offset = offset_of(&node, 1, 4);
-        node.files.flip_bit(&node.editlog(1), u64::from(offset) + 70, 2);
+        node.flip_bit(1, offset + 70, 2);
         // Even without the idle mark, the batch of record 5 states that record 4 was durable.
         let Err(OpenError::Rot {
             segment: editlog,
@@ -104,7 +100,7 @@ fn h07_rot_below_the_mark_is_not_cut() {
             before.contents(&node.editlog(1)).unwrap(),
             "nothing is changed"
         );
-        node.files.flip_bit(&node.editlog(1), u64::from(offset) + 70, 2);
+        node.flip_bit(1, offset + 70, 2);
         assert_eq!(last_index(&node.open().unwrap().1), Some(5), "restored");
     }
 }
@@ -112,23 +108,22 @@ fn h07_rot_below_the_mark_is_not_cut() {
 #[test]
 fn h07_the_mark_distinguishes_a_corrupt_last_record_from_a_torn_write() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 6, 100);
     let end_file = Path::new(DIR).join(log_end::END);
     let earlier = node.bytes(&end_file);
     storage.idle();
     drop(storage);
-    // Restore the older file `log_end`, so that only the mark is evidence. This state can occur, because the mark is written before that file.
+    // Restore the older file `end`, so that only the mark is evidence. This can occur, because the mark is written first.
     node.files.put(&end_file, &earlier);
-    node.files
-        .flip_bit(&node.editlog(1), u64::from(offset_of(&node, 1, 5)) + 70, 2);
+    node.flip_bit(1, offset_of(&node, 1, 5) + 70, 2);
     assert!(matches!(node.open(), Err(OpenError::Rot { index: 5, .. })));
 }
 
 #[test]
 fn h07_a_corrupt_last_batch_and_mark_look_torn_without_the_end_file() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 6, 100);
     let end_file = Path::new(DIR).join(log_end::END);
     let earlier = node.bytes(&end_file);
@@ -136,13 +131,9 @@ fn h07_a_corrupt_last_batch_and_mark_look_torn_without_the_end_file() {
     drop(storage);
     let quiet = node.bytes(&end_file);
     assert_ne!(quiet, earlier);
-    let (mark, _) = headers(&node, 1)
-        .into_iter()
-        .find(|(_, h)| h.kind == Kind::Mark)
-        .unwrap();
-    node.files
-        .flip_bit(&node.editlog(1), u64::from(offset_of(&node, 1, 5)) + 70, 2);
-    node.files.flip_bit(&node.editlog(1), u64::from(mark) + 20, 2);
+    let mark = find_record(&node, 1, |h| h.kind == Kind::Mark).unwrap();
+    node.flip_bit(1, offset_of(&node, 1, 5) + 70, 2);
+    node.flip_bit(1, mark + 20, 2);
     assert!(
         matches!(node.open(), Err(OpenError::Rot { index: 5, .. })),
         "the file beside the log tells"
@@ -157,13 +148,10 @@ fn h07_an_unused_editlogs_header_proves_earlier_records_durable() {
     // The process crashes after it creates the next editlog and before the seal. Then the last record is corrupted. Nothing in its own file
     // shows that it was durable, but the unused editlog's header does.
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 7, 1600);
     node.files.power_off_after(7);
-    storage.append(
-        vec![record(1, 7, payload(1, 7, 1600))],
-        Completion::default().callback(),
-    );
+    storage.append(vec![sized_record(1, 7, 1600)], ignore_result());
     drop(storage);
     node.files.kill();
     assert!(node.files.contents(&node.editlog(2)).is_some());
@@ -179,7 +167,7 @@ fn h07_an_unused_editlogs_header_proves_earlier_records_durable() {
 #[test]
 fn h07_truncated_suffix_stays_dead() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 30, 900);
     let completion = Completion::default();
     storage.truncate_after(Some(4), completion.callback());
@@ -191,28 +179,16 @@ fn h07_truncated_suffix_stays_dead() {
     fill(&storage, 2, 5, 7, 100);
     storage.idle();
     drop(storage);
-    for (key, _) in node.metadata.all() {
-        node.metadata.remove(&key).unwrap();
-    }
+    node.clear_metadata();
     let (storage, recovered) = node.open().unwrap();
     assert_eq!(recovered.last, Some(record(2, 6, "").id));
-    assert_eq!(
-        read_all(&storage)
-            .unwrap()
-            .iter()
-            .map(|r| r.id.term)
-            .collect::<Vec<_>>(),
-        [1, 1, 1, 1, 1, 2, 2]
-    );
+    let terms: Vec<_> = read_all(&storage).unwrap().iter().map(|r| r.id.term).collect();
+    assert_eq!(terms, [1, 1, 1, 1, 1, 2, 2]);
     drop(storage);
     // Damage to the truncation record does not bring the old records back either.
-    let found = (1..9).flat_map(|s| headers(&node, s).into_iter().map(move |(o, h)| (s, o, h)));
-    let (editlog, offset, _) = found
-        .into_iter()
-        .find(|(_, _, h)| h.kind == Kind::Truncate)
-        .unwrap();
-    node.files
-        .flip_bit(&node.editlog(editlog), u64::from(offset) + 33, 0);
+    let truncation_in = |n| Some((n, find_record(&node, n, |h| h.kind == Kind::Truncate)?));
+    let (editlog, offset) = (1..9).find_map(truncation_in).unwrap();
+    node.flip_bit(editlog, offset + 33, 0);
     assert!(matches!(node.open(), Err(OpenError::Rot { index: 5, .. })));
 }
 
@@ -220,13 +196,13 @@ fn h07_truncated_suffix_stays_dead() {
 fn h07_records_of_an_older_file_in_the_same_place_stay_dead() {
     // Imitate a recycled file: a new header, followed by the old file's records.
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 9, 100);
     storage.idle();
     drop(storage);
     let old = node.bytes(&node.editlog(1));
     let fresh = Node::new(2);
-    let (storage, _) = fresh.open().unwrap();
+    let storage = fresh.start();
     drop(storage);
     let path = fresh.editlog(1);
     let mut mixed = fresh.bytes(&path);
@@ -244,15 +220,14 @@ fn h07_records_of_an_older_file_in_the_same_place_stay_dead() {
 #[test]
 fn a_damaged_record_is_never_handed_out() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     fill(&storage, 1, 0, 40, 1500);
     drop(storage);
     let (editlog, index) = (2, headers(&node, 2)[3].1.index);
     let payload_at = offset_of(&node, editlog, index) + RECORD_HEADER_BYTES;
-    node.files
-        .flip_bit(&node.editlog(editlog), u64::from(payload_at) + 700, 5);
+    node.flip_bit(editlog, payload_at + 700, 5);
     // The start skips the sealed editlog because of its summary, so only a read finds the corruption.
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let before = ready(storage.read(0, 40, u64::MAX)).unwrap();
     assert_eq!(
         before.len() as u64,
@@ -305,11 +280,11 @@ fn a_crash_anywhere_in_a_roll_loses_nothing() {
     for calls in 0..14 {
         for seed in 0..30 {
             let node = Node::new(seed);
-            let (storage, _) = node.open().unwrap();
+            let storage = node.start();
             fill(&storage, 1, 0, 7, 1600);
             node.files.power_off_after(calls);
             let completion = Completion::default();
-            storage.append(vec![record(1, 7, payload(1, 7, 1600))], completion.callback());
+            storage.append(vec![sized_record(1, 7, 1600)], completion.callback());
             let acked = completion.is_ok();
             drop(storage);
             if seed % 2 == 0 {
@@ -330,7 +305,7 @@ fn a_crash_anywhere_in_a_roll_loses_nothing() {
             fill(&storage, 2, last + 1, 20, 1600);
             let all = read_all(&storage).unwrap();
             drop(storage);
-            assert_eq!(read_all(&node.open().unwrap().0).unwrap(), all);
+            assert_eq!(read_all(&node.start()).unwrap(), all);
             rolled += u64::from(acked);
         }
     }
@@ -348,12 +323,12 @@ proptest! {
         summaries: bool,
     ) {
         let mut node = Node::new(1);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         for (i, size) in (0..).zip(&sizes) {
-            append(&storage, vec![record(1, i, payload(1, i, *size))]);
+            append(&storage, vec![sized_record(1, i, *size)]);
         }
         if cut < sizes.len() as u64 {
-            storage.truncate_after(Some(cut), Completion::default().callback());
+            storage.truncate_after(Some(cut), ignore_result());
             fill(&storage, 2, cut + 1, cut + 3, 300);
         }
         storage.idle();

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 /// Writes a log of `editlogs` editlogs.
 fn log(node: &Node, editlogs: u32) -> (Storage, Vec<LogRecord>) {
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     let mut index = 0;
     while node.editlog_bytes(editlogs).is_none() {
         fill(&storage, 1 + index / 30, index, index + 1, 900);
@@ -84,13 +84,9 @@ fn a_trim_removes_only_earlier_records_and_survives_a_restart() {
 fn a_log_trimmed_beyond_its_end_continues_after_the_trim() {
     for records in [0, 5, 40] {
         let node = Node::new(2);
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         fill(&storage, 1, 0, records, 900);
-        let last = LogId {
-            term: 7,
-            leader: 0,
-            index: 100,
-        };
+        let last = LogId::new(7, 0, 100);
         assert!(trim(&storage, last, b"theirs").is_ok());
         assert_eq!(
             (storage.first_index(), storage.last_log_id()),
@@ -107,7 +103,7 @@ fn a_log_trimmed_beyond_its_end_continues_after_the_trim() {
         assert_eq!((now[0].id.index, now.len()), (101, 39));
         drop(storage);
         node.files.kill();
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         assert!(read_all(&storage).unwrap() == now);
         assert_eq!(
             node.paths("editlog-0000000001"),
@@ -179,7 +175,7 @@ fn a_trimmed_log_is_repaired_without_its_trimmed_records() {
             }
             Err(e) => panic!("{editlog} at {offset}: {e}"),
         }
-        let (storage, _) = node.open().unwrap();
+        let storage = node.start();
         assert!(read_all(&storage).unwrap() == all[first as usize..]);
     }
 }
@@ -220,10 +216,7 @@ fn a_trim_survives_a_power_cut_at_any_call() {
 
 /// Returns a history with several trims: at the start of a file and within one, with and without merged files, and of the whole log.
 fn history() -> Vec<Action> {
-    let grow = Action::Append {
-        sizes: vec![700, 3000, 2000, 3000],
-        new_term: false,
-    };
+    let grow = Action::append(&[700, 3000, 2000, 3000], false);
     let trim = |upto, at_a_file| {
         [
             Action::Commit { upto: 16 },
@@ -232,23 +225,10 @@ fn history() -> Vec<Action> {
             Action::RemoveTrimmed,
         ]
     };
-    let mut history = vec![
-        grow.clone(),
-        Action::ProcessBatch,
-        grow.clone(),
-        Action::ProcessBatch,
-        grow.clone(),
-        Action::ProcessBatch,
-    ];
+    let batch = [grow.clone(), Action::ProcessBatch];
+    let mut history = [&batch[..]; 3].concat();
     history.extend(trim(8, true));
-    history.extend([
-        grow.clone(),
-        Action::ProcessBatch,
-        Action::Merge,
-        grow.clone(),
-        Action::ProcessBatch,
-        Action::Kill,
-    ]);
+    history.extend([&batch[..], &[Action::Merge], &batch, &[Action::Kill]].concat());
     history.extend(trim(9, false));
     history.extend([Action::Read, Action::Kill, grow, Action::ProcessBatch]);
     history.extend(trim(16, false));
@@ -302,7 +282,7 @@ fn a_trim_during_a_merge_of_merged_files_is_no_corruption() {
     let mut node = Node::new(1);
     node.options.merge_at_files = 2;
     let (storage, all) = log(&node, 3);
-    node.merge_all(&storage);
+    merge_all(&storage);
     let mut end = all.len() as u64;
     while node.editlog_bytes(5).is_none() {
         fill(&storage, 9, end, end + 1, 900);

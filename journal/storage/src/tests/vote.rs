@@ -26,7 +26,7 @@ fn h05_rot_of_the_newer_slot() {
     for slot in 0..2 {
         for term in [9, 10] {
             let node = Node::new(1);
-            let (storage, _) = node.open().unwrap();
+            let storage = node.start();
             (1..=term).for_each(|t| assert!(save(&storage, t)));
             drop(storage);
             node.files.flip_bit(&path(), slot * 4096 + 30, 3);
@@ -52,7 +52,7 @@ fn h05_crash_between_the_votes_slots() {
     for calls in 0..6 {
         for seed in 0..30 {
             let node = Node::new(seed);
-            let (storage, _) = node.open().unwrap();
+            let storage = node.start();
             assert!(save(&storage, 8));
             node.files.power_off_after(calls);
             let is_acknowledged = save(&storage, 9);
@@ -80,7 +80,7 @@ fn h05_power_cut_while_the_vote_of_a_killed_process_is_copied() {
     for calls in 0..6 {
         for seed in 0..200 {
             let node = Node::new(seed);
-            let (storage, _) = node.open().unwrap();
+            let storage = node.start();
             assert!(save(&storage, 8));
             // The vote is written, but neither synced nor acknowledged.
             node.files.power_off_after(1);
@@ -102,7 +102,7 @@ fn h05_power_cut_while_the_vote_of_a_killed_process_is_copied() {
 #[test]
 fn two_rotten_slots_are_refused() {
     let node = Node::new(1);
-    let (storage, _) = node.open().unwrap();
+    let storage = node.start();
     assert!(save(&storage, 8));
     drop(storage);
     node.files.flip_bit(&path(), 20, 0);

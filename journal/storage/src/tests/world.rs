@@ -211,8 +211,8 @@ impl Simulation {
         }
         check!(!faults.is_empty() || self.full, "it failed for no reason");
         self.check_refuses_operations()?;
-        // A failed sync leaves pages that read as written but are not on disk (docs/internals/disk-format.md, "What remains"). Cut the power in that
-        // case. Otherwise the next process could read data that a later power cut loses.
+        // A failed sync leaves pages that read as written but are not on disk (docs/internals/disk-format.md, "What remains"). Cut the
+        // power in that case. Otherwise the next process could read data that a later power cut loses.
         let kill = self.kill_when_failed && !has_failed_sync(&faults);
         self.restart_disk(kill)?;
         self.crash()
@@ -235,10 +235,7 @@ impl Simulation {
     fn check_refuses_operations(&mut self) -> Check {
         self.collect_completions()?;
         let acked = self.acked_steps;
-        self.act(&Action::Append {
-            sizes: vec![10],
-            new_term: false,
-        })?;
+        self.act(&Action::append(&[10], false))?;
         self.act(&Action::Vote)?;
         self.act(&Action::Identity)?;
         self.act(&Action::Truncate { keep: 15 })?;

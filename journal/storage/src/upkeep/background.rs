@@ -50,7 +50,7 @@ fn scrub(core: &WriteQueue) -> Scrub {
         files: core.files.clone(),
         dir: core.dir.clone(),
         shared: core.shared.clone(),
-        known_damage: core.known_damage.clone(),
+        patches: core.patches.clone(),
     }
 }
 
@@ -115,11 +115,8 @@ fn make_spare_step(core: &WriteQueue) -> Option<Duration> {
 
 /// Rereads all files.
 fn scrub_step(core: &WriteQueue) -> Option<Duration> {
-    let checked = check(
-        core,
-        &mut throttle(core, core.options.scrub_bytes_per_second),
-        || {},
-    );
+    let mut throttle = throttle(core, core.options.scrub_bytes_per_second);
+    let checked = check(core, &mut throttle, || {});
     for why in &checked.unchecked {
         tracing::warn!("could not be checked: {why}");
     }

@@ -38,6 +38,12 @@ pub(crate) struct SealedFile {
     bytes: u64,
 }
 
+impl SealedFile {
+    const fn new(first: u32, last: u32, bytes: u64) -> Self {
+        SealedFile { first, last, bytes }
+    }
+}
+
 /// Chooses adjacent `sealed_files` to merge into one file. They are given in log order. Returns the first and the last editlog.
 ///
 /// A merged file waits for neighbours of similar size: the largest input may be at most two thirds of the total. A byte is therefore copied
@@ -139,18 +145,21 @@ impl Merge<'_> {
                 .transpose()?;
         }
         result?;
+        let replaced: BTreeSet<_> = sources.iter().map(|location| &location.path).collect();
         Ok(Merging::Done {
-            files: sources
-                .iter()
-                .map(|location| &location.path)
-                .collect::<BTreeSet<_>>()
-                .len(),
+            files: replaced.len(),
             bytes: merged.file_bytes(),
         })
     }
 
     fn check_may_merge(&self) -> Result<(), MergeError> {
         merge_blocker(self.core).map_or(Ok(()), |why| Err(MergeError::NotNow(why)))
+    }
+
+    /// Changes the directory under its lock. Fails if the storage has ended.
+    fn with_dir_lock<T>(&self, change: impl FnOnce() -> Result<T, MergeError>) -> Result<T, MergeError> {
+        let result = self.core.dir_lock.run_if_locked(change);
+        result.ok_or_else(MergeError::ended)?
     }
 
     /// Reports progress of `bytes`. Fails if the merge must stop.
@@ -170,26 +179,15 @@ impl Merge<'_> {
             let (merged_location, bytes) = (shared.layout.merged.get(&number), u64::from(end));
             match sealed_files.last_mut() {
                 Some((sealed_file, Some(location)))
-                    if merged_location
-                        .is_some_and(|merged_location| merged_location.path == location.path) =>
+                    if merged_location.is_some_and(|m| m.path == location.path) =>
                 {
                     sealed_file.last = number;
                     sealed_file.bytes += bytes;
                 }
-                _ => sealed_files.push((
-                    SealedFile {
-                        first: number,
-                        last: number,
-                        bytes,
-                    },
-                    merged_location,
-                )),
+                _ => sealed_files.push((SealedFile::new(number, number, bytes), merged_location)),
             }
         }
-        sealed_files
-            .into_iter()
-            .map(|(sealed_file, _)| sealed_file)
-            .collect()
+        sealed_files.into_iter().map(|(file, _)| file).collect()
     }
 
     /// Returns the table of the new merged file, and the current location of each editlog.
@@ -203,7 +201,7 @@ impl Merge<'_> {
             let (header, header_crc) = self
                 .scrub
                 .header_of(number)
-                .map_err(|check_error| self.to_merge_error(check_error, number))?
+                .map_err(|e| self.to_merge_error(e, number))?
                 .ok_or_else(rot)?;
             let end = lock(&self.scrub.shared).layout.ends.get(&number).copied();
             let bytes = end.filter(|end| *end >= EDITLOG_HEADER_BYTES).ok_or_else(rot)?;
@@ -219,8 +217,8 @@ impl Merge<'_> {
         Ok((merged, sources))
     }
 
-    fn to_merge_error(&self, check_error: CheckError, number: u32) -> MergeError {
-        match check_error {
+    fn to_merge_error(&self, e: CheckError, number: u32) -> MergeError {
+        match e {
             _ if self.scrub.is_trimmed(number) => MergeError::trimmed(),
             CheckError::Rot(offset) => MergeError::Rot(Rot::at(&self.scrub.location(number), number, offset)),
             CheckError::Io(e) => MergeError::NotNow(format!("segment {number} can't be read: {e}")),
@@ -240,15 +238,10 @@ impl Merge<'_> {
         // These errors are not fatal, because nothing depends on the file yet.
         let refused = |e: io::Error| MergeError::NotNow(format!("{} can't be made: {e}", path.display()));
         // Like every change of the directory, this needs the lock, because the directory may have another owner by now.
-        let create = || {
+        let new = self.with_dir_lock(|| {
             editlog::remove(&*files, temp_path)?;
             files.open(temp_path, Mode::CreateNew).map_err(refused)
-        };
-        let new = self
-            .core
-            .dir_lock
-            .run_if_locked(create)
-            .ok_or_else(MergeError::ended)??;
+        })?;
         set_aside(&*files, &dir, &*new, merged.file_bytes()).map_err(refused)?;
         new.write_at(&[IoSlice::new(&merged.encode())], 0)
             .map_err(Failure::new("write", path))?;
@@ -265,15 +258,12 @@ impl Merge<'_> {
             }
         }
         self.check_may_merge()?;
-        self.core
-            .dir_lock
-            .run_if_locked(|| {
-                if self.scrub.is_trimmed(merged.range().0) {
-                    return Err(MergeError::trimmed());
-                }
-                Ok(self.publish(merged, sources, path, temp_path)?)
-            })
-            .ok_or_else(MergeError::ended)?
+        self.with_dir_lock(|| {
+            if self.scrub.is_trimmed(merged.range().0) {
+                return Err(MergeError::trimmed());
+            }
+            Ok(self.publish(merged, sources, path, temp_path)?)
+        })
     }
 
     /// Copies one editlog, with zeros for unreadable bytes. The later check finds out whether a repair has already replaced those bytes.
@@ -306,11 +296,11 @@ impl Merge<'_> {
     }
 
     fn read_error(&self, e: io::Error, number: u32) -> MergeError {
-        let check_error = match ReadStop::from(e) {
+        let e = match ReadStop::from(e) {
             ReadStop::Damaged => CheckError::Rot(0),
             ReadStop::Io(e) => CheckError::Io(e),
         };
-        self.to_merge_error(check_error, number)
+        self.to_merge_error(e, number)
     }
 
     /// Checks the copy of an editlog like any other editlog, with its patches applied.
@@ -319,14 +309,10 @@ impl Merge<'_> {
         let generation = |number| lock(&self.scrub.shared).generations.get(&number).copied();
         let next = generation(number + 1).map(|generation| (number + 1, generation));
         let generation = generation(number).unwrap_or(member.header.generation);
-        let Merge {
-            core,
-            scrub,
-            on_progress,
-        } = self;
-        let checked = scrub.check_file(copy, number, generation, next, None, &mut |bytes| {
-            merge_blocker(core).is_none() && on_progress(bytes)
-        });
+        let mut may_continue = |bytes| merge_blocker(self.core).is_none() && (self.on_progress)(bytes);
+        let checked = self
+            .scrub
+            .check_file(copy, number, generation, next, None, &mut may_continue);
         self.check_may_merge()?;
         match checked {
             Ok(()) => Ok(()),
@@ -335,13 +321,11 @@ impl Merge<'_> {
                 let source = self.scrub.open(number).map_err(|e| self.read_error(e, number))?;
                 self.scrub
                     .check_file(source, number, generation, next, None, self.on_progress)
-                    .map_err(|check_error| self.to_merge_error(check_error, number))?;
-                let path = path.display();
-                Err(MergeError::NotNow(format!(
-                    "{path} is not what was written to it"
-                )))
+                    .map_err(|e| self.to_merge_error(e, number))?;
+                let why = format!("{} is not what was written to it", path.display());
+                Err(MergeError::NotNow(why))
             }
-            Err(check_error) => Err(self.to_merge_error(check_error, number)),
+            Err(e) => Err(self.to_merge_error(e, number)),
         }
     }
 
@@ -356,9 +340,7 @@ impl Merge<'_> {
         path: &Path,
         temp_path: &Path,
     ) -> Result<(), Failure> {
-        let Scrub {
-            shared, dir, files, ..
-        } = &self.scrub;
+        let (shared, dir, files) = (&self.scrub.shared, &self.scrub.dir, &self.scrub.files);
         let sync = || files.sync_dir(dir).map_err(Failure::new(SYNC, dir));
         let named = files
             .rename(temp_path, path)
@@ -369,18 +351,13 @@ impl Merge<'_> {
             // On a full disk, remove the new files again. Keep them if the merged file replaced an input of the same name.
             if failure.is_out_of_space() && sources.iter().all(|location| *location.path != *path) {
                 merged::remove(&**files, dir, merged.range())?;
-                editlog::remove(
-                    &**files,
-                    &merged::contents_path(dir, merged.range()).with_extension("new"),
-                )?;
+                let contents = merged::contents_path(dir, merged.range());
+                editlog::remove(&**files, &contents.with_extension("new"))?;
             }
             return Err(failure);
         }
         lock(shared).layout.record_merge(dir, merged);
-        let replaced = merged
-            .numbers()
-            .zip(sources)
-            .map(|(number, location)| (&location.path, number));
+        let replaced = sources.iter().map(|source| &source.path).zip(merged.numbers());
         let mut recycled = None;
         for (old, number) in BTreeMap::from_iter(replaced) {
             match self.remove_or_recycle(old, number, recycled.is_none()) {
@@ -423,11 +400,8 @@ impl Merge<'_> {
                 return Ok(None);
             }
             let may_recycle = recycled.is_none();
-            let disposed = self
-                .core
-                .dir_lock
-                .run_if_locked(|| self.remove_or_recycle(path, *number, may_recycle));
-            match disposed {
+            let dispose = || self.remove_or_recycle(path, *number, may_recycle);
+            match self.core.dir_lock.run_if_locked(dispose) {
                 None => return Ok(None),
                 Some(disposed) => recycled = recycled.or(disposed?),
             }
@@ -450,22 +424,13 @@ impl Merge<'_> {
     /// Removes the file that held editlog `number`, and perhaps other editlogs. If `may_recycle` is set, it may rename the file for
     /// recycling instead. It then returns the file's number as a spare.
     fn remove_or_recycle(&self, old: &Path, number: u32, may_recycle: bool) -> Result<Option<u32>, Failure> {
-        let Scrub {
-            shared, dir, files, ..
-        } = &self.scrub;
+        let (shared, dir, files) = (&self.scrub.shared, &self.scrub.dir, &self.scrub.files);
         if let Some(range) = merged::range_of_path(old) {
             // The file may still hold other editlogs, or be the new merged file under the same name.
-            let is_in_use = lock(shared)
-                .layout
-                .merged
-                .values()
-                .any(|location| *location.path == *old);
-            let removed = if is_in_use {
-                Ok(())
-            } else {
-                merged::remove(&**files, dir, range)
-            };
-            return removed.map(|()| None);
+            if !lock(shared).layout.merged.values().any(|m| *m.path == *old) {
+                merged::remove(&**files, dir, range)?;
+            }
+            return Ok(None);
         }
         let is_open = lock(shared).layout.is_open(number) && !redoubt_env::planted::on("reused_while_open");
         let place = (may_recycle && !is_open).then(|| self.core.space.path_for_recycling());
@@ -515,11 +480,7 @@ mod tests {
     }
 
     fn sealed_files(bytes: &[u64]) -> Vec<SealedFile> {
-        let sealed_file = |(number, bytes): (u32, &u64)| SealedFile {
-            first: number,
-            last: number,
-            bytes: *bytes,
-        };
+        let sealed_file = |(number, bytes): (u32, &u64)| SealedFile::new(number, number, *bytes);
         (1..).zip(bytes).map(sealed_file).collect()
     }
 
@@ -543,31 +504,18 @@ mod tests {
 
     #[test]
     fn a_merged_file_waits_for_neighbours_of_its_size() {
-        assert_eq!(plan(&sealed_files(&[20, 1, 1, 1]), &options(100)), None);
-        assert_eq!(
-            plan(&sealed_files(&[20, 1, 1, 1, 1]), &options(100)),
-            Some((2, 5))
-        );
+        let plan_for = |bytes: &[u64]| plan(&sealed_files(bytes), &options(100));
+        assert_eq!(plan_for(&[20, 1, 1, 1]), None);
+        assert_eq!(plan_for(&[20, 1, 1, 1, 1]), Some((2, 5)));
         let many = [[1; 10].as_slice(), &[45]].concat();
-        assert_eq!(
-            plan(&sealed_files(&many), &options(100)),
-            Some((1, 10)),
-            "it keeps none from it"
-        );
-        assert_eq!(plan(&sealed_files(&[20, 4, 4, 2]), &options(100)), Some((1, 4)));
+        assert_eq!(plan_for(&many), Some((1, 10)), "it keeps none from it");
+        assert_eq!(plan_for(&[20, 4, 4, 2]), Some((1, 4)));
         let (mut files, mut copied) = (Vec::new(), 0);
         for number in 1..=4096 {
-            files.push(SealedFile {
-                first: number,
-                last: number,
-                bytes: 1,
-            });
+            files.push(SealedFile::new(number, number, 1));
             while let Some((first, last)) = plan(&files, &options(10_000)) {
-                let merged: Vec<_> = files
-                    .iter()
-                    .filter(|p| (first..=last).contains(&p.first))
-                    .copied()
-                    .collect();
+                let is_merged = |p: &SealedFile| (first..=last).contains(&p.first);
+                let merged: Vec<_> = files.iter().copied().filter(is_merged).collect();
                 let at = files.iter().position(|p| p.first == first).unwrap();
                 let bytes = merged.iter().map(|p| p.bytes).sum();
                 files.splice(at..at + merged.len(), [SealedFile { first, last, bytes }]);

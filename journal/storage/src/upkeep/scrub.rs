@@ -3,10 +3,11 @@
 //! The scrub decides only whether durable data is still readable, and leaves the repair to its callers. It never mistakes a write in
 //! progress for damage: in the active editlog, it checks only the bytes that were durable before it began.
 
-use crate::files::damage::{RecoveredFacts, Rot};
+use crate::files::damage::Rot;
 use crate::files::editlog::{self, PATCH_BIT};
 use crate::files::layout::EditlogLocation;
 use crate::files::merged;
+use crate::files::patch::Patches;
 use crate::log::locate;
 use crate::log::reader::{Chunk, ReadStop};
 use crate::log::state::LogState;
@@ -43,7 +44,7 @@ pub(crate) struct Scrub {
     pub(crate) files: Arc<dyn Files>,
     pub(crate) dir: PathBuf,
     pub(crate) shared: Arc<Mutex<LogState>>,
-    pub(crate) known_damage: Arc<RecoveredFacts>,
+    pub(crate) patches: Arc<Patches>,
 }
 
 /// The reason why the check of a file ended early.
@@ -113,12 +114,8 @@ impl Scrub {
     fn check_tables(&self, checked: &mut Checked) {
         let in_use = || -> BTreeSet<_> {
             let shared = lock(&self.shared);
-            shared
-                .layout
-                .merged
-                .values()
-                .map(|location| location.path.clone())
-                .collect()
+            let locations = shared.layout.merged.values();
+            locations.map(|location| location.path.clone()).collect()
         };
         for path in in_use() {
             let found =
@@ -176,10 +173,7 @@ impl Scrub {
             Some((next, _)) => self.header_of(next)?.map(|(header, _)| header),
             None => None,
         };
-        let expected_end = next_header.map(|h| Cursor {
-            offset: h.previous_end.offset,
-            link: h.previous_link,
-        });
+        let expected_end = next_header.map(|h| Cursor::new(h.previous_end.offset, h.previous_link));
         let cut = expected_end.filter(|_| next_header.is_some_and(|h| h.follows == Follows::Cut));
         let mut reported_offset = 0;
         loop {
@@ -192,16 +186,10 @@ impl Scrub {
             if end.is_some_and(|end| at.offset >= end) || cut == Some(at) {
                 break;
             }
-            let position = Position {
-                editlog: number,
-                offset: at.offset,
-            };
+            let position = Position::new(number, at.offset);
             match record(&mut chunk, generation, position, at.link) {
                 Ok((header, link)) => {
-                    at = Cursor {
-                        offset: at.offset + header.span() as u32,
-                        link,
-                    };
+                    at = Cursor::new(at.offset + header.span() as u32, link);
                     let named_next = (header.term, header.leader);
                     match header.kind {
                         Kind::Seal
@@ -215,10 +203,7 @@ impl Scrub {
                 }
                 Err(ReadStop::Io(e)) => return Err(CheckError::Io(e)),
                 Err(ReadStop::Damaged) => {
-                    let patch = self
-                        .known_damage
-                        .patches
-                        .find_continuation(generation, position, at.link);
+                    let patch = self.patches.find_continuation(generation, position, at.link);
                     at = patch.ok_or(CheckError::Rot(position.offset))?.resume;
                     if expected_end == Some(at) {
                         break;
@@ -260,10 +245,8 @@ fn record(
     if header.link != link {
         return Err(ReadStop::Damaged);
     }
-    let payload_at = at
-        .offset
-        .checked_add(RECORD_HEADER_BYTES)
-        .ok_or(ReadStop::Damaged)?;
+    let payload_at = at.offset.checked_add(RECORD_HEADER_BYTES);
+    let payload_at = payload_at.ok_or(ReadStop::Damaged)?;
     let payload = chunk.get(payload_at, header.payload_bytes as usize)?;
     match header.matches_payload(&payload, generation, at) {
         true => Ok((header, crc)),

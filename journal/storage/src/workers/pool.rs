@@ -1,6 +1,6 @@
-//! A thread pool that starts a thread whenever all its threads are busy, and ends threads that stay idle.
+//! Runs jobs in a thread pool that starts a thread whenever all its threads are busy, and ends threads that stay idle.
 
-use super::lock;
+use crate::mutex::lock;
 use redoubt_env::Env;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};

@@ -1,8 +1,8 @@
-//! Recurring blocking work that has a thread only while it runs.
+//! Runs recurring blocking work, which has a thread only while it runs.
 
-use super::lock;
 use super::pool::POOL;
 use super::timer::{self, Alarm};
+use crate::mutex::lock;
 use redoubt_env::Env;
 use std::io;
 use std::sync::{Arc, Mutex};

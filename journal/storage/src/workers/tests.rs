@@ -1,3 +1,5 @@
+//! Tests the thread pool, recurring jobs and their alarms.
+
 use super::pool::Pool;
 use super::*;
 use std::sync::{Arc, Barrier, mpsc};

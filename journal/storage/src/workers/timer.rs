@@ -1,7 +1,7 @@
-//! The single thread that wakes recurring jobs when they are due. It runs none of them itself.
+//! Wakes recurring jobs when they are due. A single thread does this, and it runs none of them itself.
 
-use super::lock;
 use super::recurring_job::Runner;
+use crate::mutex::lock;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;

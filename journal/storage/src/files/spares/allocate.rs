@@ -16,20 +16,15 @@ impl Space {
     /// # Errors
     /// When a file operation fails. A lack of space is not an error here, because [`Space::free_space`] reports it.
     pub(crate) fn allocate_step(&self) -> io::Result<bool> {
-        let (used, is_missing, for_beginning, is_claimed) = {
-            let state = lock(&self.state);
-            let is_missing = state.spares.len() < self.spares_wanted();
-            (
-                state.recycling,
-                is_missing,
-                state.has_beginning_spare,
-                state.is_claimed,
-            )
-        };
+        let state = lock(&self.state);
+        let is_missing = state.spares.len() < self.spares_wanted();
+        let (used, has_beginning_spare, is_claimed) =
+            (state.recycling, state.has_beginning_spare, state.is_claimed);
+        drop(state);
         if is_claimed {
             return self.remove_recycled(used);
         }
-        if self.has_provider_thread && !for_beginning {
+        if self.has_provider_thread && !has_beginning_spare {
             self.provide_for_beginning();
         }
         let has_progressed = match used {

@@ -125,11 +125,10 @@ impl BatchRun<'_> {
     fn trim(&mut self, io: &mut WriterState, trimmed: LogId, state: Vec<u8>, done: Done) {
         self.flush_and_complete(&mut io.writer);
         self.waiting.push(done);
-        if self.core.failed.borrow().is_none() {
-            let result = self.try_trim(io, trimmed, state);
-            if let Err(failure) = result {
-                return self.fail(failure);
-            }
+        if self.core.failed.borrow().is_none()
+            && let Err(failure) = self.try_trim(io, trimmed, state)
+        {
+            return self.fail(failure);
         }
         self.flush_and_complete(&mut io.writer);
     }
@@ -147,7 +146,7 @@ impl BatchRun<'_> {
         loop {
             let mut result = core.trim_log(new_editlog, trimmed, &state);
             if matches!(&result, Err(failure) if failure.is_out_of_space()) {
-                // Wait outside `Held::run_if_locked`, because freeing space may need its lock.
+                // Wait outside `DirLockHandle::run_if_locked`, because freeing space may need its lock.
                 match core.space.free_or_wait_for_space() {
                     Ok(true) => {
                         waited = true;

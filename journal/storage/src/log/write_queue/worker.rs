@@ -1,7 +1,7 @@
 //! Schedules the processing of the queue under [`Execution::Threads`](crate::Execution::Threads).
 //!
 //! A busy log keeps its thread and waits there for the next operation, so an append costs one wake-up and no timer. Any other log releases
-//! its thread at once. A timer then wakes it to write its mark and the file `finish`.
+//! its thread at once. A timer then wakes it to write its mark and the file `end`.
 
 use super::{Op, WriteQueue};
 use crate::mutex::lock;
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// The interval between updates of the file `finish`. Each update costs two syncs.
+/// The interval between updates of the file `end`. Each update costs two syncs.
 const UPDATE_END_FILE_EVERY: Duration = Duration::from_secs(1);
 /// The interval between sweeps, which evict old records from the cache. A record stays for one to two intervals.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);

@@ -49,13 +49,9 @@ pub(crate) async fn run(
         }
         _ => Failure::failed(e.to_string()),
     })?;
-    output::line_about(
-        client.journal(),
-        &format!(
-            "{} serves {address} from offset {} on: what it acknowledges is durable",
-            adopted.by, adopted.at
-        ),
-    );
+    let (proxy, at) = (adopted.by, adopted.at);
+    let text = format!("{proxy} serves {address} from offset {at} on: what it acknowledges is durable");
+    output::line_about(client.journal(), &text);
     output::note(
         "  lead all clients to the proxy now, and have the server start as a replica of its replay from now on: docs/guides/adoption.md",
     );
@@ -63,21 +59,18 @@ pub(crate) async fn run(
 }
 
 fn upstream(env: &Env, running: Running) -> Result<Upstream, Failure> {
-    let Running {
-        server,
-        user,
-        password_file,
-        tls_ca,
-    } = running;
-    let login = password_file.map(|file| {
-        Login::from_file(env, user, &file)
-            .map_err(|e| Failure::io(format_args!("read {}", file.display()), &e))
-    });
-    let net = tls_ca.map(|ca| {
+    let read_login =
+        |file: PathBuf| Login::from_file(env, running.user, &file).map_err(Failure::at("read", &file));
+    let login = running.password_file.map(read_login);
+    let net = running.tls_ca.map(|ca| {
         let files = ClientFiles { ca, identity: None };
         let net = TlsNet::new(env.net().clone(), env.files().clone(), files, None);
         net.map(|net| Arc::new(net) as Arc<dyn Net>)
             .map_err(|e| Failure::failed(format!("--tls-ca: {e}")))
     });
-    Ok(Upstream::new(server, login.transpose()?, net.transpose()?))
+    Ok(Upstream::new(
+        running.server,
+        login.transpose()?,
+        net.transpose()?,
+    ))
 }

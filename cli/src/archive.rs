@@ -11,27 +11,24 @@ use redoubt_types::{Base, ClusterId, JournalName};
 use serde::Serialize;
 
 /// Returns a client that reads the journal from the archive at `url`.
-///
-/// # Errors
-/// When the archive doesn't exist or can't be read.
 pub(crate) async fn client(env: &Env, url: &str, journal: Journal) -> Result<Client, Failure> {
-    let journal_archive = open_journal_archive(url, journal.cluster, &journal.journal).await?;
-    let served = serve(env, journal_archive).await.map_err(|e| to_failure(&e))?;
+    let archive = open(url, journal.cluster, &journal.journal).await?;
+    let served = serve(env, archive).await.map_err(to_failure)?;
     let endpoints = vec![ENDPOINT.to_owned()];
     Ok(crate::client(&served, Journal { endpoints, ..journal }))
 }
 
-async fn open_journal_archive(
+async fn open(
     url: &str,
     cluster: Option<ClusterId>,
     journal: &JournalName,
 ) -> Result<JournalArchive, Failure> {
     let found = async { Archive::at(url)?.find(cluster, journal).await };
-    found.await.map_err(|e| to_failure(&e))
+    found.await.map_err(to_failure)
 }
 
 /// Classifies an error. A store that failed may answer later; all other errors are final.
-fn to_failure(error: &ArchiveError) -> Failure {
+fn to_failure(error: ArchiveError) -> Failure {
     match error {
         ArchiveError::Store { .. } => Failure::unavailable(error.to_string()),
         _ => Failure::failed(error.to_string()),
@@ -101,17 +98,11 @@ impl From<&Base> for BaseView {
 }
 
 /// Prints the range that can be restored.
-///
-/// # Errors
-/// When the archive is empty or can't be read.
-pub(crate) async fn list(archive_args: Archived) -> Result<(), Failure> {
-    let journal_archive =
-        open_journal_archive(&archive_args.url, archive_args.cluster, &archive_args.journal).await?;
-    let found = Contents::list(&journal_archive)
-        .await
-        .map_err(|e| to_failure(&e))?;
+pub(crate) async fn list(args: Archived) -> Result<(), Failure> {
+    let archive = open(&args.url, args.cluster, &args.journal).await?;
+    let found = Contents::list(&archive).await.map_err(to_failure)?;
     let listed = ArchiveListing {
-        journal: output::name_of(&archive_args.journal),
+        journal: output::name_of(&args.journal),
         cluster: found.last.cluster.to_string(),
         from: found.beginning.at.get(),
         to: found.last.end.at.get(),
@@ -121,10 +112,10 @@ pub(crate) async fn list(archive_args: Archived) -> Result<(), Failure> {
         gaps: found.last.gaps.iter().map(GapView::from).collect(),
         bases: found.bases.iter().map(BaseView::from).collect(),
     };
-    match archive_args.output {
+    match args.output {
         Output::Json => checks::print_json(&listed),
         Output::Table => {
-            print(&archive_args.journal, &listed);
+            print(&args.journal, &listed);
             Ok(())
         }
     }
@@ -190,22 +181,22 @@ struct VerifyReport {
 ///
 /// # Errors
 /// When the archive is damaged, or a part of it can't be read.
-pub(crate) async fn verify(env: &Env, archive_args: Archived) -> Result<(), Failure> {
+pub(crate) async fn verify(env: &Env, args: Archived) -> Result<(), Failure> {
     let unchecked = |e: ArchiveError| Failure::unchecked(e.to_string());
-    let archive = Archive::at(&archive_args.url).map_err(unchecked)?;
-    let journal_archive = archive
-        .find(archive_args.cluster, &archive_args.journal)
+    let archive = Archive::at(&args.url).map_err(unchecked)?;
+    let archive = archive
+        .find(args.cluster, &args.journal)
         .await
         .map_err(unchecked)?;
-    let bar = checks::progress_bar(&archive_args.url);
-    let read = redoubt_archive::verify(env, &journal_archive, None, |bytes| {
+    let bar = checks::progress_bar(&args.url);
+    let read = redoubt_archive::verify(env, &archive, None, |bytes| {
         checks::set_progress(&bar, bytes, bytes)
     })
     .await;
     bar.finish_and_clear();
     let found = read.map_err(unchecked)?;
     let checked = VerifyReport {
-        journal: output::name_of(&archive_args.journal),
+        journal: output::name_of(&args.journal),
         whole: found.damage.is_empty(),
         bytes: found.bytes,
         objects: found.spans,
@@ -215,11 +206,11 @@ pub(crate) async fn verify(env: &Env, archive_args: Archived) -> Result<(), Fail
         gaps: found.gaps.iter().map(GapView::from).collect(),
         damage: found.damage,
     };
-    match archive_args.output {
+    match args.output {
         Output::Json => checks::print_json(&checked)?,
         Output::Table => {
             output::line_about(
-                &archive_args.journal,
+                &args.journal,
                 &format!(
                     "the journal from offset {} to {} in {} objects, and {} bases: {} bytes",
                     checked.from, checked.to, checked.objects, checked.bases, checked.bytes

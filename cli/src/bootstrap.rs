@@ -16,9 +16,6 @@ pub(crate) enum Error {
 
 /// Forms one cluster from all of the client's endpoints. It is safe to run again, even after a crash midway: it keeps and completes an
 /// existing cluster.
-///
-/// # Errors
-/// See [`Error`].
 pub(crate) async fn bootstrap(client: &Client, deadline: Duration) -> Result<ClusterId, Error> {
     client.bootstrap(deadline).await.map_err(|e| match e {
         ClientError::Unavailable(why) => Error::Unavailable(Failure::unavailable(format!(
@@ -69,15 +66,11 @@ mod tests {
         for odd in [1, 3, 5] {
             assert_eq!(even_voters_warning(odd), None);
         }
-        assert!(
-            even_voters_warning(2)
-                .unwrap()
-                .contains("2 nodes do not stand any loss, no more than 1 would")
-        );
-        assert!(
-            even_voters_warning(4)
-                .unwrap()
-                .contains("the loss of more than 1, no more than 3 would")
-        );
+        for (even, expected) in [
+            (2, "2 nodes do not stand any loss, no more than 1 would"),
+            (4, "the loss of more than 1, no more than 3 would"),
+        ] {
+            assert!(even_voters_warning(even).unwrap().contains(expected));
+        }
     }
 }

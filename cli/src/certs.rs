@@ -75,7 +75,7 @@ fn revoke(env: &Env, args: &Certs, authority: &Authority) -> Result<(), Failure>
 fn copy_ca(env: &Env, dir: &Path) -> Result<(), Failure> {
     let ca = read(env, &dir.join(CA))?;
     let names = env.files().list(dir);
-    for name in names.map_err(|e| Failure::io(format_args!("list {}", dir.display()), &e))? {
+    for name in names.map_err(Failure::at("list", dir))? {
         let subject_dir = dir.join(name);
         if read(env, &subject_dir.join(CERT)).is_ok() {
             write(&subject_dir.join(CA), &ca)?;
@@ -121,16 +121,14 @@ fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
             // Each CA has a unique name, so a peer can report that a certificate comes from another CA.
             let name = format!("Redoubt cluster {:08x}", env.random_nonzero() as u32);
             let new = Authority::create(&name, now(env)).map_err(|e| unusable(dir, &e))?;
-            env.files()
-                .create_dir(dir)
-                .map_err(|e| Failure::io(format_args!("make {}", dir.display()), &e))?;
+            env.files().create_dir(dir).map_err(Failure::at("make", dir))?;
             write(&dir.join(CA_KEY), &new.key)?;
             write(&dir.join(CA), &new.cert)?;
             (new, true)
         }
         // Never replace the CA while one of its two files exists. That would invalidate all certificates that it has signed.
-        (Err(error), _) => return Err(unreadable(&dir.join(CA), &error)),
-        (_, Err(error)) => return Err(unreadable(&dir.join(CA_KEY), &error)),
+        (Err(error), _) => return Err(Failure::at("read", &dir.join(CA))(error)),
+        (_, Err(error)) => return Err(Failure::at("read", &dir.join(CA_KEY))(error)),
     };
     let authority = Authority::open(&ca_pem).map_err(|e| unusable(dir, &e))?;
     Ok((authority, is_new))
@@ -149,7 +147,7 @@ fn sign(
     let subject_dir = dir.join(&subject.name);
     env.files()
         .create_dir(&subject_dir)
-        .map_err(|e| Failure::io(format_args!("make {}", subject_dir.display()), &e))?;
+        .map_err(Failure::at("make", &subject_dir))?;
     write(&subject_dir.join(CA), &read(env, &dir.join(CA))?)?;
     write(&subject_dir.join(KEY), &signed.key)?;
     write(&subject_dir.join(CERT), &signed.cert)
@@ -177,7 +175,7 @@ fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failu
 }
 
 fn read(env: &Env, path: &Path) -> Result<String, Failure> {
-    read_text(env, path).map_err(|e| unreadable(path, &e))
+    read_text(env, path).map_err(Failure::at("read", path))
 }
 
 fn read_text(env: &Env, path: &Path) -> io::Result<String> {
@@ -185,13 +183,8 @@ fn read_text(env: &Env, path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Failure {
-    Failure::io(format_args!("read {}", path.display()), error)
-}
-
 fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    write_private(path, text.as_bytes())
-        .map_err(|e| Failure::io(format_args!("write {}", path.display()), &e))
+    write_private(path, text.as_bytes()).map_err(Failure::at("write", path))
 }
 
 fn now(env: &Env) -> OffsetDateTime {
@@ -217,9 +210,6 @@ pub(crate) struct DevCertificates {
 }
 
 /// Issues certificates for the loopback address in `dir`.
-///
-/// # Errors
-/// In the same cases as [`issue_and_revoke`].
 pub(crate) fn for_loopback(env: &Env, dir: &Path) -> Result<DevCertificates, Failure> {
     let (authority, _) = authority(env, dir)?;
     let files = |role: Role, name: &str| {

@@ -82,16 +82,11 @@ async fn report_new_base(client: &Client, old: Option<BaseName>) -> bool {
     };
     match journal.base {
         Some(base) if Some(base.name) != old => {
-            output::line_about(
-                client.journal(),
-                &format!(
-                    "the journal's base stands at offset {}: {} keys, {} bytes of RDB by {}",
-                    base.at(),
-                    base.keys,
-                    base.bytes,
-                    base.server
-                ),
+            let (at, keys, bytes, server) = (base.at(), base.keys, base.bytes, base.server);
+            let text = format!(
+                "the journal's base stands at offset {at}: {keys} keys, {bytes} bytes of RDB by {server}"
             );
+            output::line_about(client.journal(), &text);
             true
         }
         _ => false,

@@ -22,7 +22,8 @@ mod supervisor;
 pub(crate) mod up;
 
 use crate::failure::Failure;
-use control::{ControlResponse, Request};
+use control::ControlResponse;
+pub(crate) use control::Request;
 use paths::Paths;
 use redoubt_env::Env;
 use redoubt_env::files::DirLock;
@@ -32,35 +33,11 @@ use std::time::Duration;
 /// How long a supervisor may take to exit after it has stopped all components.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs `dev start NAME`.
+/// Runs `dev start NAME` or `dev stop NAME`.
 ///
 /// # Errors
-/// When no cluster runs in `dir`, or the supervisor can't start the component.
-pub(crate) async fn start(dir: &Path, name: &str) -> Result<(), Failure> {
-    send_request(
-        dir,
-        &Request::Start {
-            name: name.to_owned(),
-        },
-    )
-    .await
-}
-
-/// Runs `dev stop NAME`.
-///
-/// # Errors
-/// When no cluster runs in `dir`, or the supervisor can't stop the component.
-pub(crate) async fn stop(dir: &Path, name: &str) -> Result<(), Failure> {
-    send_request(
-        dir,
-        &Request::Stop {
-            name: name.to_owned(),
-        },
-    )
-    .await
-}
-
-async fn send_request(dir: &Path, request: &Request) -> Result<(), Failure> {
+/// When no cluster runs in `dir`, or the supervisor can't start or stop the component.
+pub(crate) async fn send_request(dir: &Path, request: &Request) -> Result<(), Failure> {
     let paths = resolve_paths(dir)?;
     match control::send_request(&paths, request).await? {
         Some(response) => print_response(response),
@@ -80,9 +57,7 @@ fn print_response(response: ControlResponse) -> Result<(), Failure> {
 }
 
 fn resolve_paths(dir: &Path) -> Result<Paths, Failure> {
-    let dir = dir
-        .canonicalize()
-        .map_err(|e| Failure::io(format_args!("use {}", dir.display()), &e))?;
+    let dir = dir.canonicalize().map_err(Failure::at("use", dir))?;
     Ok(Paths::new(dir))
 }
 

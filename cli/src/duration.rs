@@ -3,6 +3,11 @@
 pub(crate) use redoubt_config::duration as parse;
 use std::time::Duration;
 
+/// Returns whole milliseconds, for JSON.
+pub(crate) fn ms(d: Duration) -> u64 {
+    u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Formats a duration for people: `850 ms`, `1.5 s`.
 pub(crate) fn format(d: Duration) -> String {
     if d < Duration::from_secs(1) {

@@ -1,6 +1,8 @@
 //! The failure of a command: a sentence for people, and an exit code for scripts.
 
 use redoubt_client::ClientError;
+use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// The exit codes of `redoubt`, other than 0 (success) and clap's 2 (invalid command line).
@@ -27,43 +29,36 @@ pub(crate) struct Failure {
 /// Returns only the cause of a failed request, for use after a sentence that already reports the failure.
 pub(crate) fn cause_of(error: &ClientError) -> String {
     match error {
-        ClientError::Unavailable(cause_of) => cause_of.clone(),
+        ClientError::Unavailable(cause) => cause.clone(),
         ClientError::Refused { message, .. } => message.clone(),
         ClientError::Invalid(_) => error.to_string(),
     }
 }
 
 impl Failure {
+    fn new(code: Code, message: impl Into<String>) -> Self {
+        let message = message.into();
+        Failure { code, message }
+    }
+
     /// Creates a failure for a refusal or a permanent error.
     pub(crate) fn failed(message: impl Into<String>) -> Self {
-        Failure {
-            code: Code::Failed,
-            message: message.into(),
-        }
+        Failure::new(Code::Failed, message)
     }
 
     /// Creates a failure for a check that could not be made.
     pub(crate) fn unchecked(message: impl Into<String>) -> Self {
-        Failure {
-            code: Code::Unchecked,
-            message: message.into(),
-        }
+        Failure::new(Code::Unchecked, message)
     }
 
     /// Creates a failure for a request that got no response in time.
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
-        Failure {
-            code: Code::Unavailable,
-            message: message.into(),
-        }
+        Failure::new(Code::Unavailable, message)
     }
 
     /// Creates a failure for a command that the user interrupted.
     pub(crate) fn killed(message: impl Into<String>) -> Self {
-        Failure {
-            code: Code::Killed,
-            message: message.into(),
-        }
+        Failure::new(Code::Killed, message)
     }
 
     /// Converts the error of a journal request that was refused or not answered. `context` begins the message, and says what was not done.
@@ -76,16 +71,18 @@ impl Failure {
     }
 
     /// Converts the error of a file or socket operation. `action` is a verb and its object.
-    pub(crate) fn io(action: impl std::fmt::Display, error: &std::io::Error) -> Self {
+    pub(crate) fn io(action: impl std::fmt::Display, error: &io::Error) -> Self {
         Failure::failed(format!("can't {action}: {error}"))
+    }
+
+    /// Returns the function that converts the error of an operation on `path`, for `map_err`.
+    pub(crate) fn at(verb: &str, path: &Path) -> impl Fn(io::Error) -> Self {
+        move |error| Failure::io(format_args!("{verb} {}", path.display()), &error)
     }
 
     /// Returns a failure with the same exit code and another message.
     pub(crate) fn with_message(&self, message: impl Into<String>) -> Self {
-        Failure {
-            code: self.code,
-            message: message.into(),
-        }
+        Failure::new(self.code, message)
     }
 
     pub(crate) fn exit_code(&self) -> ExitCode {

@@ -63,11 +63,7 @@ pub(crate) async fn default_journal_of(env: &Env, journal: Journal) -> Result<Jo
         let list = crate::client(env, default.clone()).journals(RPC_DEADLINE).await;
         let list =
             list.map_err(|e| Failure::from_client_error(format_args!("cluster {wanted} was not found"), &e))?;
-        if !list
-            .journals
-            .iter()
-            .any(|listed| cluster_of(listed) == Some(wanted))
-        {
+        if !list.journals.iter().any(|j| cluster_of(j) == Some(wanted)) {
             return Err(Failure::failed(format!(
                 "no journal of these nodes is cluster {wanted}: check --endpoints and --cluster"
             )));
@@ -125,25 +121,21 @@ async fn create_all(
 ) -> Result<(), Failure> {
     let before = &confirmed_list(nodes, timeout.clamp(RPC_DEADLINE, REQUEST_TIMEOUT)).await?;
     let mut seen = BTreeSet::new();
-    let creations = names
-        .iter()
-        .filter(|name| seen.insert(*name))
-        .map(|name| async move {
-            if let Some(old) = before
-                .get(name)
-                .filter(|old| limits.applied_to(old.quota) != old.quota)
-            {
-                return Err(Failure::failed(format!(
-                    "journal {name} exists with {}: change that with `redoubt journal quota {name}`",
-                    format_quota(old.quota)
-                )));
-            }
-            let until = env.now().plus(timeout);
-            let (existed, cluster) =
-                create(env, nodes, name, limits.applied_to(Quota::default()), until).await?;
-            let state = if existed { "exists already" } else { "is created" };
-            Ok(format!("journal {name} {state}, as cluster {cluster}"))
-        });
+    let distinct = names.iter().filter(|name| seen.insert(*name));
+    let creations = distinct.map(|name| async move {
+        if let Some(old) = before.get(name)
+            && limits.applied_to(old.quota) != old.quota
+        {
+            return Err(Failure::failed(format!(
+                "journal {name} exists with {}: change that with `redoubt journal quota {name}`",
+                format_quota(old.quota)
+            )));
+        }
+        let until = env.now().plus(timeout);
+        let (existed, cluster) = create(env, nodes, name, limits.applied_to(Quota::default()), until).await?;
+        let state = if existed { "exists already" } else { "is created" };
+        Ok(format!("journal {name} {state}, as cluster {cluster}"))
+    });
     let mut results = stream::iter(creations).buffered(CREATIONS_MAX);
     let mut last_failure = None;
     while let Some(result) = results.next().await {
@@ -207,15 +199,12 @@ fn catalog_change_failure(action: &str, error: &WriterError) -> Failure {
 }
 
 fn format_quota(quota: Quota) -> String {
-    let disk = quota
-        .disk_bytes
-        .map(|bytes| format!("a disk quota of {}", output::size(bytes)));
-    let rate = quota
-        .bytes_per_second
-        .map(|bytes| format!("a rate quota of {}/s", output::size(bytes)));
-    format!(
-        "{} and {}",
-        disk.as_deref().unwrap_or("no disk quota"),
-        rate.as_deref().unwrap_or("no rate quota")
-    )
+    let disk = match quota.disk_bytes {
+        Some(bytes) => format!("a disk quota of {}", output::size(bytes)),
+        None => "no disk quota".to_owned(),
+    };
+    match quota.bytes_per_second {
+        Some(bytes) => format!("{disk} and a rate quota of {}/s", output::size(bytes)),
+        None => format!("{disk} and no rate quota"),
+    }
 }

@@ -35,6 +35,7 @@ mod timestamp;
 mod verify;
 
 use args::{ArchiveCommand, Args, Command, Destination, DevCommand, Journal, Source};
+use dev::Request;
 use failure::Failure;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_config::Program;
@@ -82,30 +83,22 @@ fn report(failure: &Failure) -> ExitCode {
 }
 
 fn client(env: &Env, journal: Journal) -> Client {
-    Client::for_admin(
-        env.clone(),
-        ClientConfig {
-            endpoints: journal.endpoints,
-            journal: journal.journal,
-            cluster: journal.cluster,
-        },
-    )
+    let config = ClientConfig {
+        endpoints: journal.endpoints,
+        journal: journal.journal,
+        cluster: journal.cluster,
+    };
+    Client::for_admin(env.clone(), config)
 }
 
 /// Returns a client that reads from the nodes or from an archive.
 async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
-    let Source {
-        endpoints,
-        archive,
-        journal,
-        cluster,
-    } = source;
     let journal = Journal {
-        endpoints,
-        journal,
-        cluster,
+        endpoints: source.endpoints,
+        journal: source.journal,
+        cluster: source.cluster,
     };
-    match archive {
+    match source.archive {
         None => Ok(client(env, journal)),
         Some(url) => archive::client(env, &url, journal).await,
     }
@@ -129,38 +122,28 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             rebuild::run(env, reader(env, source).await?, into, Moment::Tail).await
         }
         Command::Restore {
-            into: Some(Destination::Empty(into)),
-            merge,
-            ..
-        } if merge.has_any_flag() => Err(Failure::failed(format!(
-            "{into} would become equal to the journal, with nothing kept or left out: to write into a server that is in use, say --into redis://{into}"
-        ))),
-        Command::Restore {
             source,
             to,
-            into: Some(Destination::Empty(into)),
-            ..
-        } => rebuild::run(env, reader(env, source).await?, into, to.moment()).await,
-        Command::Restore {
-            source,
-            to,
-            into: Some(Destination::InUse(into)),
-            merge,
-            scratch,
-            ..
-        } => {
-            let client = reader(env, source).await?;
-            restore::into_live_server(env, &client, to.moment(), into, merge, scratch).await
-        }
-        Command::Restore {
-            source,
-            to,
+            into,
             rdb,
+            merge,
             scratch,
-            ..
         } => {
-            let client = reader(env, source).await?;
-            restore::to_file(env, &client, to.moment(), &rdb.unwrap_or_default(), scratch).await
+            if let Some(Destination::Empty(into)) = &into
+                && merge.has_any_flag()
+            {
+                return Err(Failure::failed(format!(
+                    "{into} would become equal to the journal, with nothing kept or left out: to write into a server that is in use, say --into redis://{into}"
+                )));
+            }
+            let (client, moment) = (reader(env, source).await?, to.moment());
+            match into {
+                Some(Destination::Empty(into)) => rebuild::run(env, client, into, moment).await,
+                Some(Destination::InUse(into)) => {
+                    restore::into_live_server(env, &client, moment, into, merge, scratch).await
+                }
+                None => restore::to_file(env, &client, moment, &rdb.unwrap_or_default(), scratch).await,
+            }
         }
         Command::Export {
             source,
@@ -194,11 +177,8 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             verify::cluster::run(&client(env, journal), &endpoints, output).await
         }
         Command::Bootstrap { journal, timeout } => {
-            bootstrap::run(
-                &client(env, journal::default_journal_of(env, journal).await?),
-                timeout,
-            )
-            .await
+            let journal = journal::default_journal_of(env, journal).await?;
+            bootstrap::run(&client(env, journal), timeout).await
         }
         Command::Journal { command } => journal::run(env, command).await,
         Command::Member { command } => member::run(env, command).await,
@@ -218,9 +198,9 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         Command::Operator { arguments } => Err(operator::execute(&arguments)),
         Command::Certs(certs) => certs::issue_and_revoke(env, &certs),
         Command::Dev { command } => match command {
-            DevCommand::Up(up) => dev::up::up(env, up.into_options()).await,
-            DevCommand::Start { name, dir } => dev::start(&dir.dir, &name).await,
-            DevCommand::Stop { name, dir } => dev::stop(&dir.dir, &name).await,
+            DevCommand::Up(up) => dev::up::up(env, up).await,
+            DevCommand::Start { name, dir } => dev::send_request(&dir.dir, &Request::Start { name }).await,
+            DevCommand::Stop { name, dir } => dev::send_request(&dir.dir, &Request::Stop { name }).await,
             DevCommand::Down { dir } => dev::down(env, &dir.dir).await,
         },
     }

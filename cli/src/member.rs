@@ -67,14 +67,8 @@ pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Fai
                 name: name.clone(),
                 at,
             });
-            drive_change(
-                env,
-                &client(env, journal),
-                change,
-                timeout,
-                &format!("{name} is not moved"),
-            )
-            .await?;
+            let client = client(env, journal);
+            drive_change(env, &client, change, timeout, &format!("{name} is not moved")).await?;
             output::line(&format!("{shown} is where {name} is reached"));
             Ok(())
         }
@@ -87,14 +81,8 @@ pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Fai
             let member = join(env, &journal, &new).await?;
             let shown = shown(&member);
             let change = MembershipRequest::Replace(old.clone(), member);
-            drive_change(
-                env,
-                &client(env, journal),
-                change,
-                timeout,
-                &format!("{old} is not replaced"),
-            )
-            .await?;
+            let client = client(env, journal);
+            drive_change(env, &client, change, timeout, &format!("{old} is not replaced")).await?;
             output::line(&format!("{shown} is a member in the place of {old}"));
             Ok(())
         }
@@ -136,16 +124,14 @@ async fn join(env: &Env, journal: &Journal, new: &str) -> Result<Member, Failure
     let Some(first) = described.lineage.steps().next().map(|step| step.replid) else {
         return Err(unavailable(&"the journal has no replid yet"));
     };
-    let client_for_node = client_for_node(env, journal, new);
-    let identity = client_for_node.identify(new).await.map_err(|e| unavailable(&e))?;
+    let node = client_for_node(env, journal, new);
+    let identity = node.identify(new).await.map_err(|e| unavailable(&e))?;
     if let Some(cluster) = identity.cluster.filter(|cluster| *cluster != described.cluster) {
         return Err(Failure::failed(format!(
             "{new} belongs to cluster {cluster}: start it on an empty directory"
         )));
     }
-    let joined = client_for_node
-        .join(new, described.cluster, first, identity.node)
-        .await;
+    let joined = node.join(new, described.cluster, first, identity.node).await;
     joined.map_err(|e| Failure::failed(format!("{new} does not join: {e}")))?;
     Ok(Member {
         node: identity.node,
@@ -208,11 +194,8 @@ async fn member_states(client: &Client, cluster: Option<ClusterId>) -> Vec<Membe
 }
 
 async fn warn_if_voters_are_even(client: &Client) {
-    let voters = member_states(client, None)
-        .await
-        .iter()
-        .filter(|s| s.votes)
-        .count();
+    let members = member_states(client, None).await;
+    let voters = members.iter().filter(|s| s.votes).count();
     if let Some(warning) = even_voters_warning(voters) {
         output::note(&format!("warning: {warning}"));
     }
@@ -234,38 +217,36 @@ struct MemberView {
     heard_ms_ago: Option<u64>,
 }
 
+/// Returns the word for how well a member keeps up with the leader.
+pub(crate) fn follows_word(member: &MemberStanding) -> &'static str {
+    match member.follows() {
+        Follows::Level => "level",
+        Follows::Lags => "lags",
+        Follows::Missing => "missing",
+    }
+}
+
 fn view(s: MemberStanding) -> MemberView {
     MemberView {
-        follows: match s.follows() {
-            Follows::Level => "level",
-            Follows::Lags => "lags",
-            Follows::Missing => "missing",
-        },
+        follows: follows_word(&s),
         name: s.member.name,
         address: s.member.address,
         node: s.member.node.to_string(),
         votes: s.votes,
         lacks_entries: s.lacks,
-        heard_ms_ago: s.heard.map(|d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX)),
+        heard_ms_ago: s.heard.map(duration::ms),
     }
 }
 
 async fn list(env: &Env, journal: Journal, output: Output) -> Result<(), Failure> {
     let (cluster, client) = (journal.cluster, client(env, journal));
-    let members: Vec<MemberView> = member_states(&client, cluster)
-        .await
-        .into_iter()
-        .map(view)
-        .collect();
+    let members = member_states(&client, cluster).await;
+    let members: Vec<_> = members.into_iter().map(view).collect();
     if members.is_empty() {
-        let why = client
-            .describe(REQUEST_TIMEOUT)
-            .await
-            .err()
-            .map(|e| format!(": {e}"));
+        let error = client.describe(REQUEST_TIMEOUT).await.err();
+        let why = error.map(|e| format!(": {e}")).unwrap_or_default();
         return Err(Failure::unavailable(format!(
-            "no leader says who the members are{}",
-            why.unwrap_or_default()
+            "no leader says who the members are{why}"
         )));
     }
     if output == Output::Json {

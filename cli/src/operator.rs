@@ -32,12 +32,10 @@ fn takes_value(flag: &str) -> bool {
 
 /// Replaces this process with the operator that is beside this program, or else on the PATH. Returns only if that fails.
 pub(crate) fn execute(arguments: &[OsString]) -> Failure {
-    let sibling_path = std::env::current_exe()
-        .ok()
-        .map(|current_exe| current_exe.with_file_name(PROGRAM));
-    let program = sibling_path
-        .filter(|path| path.is_file())
-        .unwrap_or_else(|| PROGRAM.into());
+    let sibling = std::env::current_exe()
+        .map(|exe| exe.with_file_name(PROGRAM))
+        .ok();
+    let program = sibling.filter(|path| path.is_file()).unwrap_or(PROGRAM.into());
     let error = std::process::Command::new(&program).args(arguments).exec();
     match error.kind() {
         std::io::ErrorKind::NotFound => Failure::failed(format!(

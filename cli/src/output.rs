@@ -105,11 +105,8 @@ pub(crate) fn render_to_width(table: &Table, columns: Option<u16>) -> String {
             .set_content_arrangement(ContentArrangement::Dynamic)
             .set_width(columns);
     }
-    table
-        .lines()
-        .map(|l| l.trim_end().to_owned())
-        .collect::<Vec<_>>()
-        .join("\n")
+    let lines: Vec<_> = table.lines().map(|l| l.trim_end().to_owned()).collect();
+    lines.join("\n")
 }
 
 /// Formats a number of bytes for people.

@@ -283,21 +283,16 @@ async fn refuse_if_member_answers(
 ) -> Result<Vec<String>, Failure> {
     // A named journal may still have members that `default` has removed.
     let mut members: Vec<_> = survivor.members.iter().collect();
-    for member in named
-        .iter()
-        .filter_map(NamedJournal::survivor)
-        .flat_map(|copy| &copy.members)
-    {
+    let copies = named.iter().filter_map(NamedJournal::survivor);
+    for member in copies.flat_map(|copy| &copy.members) {
         if !members.iter().any(|known| known.1.address == member.1.address) {
             members.push(member);
         }
     }
     let probes = members.into_iter().map(|(id, peer, _)| async move {
         let at = format!("{} at {}", peer.name, peer.address);
-        match env
-            .timeout(CONNECT_TIMEOUT, env.net().connect(&peer.address))
-            .await
-        {
+        let connecting = env.net().connect(&peer.address);
+        match env.timeout(CONNECT_TIMEOUT, connecting).await {
             Err(_) => None,
             Ok(Err(e)) if means_no_listener(e.kind()) => None,
             Ok(Err(e)) => Some(Err(format!("whether {at} is lost can't be seen: {e}"))),
@@ -390,11 +385,7 @@ fn refuse_loss(
             first.path
         ));
     }
-    why.extend(
-        view.journals
-            .iter()
-            .flat_map(|journal| journal.losses(&first.path)),
-    );
+    why.extend(view.journals.iter().flat_map(|j| j.losses(&first.path)));
     if why.is_empty() {
         return Ok(());
     }
@@ -418,20 +409,13 @@ fn print(d: &DirectoryView) {
         "  the log ends with entry {} of term {}; {known}",
         d.last_index, d.last_term
     ));
-    let captured = d
-        .captured
-        .as_ref()
-        .map_or(String::new(), |at| format!(", captured {at}"));
+    let captured = d.captured.as_ref().map(|at| format!(", captured {at}"));
+    let (tail, txid, captured) = (d.tail, d.txid, captured.unwrap_or_default());
     output::line(&format!(
-        "  the journal ends at offset {}, txid {}{captured}",
-        d.tail, d.txid
+        "  the journal ends at offset {tail}, txid {txid}{captured}"
     ));
-    let members: Vec<_> = d
-        .members
-        .iter()
-        .map(|m| format!("{} ({})", m.name, m.address))
-        .collect();
-    output::line(&format!("  members: {}", members.join(", ")));
+    let members = d.members.iter().map(|m| format!("{} ({})", m.name, m.address));
+    output::line(&format!("  members: {}", members.collect::<Vec<_>>().join(", ")));
     if let Some(base) = &d.lacks_base {
         output::line(&format!("  the journal's base {base} is missing"));
     }

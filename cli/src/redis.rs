@@ -18,21 +18,15 @@ pub(crate) async fn send_command(
     command: &[&str],
     deadline: Duration,
 ) -> Result<Value, String> {
-    let result = env
-        .timeout(deadline, send_without_timeout(env, address, command))
-        .await;
-    match result {
-        Ok(reply) => reply,
-        Err(_) => Err(format!("no answer to {} on {address}", command.join(" "))),
-    }
+    let reply = env.timeout(deadline, send_without_timeout(env, address, command));
+    reply
+        .await
+        .map_err(|_| format!("no answer to {} on {address}", command.join(" ")))?
 }
 
 async fn send_without_timeout(env: &Env, address: &str, command: &[&str]) -> Result<Value, String> {
-    let conn = env
-        .net()
-        .connect(address)
-        .await
-        .map_err(|e| format!("can't connect to {address}: {e}"))?;
+    let conn = env.net().connect(address).await;
+    let conn = conn.map_err(|e| format!("can't connect to {address}: {e}"))?;
     let mut server = Connection::new(conn, 0).with_reply_limit(REPLY_BYTES_MAX);
     let reply = server.call(command).await.map_err(|error| match error {
         Error::Io(e) => format!("the connection to {address} broke: {e}"),

@@ -27,19 +27,10 @@ pub(crate) async fn to_file(
 ) -> Result<(), Failure> {
     check_absent(path)?;
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    let report = build_rdb(
-        env,
-        client,
-        moment,
-        path,
-        parent.unwrap_or(Path::new(".")),
-        scratch,
-    )
-    .await?;
-    output::line_about(
-        client.journal(),
-        &format!("{}: {}", path.display(), describe_dataset(&report)),
-    );
+    let dir = parent.unwrap_or(Path::new("."));
+    let report = build_rdb(env, client, moment, path, dir, scratch).await?;
+    let text = format!("{}: {}", path.display(), describe_dataset(&report));
+    output::line_about(client.journal(), &text);
     Ok(())
 }
 
@@ -60,7 +51,7 @@ pub(crate) async fn into_live_server(
         None => into,
         Some(file) => {
             let read = crate::small_files::read(env.files().as_ref(), file);
-            let text = read.map_err(|e| Failure::io(format_args!("read {}", file.display()), &e))?;
+            let text = read.map_err(Failure::at("read", file))?;
             let text = String::from_utf8_lossy(&text);
             into.with_password(text.lines().next().unwrap_or_default().to_owned())
         }
@@ -96,14 +87,8 @@ pub(crate) async fn into_live_server(
             return Err(Failure::killed(text));
         }
     };
-    output::line_about(
-        client.journal(),
-        &format!(
-            "{address}: {}, of {}",
-            describe_restored_keys(&outcome),
-            describe_dataset(&report)
-        ),
-    );
+    let (keys, dataset) = (describe_restored_keys(&outcome), describe_dataset(&report));
+    output::line_about(client.journal(), &format!("{address}: {keys}, of {dataset}"));
     if outcome.lacks_module_data {
         output::note(
             "  a module keeps data beside all keys, which no client can write: that was not restored",
@@ -149,9 +134,6 @@ fn failure(error: RestoreError) -> Failure {
 }
 
 /// Exports the tail to `path`.
-///
-/// # Errors
-/// In the same cases as [`to_file`].
 pub(crate) async fn export(
     env: &Env,
     client: &Client,
@@ -163,30 +145,25 @@ pub(crate) async fn export(
         return to_file(env, client, Moment::Tail, &path, scratch).await;
     }
     check_absent(&path)?;
-    let io = |label: &str, e: std::io::Error| Failure::io(format_args!("{label} {}", path.display()), &e);
-    env.files().create_dir(&path).map_err(|e| io("make", e))?;
+    env.files()
+        .create_dir(&path)
+        .map_err(Failure::at("make", &path))?;
     // The file names and manifest that Redis 7.0 and later use with the default `appendfilename`.
     let (base, incr_file) = ("appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof");
     let result = build_rdb(env, client, Moment::Tail, &path.join(base), &path, scratch).await;
-    let report = match result {
-        Ok(report) => report,
-        Err(failure) => {
-            // The directory was created above, and is empty.
-            let _stays = std::fs::remove_dir(&path);
-            return Err(failure);
-        }
-    };
+    // The directory was created above, and is empty after a failure.
+    let report = result.inspect_err(|_| drop(std::fs::remove_dir(&path)))?;
     let manifest = format!("file {base} seq 1 type b\nfile {incr_file} seq 1 type i\n");
     // Write the manifest last, because a server loads nothing without it.
     for (name, text) in [(incr_file, ""), ("appendonly.aof.manifest", &manifest)] {
         crate::small_files::write_new(env.files().as_ref(), &path.join(name), text.as_bytes())
-            .map_err(|e| io("write into", e))?;
+            .map_err(Failure::at("write into", &path))?;
     }
-    env.files().sync_dir(&path).map_err(|e| io("write into", e))?;
-    output::line_about(
-        client.journal(),
-        &format!("{}: {}", path.display(), describe_dataset(&report)),
-    );
+    env.files()
+        .sync_dir(&path)
+        .map_err(Failure::at("write into", &path))?;
+    let text = format!("{}: {}", path.display(), describe_dataset(&report));
+    output::line_about(client.journal(), &text);
     output::note(&format!(
         "  start a server with --appendonly yes --appenddirname {}, in the directory that holds it",
         path.file_name().unwrap_or_default().to_string_lossy()

@@ -3,7 +3,7 @@
 //! The calls block, like all methods of [`Files`]. The CLI needs no storage thread, because a few microseconds don't matter here.
 
 use redoubt_env::files::{Files, Mode};
-use std::io::{self, IoSlice};
+use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 /// The maximum size of a file that is read. The expected files have a few KB, and an unexpected one must not fill the memory.
@@ -21,10 +21,7 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
         match file.read_at(&mut chunk, content.len() as u64)? {
             0 => return Ok(content),
             n if content.len() + n > FILE_BYTES_MAX => {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "the file is too large",
-                ));
+                return Err(io::Error::new(ErrorKind::InvalidData, "the file is too large"));
             }
             n => content.extend_from_slice(&chunk[..n]),
         }
@@ -32,9 +29,6 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Reads at most the last `bytes` of `path`.
-///
-/// # Errors
-/// When the file can't be read.
 pub(crate) fn read_end(files: &dyn Files, path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
     let file = files.open(path, Mode::Read)?;
     let mut content = vec![0; bytes];
@@ -45,9 +39,6 @@ pub(crate) fn read_end(files: &dyn Files, path: &Path, bytes: usize) -> io::Resu
 
 /// Replaces `path` with `content` atomically, so a reader sees either the old or the new content. It does not sync, because these files are
 /// meaningless after a reboot.
-///
-/// # Errors
-/// When the file can't be written or renamed.
 pub(crate) fn replace(files: &dyn Files, path: &Path, content: &[u8]) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
@@ -69,12 +60,9 @@ pub(crate) fn write_new(files: &dyn Files, path: &Path, content: &[u8]) -> io::R
 }
 
 /// Removes `path`, which need not exist.
-///
-/// # Errors
-/// When the file exists and can't be removed.
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> io::Result<()> {
     match files.remove(path) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
         _ => Ok(()),
     }
 }

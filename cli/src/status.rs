@@ -23,11 +23,8 @@ const WIPED_NODE_WARNING: &str = "Do not bootstrap a member that has lost its da
 /// # Errors
 /// When no node answers, no quorum confirms the tail, or a node belongs to another cluster. The known state is printed first.
 pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(), Failure> {
-    let (endpoints, wanted, name) = (
-        journal.endpoints.join(","),
-        journal.cluster,
-        journal.journal.clone(),
-    );
+    let endpoints = journal.endpoints.join(",");
+    let (wanted, name) = (journal.cluster, journal.journal.clone());
     let client = crate::client(env, journal);
     let (mut responses, list, existence_check) = loop {
         let results = tokio::join!(
@@ -45,7 +42,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     if name.is_default()
         && list
             .as_ref()
-            .is_some_and(|list| list.confirmed && list.get(&name).is_none())
+            .is_some_and(|l| l.confirmed && l.get(&name).is_none())
     {
         return Err(Failure::failed(
             "the certificate is limited to named journals: choose one with --journal",
@@ -73,7 +70,7 @@ fn note_wiped(responses: &[NodeResponse]) {
     let statuses = || {
         responses
             .iter()
-            .filter_map(|(at, status)| Some((at, status.as_ref().ok()?)))
+            .filter_map(|(at, s)| Some((at, s.as_ref().ok()?)))
     };
     for (endpoint, empty) in statuses().filter(|(_, status)| status.identity.cluster.is_none()) {
         let mut members = statuses().flat_map(|(_, status)| &status.members);

@@ -78,23 +78,15 @@ mod tests {
 
     #[test]
     fn formatted_times_match_the_date_command() {
-        assert_eq!(format(WallTime::from_ms(0)), "1970-01-01T00:00:00.000Z");
-        assert_eq!(
-            format(WallTime::from_ms(253_402_300_800_000)),
-            "10000-01-01T00:00:00.000Z"
-        );
         // date -u -d @1709164800; @1709251199; @1795516330
-        assert_eq!(
-            format(WallTime::from_ms(1_709_164_800_000)),
-            "2024-02-29T00:00:00.000Z"
-        );
-        assert_eq!(
-            format(WallTime::from_ms(1_709_251_199_999)),
-            "2024-02-29T23:59:59.999Z"
-        );
-        assert_eq!(
-            format(WallTime::from_ms(4_107_542_400_001)),
-            "2100-03-01T00:00:00.001Z"
-        );
+        for (ms, text) in [
+            (0, "1970-01-01T00:00:00.000Z"),
+            (253_402_300_800_000, "10000-01-01T00:00:00.000Z"),
+            (1_709_164_800_000, "2024-02-29T00:00:00.000Z"),
+            (1_709_251_199_999, "2024-02-29T23:59:59.999Z"),
+            (4_107_542_400_001, "2100-03-01T00:00:00.001Z"),
+        ] {
+            assert_eq!(format(WallTime::from_ms(ms)), text);
+        }
     }
 }

@@ -2,7 +2,6 @@
 
 use crate::dev::core::RestartPolicy;
 use crate::dev::layout::ComponentKind;
-use crate::dev::up::Options;
 use crate::duration;
 use crate::output::Output;
 use clap::Subcommand;
@@ -51,59 +50,40 @@ pub(crate) struct Dir {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Up {
     #[command(flatten)]
-    dir: Dir,
+    pub(crate) dir: Dir,
     /// The first port [default: what DIR was made with, else 7000].
     #[arg(long, value_name = "N")]
-    port_base: Option<u16>,
+    pub(crate) port_base: Option<u16>,
     /// Journal nodes, an odd number [default: what DIR was made with, else 3].
     #[arg(long, value_name = "N")]
-    journals: Option<u16>,
+    pub(crate) journals: Option<u16>,
     /// Masters on the same journal nodes, each with its own cells and replicas. Their journals are default, shard-2, shard-3, …
     #[arg(long, value_name = "N", default_value_t = 1)]
-    masters: u16,
+    pub(crate) masters: u16,
     /// Replicas, besides the master.
     #[arg(long, value_name = "N", default_value_t = 1)]
-    replicas: u16,
+    pub(crate) replicas: u16,
     /// Cells: servers that can take over, each with a proxy and a replay of its own.
     #[arg(long, value_name = "N", default_value_t = 1)]
-    cells: u16,
+    pub(crate) cells: u16,
     /// Use TLS for all connections to the journal nodes, with certificates generated in DIR/tls.
     #[arg(long)]
-    tls: bool,
+    pub(crate) tls: bool,
     /// How long to wait before restarting a component that died: a duration, or never.
     #[arg(long, value_name = "DURATION|never", default_value = "1s", value_parser = restart)]
-    restart: RestartPolicy,
+    pub(crate) restart: RestartPolicy,
     /// How long to wait for all components to become healthy.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     /// The redis-server to use [default: the one on the PATH].
     #[arg(long, value_name = "PATH")]
-    redis_server: Option<PathBuf>,
+    pub(crate) redis_server: Option<PathBuf>,
     /// An extra argument for all components of a kind, such as `--arg master=--maxmemory --arg master=100mb`.
     #[arg(long, value_name = "KIND=ARG", value_parser = parse_extra_arg)]
-    arg: Vec<(ComponentKind, OsString)>,
+    pub(crate) arg: Vec<(ComponentKind, OsString)>,
     /// The output format.
     #[arg(long, value_enum, default_value = "table")]
-    output: Output,
-}
-
-impl Up {
-    pub(crate) fn into_options(self) -> Options {
-        Options {
-            dir: self.dir.dir,
-            port_base: self.port_base,
-            journals: self.journals,
-            replicas: self.replicas,
-            cells: self.cells,
-            masters: self.masters,
-            tls: self.tls,
-            restart: self.restart,
-            timeout: self.timeout,
-            redis_server: self.redis_server,
-            extra_args: self.arg,
-            output: self.output,
-        }
-    }
+    pub(crate) output: Output,
 }
 
 fn restart(text: &str) -> Result<RestartPolicy, String> {
@@ -138,15 +118,8 @@ mod tests {
         else {
             panic!("not dev up");
         };
-        let options = up.into_options();
-        assert_eq!(
-            (options.port_base, options.journals, options.replicas),
-            (Some(8000), Some(3), 1)
-        );
-        assert_eq!(
-            (options.restart, options.output),
-            (RestartPolicy::Never, Output::Json)
-        );
+        assert_eq!((up.port_base, up.journals, up.replicas), (Some(8000), Some(3), 1));
+        assert_eq!((up.restart, up.output), (RestartPolicy::Never, Output::Json));
     }
 
     #[test]

@@ -30,9 +30,6 @@ pub(crate) struct Children {
 
 impl Children {
     /// Starts a component and returns its pid. Its output goes to its log, and its identity to `DIR/NAME/pid`.
-    ///
-    /// # Errors
-    /// When its folder or log can't be written, or the program can't be started.
     pub(crate) fn spawn(
         &mut self,
         env: &Env,
@@ -67,14 +64,10 @@ impl Children {
             .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", command_line.program.display())))?;
         let pid = child.id().unwrap_or_default();
         self.running.insert(index, child);
-        let program = command_line
-            .program
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy();
+        let program = command_line.program.file_name().unwrap_or_default();
         // If the supervisor is killed before this line, the child has no pid file. A later run then finds the child by its working
         // directory.
-        if let Some(identity) = proc::identify(files, pid, &program) {
+        if let Some(identity) = proc::identify(files, pid, &program.to_string_lossy()) {
             let record = serde_json::to_vec(&identity).unwrap_or_default();
             small_files::replace(files, &paths.pid(&component.name), &record)?;
         }
@@ -93,10 +86,8 @@ impl Children {
         })
         .await;
         self.running.remove(&index);
-        (
-            index,
-            status.map_or_else(|e| format!("its end can't be learnt: {e}"), describe_exit),
-        )
+        let why = status.map_or_else(|e| format!("its end can't be learnt: {e}"), describe_exit);
+        (index, why)
     }
 
     /// Whether the child was killed, by this or another process, and is not yet reaped.
@@ -125,12 +116,8 @@ fn open_log(path: &Path, env: &Env, command_line: &CommandLine) -> io::Result<st
     let mut log = OpenOptions::new().create(true).append(true).open(path)?;
     let args: Vec<_> = command_line.args.iter().map(|a| a.to_string_lossy()).collect();
     let now = crate::timestamp::format(env.wall());
-    writeln!(
-        log,
-        "--- {now} redoubt dev up starts {} {}",
-        command_line.program.display(),
-        args.join(" ")
-    )?;
+    let (program, args) = (command_line.program.display(), args.join(" "));
+    writeln!(log, "--- {now} redoubt dev up starts {program} {args}")?;
     Ok(log)
 }
 

@@ -16,12 +16,10 @@ pub(crate) struct Cluster {
     pub(crate) components: Vec<Component>,
 }
 
-/// One component.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Component {
     /// Its name, which is the same after a restart.
     pub(crate) name: String,
-    /// Its kind.
     pub(crate) kind: ComponentKind,
     /// Its process id, or null while it does not run.
     pub(crate) pid: Option<u32>,

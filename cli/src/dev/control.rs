@@ -9,7 +9,7 @@ use crate::small_files;
 use redoubt_env::{Env, Task};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,21 +25,12 @@ const CLIENT_DEADLINE: Duration = Duration::from_secs(2);
 /// The maximum number of queued requests. Further clients wait in the socket's backlog.
 const REQUESTS_MAX: usize = 16;
 
-/// A request to the supervisor.
+/// A request to the supervisor: start or stop one component, or stop all components in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "lowercase")]
 pub(crate) enum Request {
-    /// Start a component.
-    Start {
-        /// Its name.
-        name: String,
-    },
-    /// Stop a component.
-    Stop {
-        /// Its name.
-        name: String,
-    },
-    /// Stop all components in order.
+    Start { name: String },
+    Stop { name: String },
     Down,
 }
 
@@ -83,9 +74,6 @@ pub(crate) struct Control {
 
 impl Control {
     /// Listens in DIR, which this process must have locked.
-    ///
-    /// # Errors
-    /// When the socket can't be created.
     pub(crate) fn listen(env: &Env, paths: &Paths) -> io::Result<Control> {
         small_files::remove(env.files().as_ref(), &paths.dir().join(FILE))?;
         let dir = open_dir(paths)?;
@@ -127,10 +115,8 @@ async fn accept(env: Env, listener: UnixListener, sender: mpsc::Sender<(Request,
                 }
             }
             Err(e) => {
-                let message = format!("the request can't be understood: {e}");
-                client
-                    .respond(&env, &ControlResponse { ok: false, message })
-                    .await;
+                let refusal = Err(format!("the request can't be understood: {e}"));
+                client.respond(&env, &refusal.into()).await;
             }
         }
     }
@@ -145,11 +131,8 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
 }
 
 fn open_dir(paths: &Paths) -> io::Result<OwnedFd> {
-    Ok(rustix::fs::open(
-        paths.dir(),
-        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?)
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(paths.dir(), flags, Mode::empty())?)
 }
 
 fn socket_in(dir: &OwnedFd) -> PathBuf {
@@ -167,38 +150,17 @@ pub(crate) async fn send_request(
     let Ok(dir) = open_dir(paths) else { return Ok(None) };
     let mut stream = match UnixStream::connect(socket_in(&dir)).await {
         Ok(stream) => stream,
-        Err(e)
-            if matches!(
-                e.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
-            ) =>
-        {
-            return Ok(None);
-        }
-        Err(e) => {
-            return Err(Failure::io(
-                format_args!("connect to the supervisor of {}", paths.dir().display()),
-                &e,
-            ));
-        }
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return Ok(None),
+        Err(e) => return Err(Failure::at("connect to the supervisor of", paths.dir())(e)),
     };
-    let connection_lost = |e: io::Error| {
-        Failure::failed(format!(
-            "the supervisor of {} went away: {e}",
-            paths.dir().display()
-        ))
-    };
+    let went_away = format!("the supervisor of {} went away", paths.dir().display());
+    let connection_lost = |e: io::Error| Failure::failed(format!("{went_away}: {e}"));
     let mut line = serde_json::to_vec(request).unwrap_or_default();
     line.push(b'\n');
     stream.write_all(&line).await.map_err(connection_lost)?;
     let response = read_line(&mut stream).await.map_err(connection_lost)?;
-    match serde_json::from_slice(&response) {
-        Ok(response) => Ok(Some(response)),
-        Err(_) => Err(Failure::failed(format!(
-            "the supervisor of {} went away without an answer",
-            paths.dir().display()
-        ))),
-    }
+    let response = serde_json::from_slice(&response).map(Some);
+    response.map_err(|_| Failure::failed(format!("{went_away} without an answer")))
 }
 
 #[cfg(test)]
@@ -214,42 +176,16 @@ mod tests {
         let paths = Paths::new(dir);
         assert_eq!(send_request(&paths, &Request::Down).await.unwrap(), None);
         let mut control = Control::listen(&env, &paths).unwrap();
+        let name = "master-1".to_owned();
+        let (stop, done) = (Request::Stop { name }, Ok("done".to_owned()).into());
         let request_task = env.spawn({
-            let paths = paths.clone();
-            async move {
-                send_request(
-                    &paths,
-                    &Request::Stop {
-                        name: "master-1".into(),
-                    },
-                )
-                .await
-            }
+            let (paths, stop) = (paths.clone(), stop.clone());
+            async move { send_request(&paths, &stop).await }
         });
         let (request, client) = control.next().await.unwrap();
-        assert_eq!(
-            request,
-            Request::Stop {
-                name: "master-1".into()
-            }
-        );
-        client
-            .respond(
-                &env,
-                &ControlResponse {
-                    ok: true,
-                    message: "done".into(),
-                },
-            )
-            .await;
-        let response = request_task.await.unwrap().unwrap().unwrap();
-        assert_eq!(
-            response,
-            ControlResponse {
-                ok: true,
-                message: "done".into()
-            }
-        );
+        assert_eq!(request, stop);
+        client.respond(&env, &done).await;
+        assert_eq!(request_task.await.unwrap().unwrap(), Some(done));
         remove(&env, &paths);
         drop(control);
         assert_eq!(send_request(&paths, &Request::Down).await.unwrap(), None);

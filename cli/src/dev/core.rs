@@ -5,14 +5,16 @@
 //!
 //! Guarantees:
 //! - A component that dies is restarted after the delay, unless it was asked to stop.
-//! - Components stop in the order of [`ComponentKind::SHUTDOWN_ORDER`], each kind only after the previous kind is gone. Every wait has a time limit.
+//! - Components stop in the order of [`ComponentKind::SHUTDOWN_ORDER`], each kind only after the previous kind is gone. Every wait has a
+//!   time limit.
 //! - cluster.json is published only between the first time that the cluster is healthy and the start of the shutdown.
 
 mod actions;
 
 pub(crate) use actions::{Action, Event, Notice, RestartPolicy, Ticket};
 
-use super::layout::{ComponentKind, ComponentSpec};
+use super::layout::ComponentKind::{self, Journal, Master, Proxy, Replay, Replica};
+use super::layout::ComponentSpec;
 use redoubt_types::BootTime;
 use std::time::Duration;
 
@@ -25,11 +27,11 @@ pub(crate) const LAST_BYTES_WAIT: Duration = Duration::from_secs(5);
 /// then writes its RDB.
 pub(crate) fn stop_timeout(kind: ComponentKind) -> Duration {
     Duration::from_secs(match kind {
-        ComponentKind::Master | ComponentKind::Replica => 30,
+        Master | Replica => 30,
         // A proxy sends its last replies, appends the last captured bytes and releases the lease.
-        ComponentKind::Proxy => 15,
-        ComponentKind::Journal => 10,
-        ComponentKind::Replay => 5,
+        Proxy => 15,
+        Journal => 10,
+        Replay => 5,
     })
 }
 
@@ -57,8 +59,8 @@ enum ProcessState {
 enum ClusterPhase {
     Starting,
     Healthy,
-    /// The cluster is shutting down. All kinds before index `stage` in [`ComponentKind::SHUTDOWN_ORDER`] have stopped. `replicas_until` is set while the
-    /// shutdown waits for the replicas to catch up, and is the deadline of that wait.
+    /// The cluster is shutting down. All kinds before index `stage` in [`ComponentKind::SHUTDOWN_ORDER`] have stopped. `replicas_until` is
+    /// set while the shutdown waits for the replicas to catch up, and is the deadline of that wait.
     Ending {
         stage: usize,
         replicas_until: Option<BootTime>,
@@ -133,27 +135,17 @@ impl Core {
             ClusterPhase::Ending { replicas_until, .. } => replicas_until,
             _ => None,
         };
-        self.members
-            .iter()
-            .filter_map(member_deadline)
-            .chain(replicas)
-            .min()
+        let members = self.members.iter().filter_map(member_deadline);
+        members.chain(replicas).min()
     }
 
     /// Applies an event and returns the actions to perform.
     pub(crate) fn step(&mut self, now: BootTime, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         match event {
-            Event::Begin => self.spawn_kinds(&[ComponentKind::Journal], &mut actions),
-            Event::Bootstrapped => self.spawn_kinds(&[ComponentKind::Replay], &mut actions),
-            Event::ReplayListens => self.spawn_kinds(
-                &[
-                    ComponentKind::Master,
-                    ComponentKind::Replica,
-                    ComponentKind::Proxy,
-                ],
-                &mut actions,
-            ),
+            Event::Begin => self.spawn_kinds(&[Journal], &mut actions),
+            Event::Bootstrapped => self.spawn_kinds(&[Replay], &mut actions),
+            Event::ReplayListens => self.spawn_kinds(&[Master, Replica, Proxy], &mut actions),
             Event::Healthy => {
                 if self.phase == ClusterPhase::Starting {
                     self.phase = ClusterPhase::Healthy;
@@ -162,10 +154,7 @@ impl Core {
             }
             Event::Spawned { part, pid } => self.spawned(now, part, pid, &mut actions),
             Event::NotSpawned { part, why } => self.not_spawned(now, part, &why, &mut actions),
-            Event::Exited {
-                part,
-                exit_reason: how,
-            } => self.exited(now, part, how, &mut actions),
+            Event::Exited { part, why } => self.exited(now, part, why, &mut actions),
             Event::Start { part, ticket, dying } => self.start(part, ticket, dying, &mut actions),
             Event::Stop { part, ticket } => self.stop(now, part, ticket, &mut actions),
             Event::End => self.end(now, &mut actions),
@@ -203,10 +192,7 @@ impl Core {
         }
         member.started_before = true;
         let outcome = Ok(format!("{} runs as pid {pid}", member.name));
-        let response = member
-            .start_ticket
-            .take()
-            .map(|ticket| Action::Respond(ticket, outcome));
+        let response = member.start_ticket.take().map(|t| Action::Respond(t, outcome));
         // Publish cluster.json before responding, because the client may read the file at once.
         self.publish(actions);
         actions.extend(response);
@@ -216,23 +202,21 @@ impl Core {
     }
 
     fn not_spawned(&mut self, now: BootTime, part: usize, why: &str, actions: &mut Vec<Action>) {
-        let again_in = self.after_death(now, part, why, actions);
+        let restart_in = self.after_death(now, part, why, actions);
         let member = &mut self.members[part];
         if let Some(ticket) = member.start_ticket.take() {
-            actions.push(Action::Respond(
-                ticket,
-                Err(format!("{} can't be started: {why}", member.name)),
-            ));
+            let refusal = format!("{} can't be started: {why}", member.name);
+            actions.push(Action::Respond(ticket, Err(refusal)));
         }
         actions.push(Action::Print(Notice::NotStarted {
             part,
             why: why.to_owned(),
-            restart_in: again_in,
+            restart_in,
         }));
         self.advance(now, actions);
     }
 
-    fn exited(&mut self, now: BootTime, part: usize, how: String, actions: &mut Vec<Action>) {
+    fn exited(&mut self, now: BootTime, part: usize, why: String, actions: &mut Vec<Action>) {
         let mut response = None;
         match self.members[part].state {
             ProcessState::Ending { pid, .. } => {
@@ -240,23 +224,20 @@ impl Core {
                 member.state = ProcessState::Down;
                 actions.push(Action::Print(Notice::Ended { part, pid }));
                 let ended = Ok(format!("{} (pid {pid}) has ended", member.name));
-                response = member
-                    .stop_ticket
-                    .take()
-                    .map(|ticket| Action::Respond(ticket, ended));
+                response = member.stop_ticket.take().map(|t| Action::Respond(t, ended));
             }
             ProcessState::Up { pid } => {
-                let mut again_in = self.after_death(now, part, &how, actions);
+                let mut restart_in = self.after_death(now, part, &why, actions);
                 let start_requested = self.members[part].start_ticket.is_some() && !self.is_ending();
                 if start_requested {
                     self.members[part].state = ProcessState::Spawning;
-                    again_in = Some(Duration::ZERO);
+                    restart_in = Some(Duration::ZERO);
                 }
                 actions.push(Action::Print(Notice::Died {
                     part,
                     pid,
-                    exit_reason: how,
-                    restart_in: again_in,
+                    why,
+                    restart_in,
                 }));
                 actions.extend(start_requested.then_some(Action::Spawn(part)));
             }
@@ -293,10 +274,8 @@ impl Core {
             return None;
         }
         if starting && (restart == RestartPolicy::Never || member.deaths >= DEATHS_MAX) {
-            actions.push(Action::GiveUp {
-                part,
-                why: why.to_owned(),
-            });
+            let why = why.to_owned();
+            actions.push(Action::GiveUp { part, why });
             return None;
         }
         let RestartPolicy::After(delay) = restart else {
@@ -319,10 +298,8 @@ impl Core {
             }
             ProcessState::Up { .. } if dying => format!("{name} is being started"),
             ProcessState::Up { pid } => {
-                actions.push(Action::Respond(
-                    ticket,
-                    Ok(format!("{name} runs already, as pid {pid}")),
-                ));
+                let running = format!("{name} runs already, as pid {pid}");
+                actions.push(Action::Respond(ticket, Ok(running)));
                 return;
             }
             ProcessState::Ending { pid, .. } => {
@@ -362,22 +339,24 @@ impl Core {
     fn request_stop(&mut self, now: BootTime, part: usize, actions: &mut Vec<Action>) {
         let member = &mut self.members[part];
         if let ProcessState::Up { pid } = member.state {
-            member.state = ProcessState::Ending {
-                pid,
-                kill_at: Some(now.plus(stop_timeout(member.kind))),
-            };
+            let kill_at = Some(now.plus(stop_timeout(member.kind)));
+            member.state = ProcessState::Ending { pid, kill_at };
             actions.push(Action::Terminate(part));
         }
+    }
+
+    fn set_stage(&mut self, stage: usize, replicas_until: Option<BootTime>) {
+        self.phase = ClusterPhase::Ending {
+            stage,
+            replicas_until,
+        };
     }
 
     fn end(&mut self, now: BootTime, actions: &mut Vec<Action>) {
         if self.is_ending() {
             return;
         }
-        self.phase = ClusterPhase::Ending {
-            stage: 0,
-            replicas_until: None,
-        };
+        self.set_stage(0, None);
         actions.push(Action::Unpublish);
         for member in &mut self.members {
             if matches!(member.state, ProcessState::Waiting { .. }) {
@@ -392,10 +371,7 @@ impl Core {
             actions.push(Action::Unpublish);
         }
         // All components are killed at once, so no stage is left.
-        self.phase = ClusterPhase::Ending {
-            stage: ComponentKind::SHUTDOWN_ORDER.len(),
-            replicas_until: None,
-        };
+        self.set_stage(ComponentKind::SHUTDOWN_ORDER.len(), None);
         for (part, member) in self.members.iter_mut().enumerate() {
             match member.state {
                 ProcessState::Up { pid } | ProcessState::Ending { pid, .. } => {
@@ -426,15 +402,12 @@ impl Core {
             let up = parts
                 .iter()
                 .any(|p| matches!(self.members[*p].state, ProcessState::Up { .. }));
-            if kind == ComponentKind::Replica && up && replicas_until.is_none() && self.can_feed() {
-                self.phase = ClusterPhase::Ending {
-                    stage,
-                    replicas_until: Some(now.plus(LAST_BYTES_WAIT)),
-                };
+            if kind == Replica && up && replicas_until.is_none() && self.can_feed() {
+                self.set_stage(stage, Some(now.plus(LAST_BYTES_WAIT)));
                 actions.push(Action::WatchReplicas);
                 return;
             }
-            if kind == ComponentKind::Replica && up && replicas_until.is_some() {
+            if kind == Replica && up && replicas_until.is_some() {
                 return;
             }
             for part in &parts {
@@ -443,10 +416,7 @@ impl Core {
             if parts.iter().any(|p| self.members[*p].state != ProcessState::Down) {
                 return;
             }
-            self.phase = ClusterPhase::Ending {
-                stage: stage + 1,
-                replicas_until: None,
-            };
+            self.set_stage(stage + 1, None);
         }
     }
 
@@ -454,9 +424,7 @@ impl Core {
     fn can_feed(&self) -> bool {
         let of_kind = |kind| self.members.iter().filter(move |m| m.kind == kind);
         let up = |m: &&SupervisedComponent| matches!(m.state, ProcessState::Up { .. });
-        of_kind(ComponentKind::Replay).any(|m| up(&m))
-            && 2 * of_kind(ComponentKind::Journal).filter(up).count()
-                > of_kind(ComponentKind::Journal).count()
+        of_kind(Replay).any(|m| up(&m)) && 2 * of_kind(Journal).filter(up).count() > of_kind(Journal).count()
     }
 
     /// Ends the wait for the replicas, because they have caught up or the time is up.
@@ -471,12 +439,9 @@ impl Core {
         if let Some(after) = late {
             actions.push(Action::Print(Notice::ReplicasBehind { after }));
         }
-        self.phase = ClusterPhase::Ending {
-            stage,
-            replicas_until: None,
-        };
+        self.set_stage(stage, None);
         for part in 0..self.members.len() {
-            if self.members[part].kind == ComponentKind::Replica {
+            if self.members[part].kind == Replica {
                 self.request_stop(now, part, actions);
             }
         }
@@ -497,26 +462,17 @@ impl Core {
                     member.state = ProcessState::Spawning;
                     actions.push(Action::Spawn(part));
                 }
-                ProcessState::Ending {
-                    pid,
-                    kill_at: Some(at),
-                } if at <= now => {
+                ProcessState::Ending { pid, kill_at } if kill_at.is_some_and(|at| at <= now) => {
                     member.state = ProcessState::Ending { pid, kill_at: None };
-                    actions.push(Action::Print(Notice::Killed {
-                        part,
-                        pid,
-                        after: stop_timeout(member.kind),
-                    }));
+                    let after = stop_timeout(member.kind);
+                    actions.push(Action::Print(Notice::Killed { part, pid, after }));
                     actions.push(Action::Kill(part));
                 }
                 _ => {}
             }
         }
-        if let ClusterPhase::Ending {
-            replicas_until: Some(until),
-            ..
-        } = self.phase
-            && until <= now
+        if let ClusterPhase::Ending { replicas_until, .. } = self.phase
+            && replicas_until.is_some_and(|until| until <= now)
         {
             self.replicas_done(now, Some(LAST_BYTES_WAIT), actions);
         }

@@ -65,44 +65,29 @@ impl HealthChecker {
 
     /// Returns the named journals that the cluster needs.
     pub(crate) fn named_journals(&self) -> Vec<JournalName> {
-        self.journals
-            .keys()
-            .filter(|name| !name.is_default())
-            .cloned()
-            .collect()
+        let named = self.journals.keys().filter(|name| !name.is_default());
+        named.cloned().collect()
     }
 
-    /// Returns the name of a component.
     pub(crate) fn name(&self, part: usize) -> &str {
         &self.parts[part].name
     }
 
     /// Returns the health of every component, in order.
     pub(crate) async fn check_all(&self) -> Vec<Health> {
-        let described = join_all(
-            self.journals
-                .values()
-                .map(|client| client.describe(DESCRIBE_WAIT)),
-        )
-        .await;
-        let described = described
-            .into_iter()
-            .map(|result| result.map_err(|e| e.to_string()));
+        let described = join_all(self.journals.values().map(|c| c.describe(DESCRIBE_WAIT))).await;
+        let described = described.into_iter().map(|d| d.map_err(|e| e.to_string()));
         let journals: BTreeMap<_, _> = self.journals.keys().zip(described).collect();
-        join_all(
-            self.parts
-                .iter()
-                .map(|part| self.check_component(part, &journals[&part.journal])),
-        )
-        .await
+        let parts = self.parts.iter();
+        join_all(parts.map(|part| self.check_component(part, &journals[&part.journal]))).await
     }
 
     async fn check_component(&self, part: &ComponentSpec, journal: &Result<Description, String>) -> Health {
+        let (env, address) = (&self.env, part.address());
+        let replay_port = self.port_of(ComponentKind::Replay, part.cell);
         match part.kind {
             ComponentKind::Journal => {
-                let address = part.address();
-                let response = self
-                    .env
+                let response = env
                     .timeout(QUERY_TIMEOUT, self.client.describe_node(&address, true))
                     .await;
                 let description = response.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
@@ -114,14 +99,11 @@ impl HealthChecker {
                     && journal.writer.serves()
                     && journal.writer.session.as_ref().map(|s| s.run_id) != Some(server.run_id);
                 match is_standby {
-                    true => replica_health(&server, self.port_of(ComponentKind::Replay, part.cell)),
+                    true => replica_health(&server, replay_port),
                     false => master_health(&server, journal),
                 }
             }
-            ComponentKind::Replica => replica_health(
-                &self.server(part).await?,
-                self.port_of(ComponentKind::Replay, part.cell),
-            ),
+            ComponentKind::Replica => replica_health(&self.server(part).await?, replay_port),
             ComponentKind::Proxy => {
                 let pong = redis::send_command(&self.env, &part.address(), &["PING"], QUERY_TIMEOUT).await?;
                 match pong.as_str() {
@@ -130,12 +112,9 @@ impl HealthChecker {
                 }
             }
             ComponentKind::Replay => {
-                let connected = self
-                    .env
-                    .timeout(QUERY_TIMEOUT, self.env.net().connect(&part.address()))
-                    .await;
+                let connected = env.timeout(QUERY_TIMEOUT, env.net().connect(&address)).await;
                 let connected = connected.map_err(|e| e.to_string())?;
-                connected.map_err(|e| format!("can't connect to {}: {e}", part.address()))?;
+                connected.map_err(|e| format!("can't connect to {address}: {e}"))?;
                 Ok("listens".to_owned())
             }
         }
@@ -176,11 +155,8 @@ impl HealthChecker {
     }
 
     async fn all_reached(&self, journal: &JournalName, tail: Offset) -> bool {
-        for part in self
-            .parts
-            .iter()
-            .filter(|p| p.kind == ComponentKind::Replica && p.journal == *journal)
-        {
+        let replicas = self.parts.iter().filter(|p| p.kind == ComponentKind::Replica);
+        for part in replicas.filter(|p| p.journal == *journal) {
             // A replica that does not answer was stopped or has died, so it will not catch up.
             let Ok(server) = self.server(part).await else {
                 continue;
@@ -236,16 +212,11 @@ fn master_health(server: &ServerInfo, journal: &Description) -> Health {
     if session.run_id != server.run_id {
         return Err(format!("the session of epoch {epoch} names another process"));
     }
-    if journal.lineage.last().replid != server.replication.replid {
-        return Err(format!(
-            "its replid {} is not the lineage's last",
-            server.replication.replid
-        ));
+    let (replid, offset) = (server.replication.replid, server.replication.offset);
+    if journal.lineage.last().replid != replid {
+        return Err(format!("its replid {replid} is not the lineage's last"));
     }
-    Ok(format!(
-        "master of epoch {epoch}, at {}",
-        server.replication.offset
-    ))
+    Ok(format!("master of epoch {epoch}, at {offset}"))
 }
 
 fn replica_health(server: &ServerInfo, replay_port: Option<u16>) -> Health {

@@ -9,6 +9,7 @@
 //! With several masters, cells and replicas are numbered consecutively across all masters. From the tenth cell on, each cell has a block of
 //! ten ports, starting at B+400: five for the proxy, then the master's and the replay's.
 
+use ComponentKind::{Journal, Master, Proxy, Replay, Replica};
 use redoubt_types::JournalName;
 use serde::{Deserialize, Serialize};
 
@@ -24,12 +25,10 @@ const CELLS_MAX: u16 = 9;
 const REPLICAS_MAX: u16 = 80;
 /// The largest distance of a port from the base, with one cell.
 const PORT_SPAN: u16 = 301;
-/// The maximum number of masters.
 const MASTERS_MAX: u16 = 100;
 /// The distance from the base to the first port of the tenth cell.
 const FURTHER_CELLS_FROM: u16 = 400;
 
-/// The kind of a component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ComponentKind {
@@ -48,49 +47,39 @@ pub(crate) enum ComponentKind {
 impl ComponentKind {
     /// All kinds in shutdown order. A kind may still need the later kinds while it stops: the master hands its last bytes to the proxy, the
     /// proxy appends them to the journal, and the replay feeds them to the replicas.
-    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [
-        ComponentKind::Master,
-        ComponentKind::Replica,
-        ComponentKind::Proxy,
-        ComponentKind::Replay,
-        ComponentKind::Journal,
-    ];
+    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [Master, Replica, Proxy, Replay, Journal];
 
     /// Returns the word for this kind in component names, in cluster.json and on the command line.
     pub(crate) fn word(self) -> &'static str {
         match self {
-            ComponentKind::Journal => "journal",
-            ComponentKind::Master => "master",
-            ComponentKind::Replica => "replica",
-            ComponentKind::Proxy => "proxy",
-            ComponentKind::Replay => "replay",
+            Journal => "journal",
+            Master => "master",
+            Replica => "replica",
+            Proxy => "proxy",
+            Replay => "replay",
         }
     }
 
     /// Whether it is a stock server.
     pub(crate) fn is_server(self) -> bool {
-        matches!(self, ComponentKind::Master | ComponentKind::Replica)
+        matches!(self, Master | Replica)
     }
 }
 
 impl std::str::FromStr for ComponentKind {
     type Err = String;
     fn from_str(word: &str) -> Result<Self, String> {
-        let known = ComponentKind::SHUTDOWN_ORDER
-            .into_iter()
-            .find(|k| k.word() == word);
+        let known = Self::SHUTDOWN_ORDER.into_iter().find(|k| k.word() == word);
         known.ok_or_else(|| {
             format!("{word:?} is no kind of component; there are journal, master, replica, proxy, replay")
         })
     }
 }
 
-/// One component.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ComponentSpec {
     /// Its name, such as `journal-1`. Its folder has the same name.
     pub(crate) name: String,
-    /// Its kind.
     pub(crate) kind: ComponentKind,
     /// Its port on the loopback address.
     pub(crate) port: u16,
@@ -103,6 +92,11 @@ pub(crate) struct ComponentSpec {
 }
 
 impl ComponentSpec {
+    /// Returns its port and its metrics port.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = u16> + use<> {
+        std::iter::once(self.port).chain(self.metrics_port)
+    }
+
     /// Returns `127.0.0.1:PORT`.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
@@ -121,7 +115,7 @@ impl ComponentSpec {
     /// Whether its journal has another cell among `all`.
     pub(crate) fn has_other_cells(&self, all: &[ComponentSpec]) -> bool {
         all.iter()
-            .any(|p| p.kind == ComponentKind::Master && p.journal == self.journal && p.cell != self.cell)
+            .any(|p| p.kind == Master && p.journal == self.journal && p.cell != self.cell)
     }
 
     /// Returns the address of its metrics.
@@ -218,31 +212,19 @@ impl Layout {
                 cell: cell.map(|cell| cell + 1),
                 journal: journal_of(cell.map_or(0, |cell| cell / self.cells)),
             };
-        let nodes = (0..self.journals).map(|i| part(ComponentKind::Journal, i, 101 + i, Some(111 + i), None));
+        let nodes = (0..self.journals).map(|i| part(Journal, i, 101 + i, Some(111 + i), None));
         let mut parts: Vec<_> = nodes.collect();
         for cell in 0..self.masters * self.cells {
             let [proxy, master, replay] = cell_ports(cell);
-            parts.push(part(ComponentKind::Master, cell, master, None, Some(cell)));
+            parts.push(part(Master, cell, master, None, Some(cell)));
             // The replay of a master's first cell feeds that master's replicas.
             if cell.is_multiple_of(self.cells) {
                 let first = cell / self.cells * self.replicas;
                 let replicas = first..first + self.replicas;
-                parts.extend(replicas.map(|i| part(ComponentKind::Replica, i, 211 + i, None, Some(cell))));
+                parts.extend(replicas.map(|i| part(Replica, i, 211 + i, None, Some(cell))));
             }
-            parts.push(part(
-                ComponentKind::Proxy,
-                cell,
-                proxy,
-                Some(proxy + 1),
-                Some(cell),
-            ));
-            parts.push(part(
-                ComponentKind::Replay,
-                cell,
-                replay,
-                Some(proxy + 2),
-                Some(cell),
-            ));
+            parts.push(part(Proxy, cell, proxy, Some(proxy + 1), Some(cell)));
+            parts.push(part(Replay, cell, replay, Some(proxy + 2), Some(cell)));
         }
         parts
     }
@@ -283,11 +265,8 @@ pub(crate) fn find(parts: &[ComponentSpec], name: &str) -> Result<usize, String>
 
 /// Returns the addresses of the journal nodes.
 pub(crate) fn endpoints(parts: &[ComponentSpec]) -> Vec<String> {
-    parts
-        .iter()
-        .filter(|p| p.kind == ComponentKind::Journal)
-        .map(ComponentSpec::address)
-        .collect()
+    let nodes = parts.iter().filter(|p| p.kind == Journal);
+    nodes.map(ComponentSpec::address).collect()
 }
 
 #[cfg(test)]
@@ -345,8 +324,7 @@ mod tests {
         let parts = Layout::new(u16::MAX - span, JOURNALS_MAX, REPLICAS_MAX, CELLS_MAX)
             .unwrap()
             .parts();
-        let ports = parts.iter().flat_map(|p| [Some(p.port), p.metrics_port]);
-        let mut ports: Vec<_> = ports.flatten().collect();
+        let mut ports: Vec<_> = parts.iter().flat_map(ComponentSpec::ports).collect();
         ports.sort_unstable();
         assert!(ports.windows(2).all(|w| w[0] < w[1]), "{ports:?}");
         assert!(Layout::new(u16::MAX - PORT_SPAN + 1, 3, 1, 1).is_err());
@@ -366,11 +344,7 @@ mod tests {
             "master-3 replica-3 replica-4 proxy-3 replay-3 master-4 proxy-4 replay-4"
         );
         let mut ports = std::collections::BTreeSet::new();
-        for port in parts
-            .iter()
-            .flat_map(|p| [Some(p.port), p.metrics_port])
-            .flatten()
-        {
+        for port in parts.iter().flat_map(ComponentSpec::ports) {
             assert!(ports.insert(port), "{port}");
         }
         assert!(layout.with_masters(0).is_err() && layout.with_masters(41).is_err());

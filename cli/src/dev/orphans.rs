@@ -23,20 +23,16 @@ const KILL_WAIT: Duration = Duration::from_secs(10);
 /// A component that still runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Orphan {
-    /// Its name.
     pub(crate) name: String,
     kind: ComponentKind,
     identity: Identity,
 }
 
 /// Returns all components under `paths` that are running.
-///
-/// # Errors
-/// When DIR can't be read.
 pub(crate) fn find(files: &dyn Files, paths: &Paths) -> Result<Vec<Orphan>, Failure> {
     let names = files
         .list(paths.dir())
-        .map_err(|e| Failure::io(format_args!("list {}", paths.dir().display()), &e))?;
+        .map_err(Failure::at("list", paths.dir()))?;
     let mut found = Vec::new();
     for name in names {
         let Some(kind) = kind_of(&name) else { continue };
@@ -72,11 +68,7 @@ fn find_by_working_directory(
         } else {
             program == format!("redoubt-{}", kind.word()) && arguments.iter().any(|a| a == name)
         };
-        if is_ours {
-            proc::identify(files, pid, &program)
-        } else {
-            None
-        }
+        is_ours.then(|| proc::identify(files, pid, &program))?
     })
 }
 
@@ -92,7 +84,7 @@ pub(crate) async fn stop_all(
 ) -> Result<(), Failure> {
     let files = env.files().as_ref();
     for kind in ComponentKind::SHUTDOWN_ORDER {
-        let of_kind: Vec<_> = orphans.iter().filter(|l| l.kind == kind).collect();
+        let of_kind: Vec<_> = orphans.iter().filter(|o| o.kind == kind).collect();
         for orphan in &of_kind {
             let pid = orphan.identity.pid;
             report(format!(
@@ -105,23 +97,21 @@ pub(crate) async fn stop_all(
         }
         for orphan in &of_kind {
             let Orphan { name, identity, .. } = orphan;
+            let pid = identity.pid;
             if !is_gone_within(env, identity, stop_timeout(kind)).await {
+                let waited = duration::format(stop_timeout(kind));
                 report(format!(
-                    "{name} (pid {}) did not end within {}; killing it",
-                    identity.pid,
-                    duration::format(stop_timeout(kind))
+                    "{name} (pid {pid}) did not end within {waited}; killing it"
                 ));
-                proc::kill_with_forks(identity.pid);
+                proc::kill_with_forks(pid);
                 if !is_gone_within(env, identity, KILL_WAIT).await {
                     return Err(Failure::failed(format!(
-                        "{name} (pid {}) can't be ended, not even by SIGKILL: end it, then try again",
-                        identity.pid
+                        "{name} (pid {pid}) can't be ended, not even by SIGKILL: end it, then try again"
                     )));
                 }
             }
             let record = paths.pid(name);
-            small_files::remove(files, &record)
-                .map_err(|e| Failure::io(format_args!("remove {}", record.display()), &e))?;
+            small_files::remove(files, &record).map_err(Failure::at("remove", &record))?;
         }
     }
     Ok(())

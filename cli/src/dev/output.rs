@@ -9,8 +9,6 @@ use super::layout::{ComponentKind, ComponentSpec, endpoints};
 use super::paths::Paths;
 use crate::duration;
 use crate::output::{self, Output};
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -41,11 +39,6 @@ impl DevOutput {
         }
     }
 
-    /// Prints a progress message to stderr, in either output format.
-    pub(crate) fn note(&self, text: &str) {
-        output::note(text);
-    }
-
     /// Reports that everything is healthy.
     pub(crate) fn report_healthy(&self, cluster: &Cluster, health: &[Health], paths: &Paths, took: Duration) {
         match self.output {
@@ -58,10 +51,8 @@ impl DevOutput {
     }
 
     fn table(&self, cluster: &Cluster, health: &[Health]) -> String {
-        let mut table = Table::new();
-        table
-            .load_preset(NOTHING)
-            .set_header(["COMPONENT", "ADDRESS", "METRICS", "PID", "HEALTH"]);
+        let mut table = output::borderless_table();
+        table.set_header(["COMPONENT", "ADDRESS", "METRICS", "PID", "HEALTH"]);
         for (component, health) in cluster.components.iter().zip(health) {
             let pid = component.pid.map_or_else(|| "-".to_owned(), |p| p.to_string());
             let health = match health {
@@ -118,21 +109,17 @@ impl DevOutput {
 
     /// Reports an event.
     pub(crate) fn report_notice(&self, notice: &Notice) {
-        let (event, part, pid, again_in) = match notice {
+        let (event, part, pid, restart_in) = match notice {
             Notice::Started { part, pid } => ("started", Some(*part), Some(*pid), None),
             Notice::Died {
                 part,
                 pid,
-                restart_in: again_in,
+                restart_in,
                 ..
-            } => ("died", Some(*part), Some(*pid), *again_in),
+            } => ("died", Some(*part), Some(*pid), *restart_in),
             Notice::Ended { part, pid } => ("ended", Some(*part), Some(*pid), None),
             Notice::Killed { part, pid, .. } => ("killed", Some(*part), Some(*pid), None),
-            Notice::NotStarted {
-                part,
-                restart_in: again_in,
-                ..
-            } => ("not_started", Some(*part), None, *again_in),
+            Notice::NotStarted { part, restart_in, .. } => ("not_started", Some(*part), None, *restart_in),
             Notice::ReplicasBehind { .. } => ("replicas_behind", None, None, None),
         };
         let name = part.map(|p| self.parts[p].name.as_str());
@@ -141,7 +128,7 @@ impl DevOutput {
             event,
             name,
             pid,
-            again_in_ms: again_in.map(|d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX)),
+            again_in_ms: restart_in.map(duration::ms),
             message: &message,
         });
     }
@@ -174,8 +161,8 @@ fn shell_word(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-fn describe_restart(again_in: Option<Duration>) -> String {
-    again_in.map_or_else(
+fn describe_restart(restart_in: Option<Duration>) -> String {
+    restart_in.map_or_else(
         || "it stays down".to_owned(),
         |d| format!("it is started again in {}", duration::format(d)),
     )
@@ -185,24 +172,21 @@ fn describe_notice(notice: &Notice, name: &str) -> String {
     match notice {
         Notice::Started { pid, .. } => format!("{name} was started as pid {pid}"),
         Notice::Died {
-            pid,
-            exit_reason: how,
-            restart_in: again_in,
-            ..
-        } => format!("{name} (pid {pid}) died: {how}; {}", describe_restart(*again_in)),
+            pid, why, restart_in, ..
+        } => format!(
+            "{name} (pid {pid}) died: {why}; {}",
+            describe_restart(*restart_in)
+        ),
         Notice::Ended { pid, .. } => format!("{name} (pid {pid}) has ended"),
         Notice::Killed { pid, after, .. } => {
-            format!(
-                "{name} (pid {pid}) did not end within {}; killing it",
-                duration::format(*after)
-            )
+            let after = duration::format(*after);
+            format!("{name} (pid {pid}) did not end within {after}; killing it")
         }
-        Notice::NotStarted {
-            why,
-            restart_in: again_in,
-            ..
-        } => {
-            format!("{name} can't be started: {why}; {}", describe_restart(*again_in))
+        Notice::NotStarted { why, restart_in, .. } => {
+            format!(
+                "{name} can't be started: {why}; {}",
+                describe_restart(*restart_in)
+            )
         }
         Notice::ReplicasBehind { after } => format!(
             "the replicas did not reach the journal's tail within {}; they will go on from where they are",
@@ -224,11 +208,11 @@ mod tests {
 
     #[test]
     fn a_death_notice_says_whether_a_restart_follows() {
-        let died = |again_in| Notice::Died {
+        let died = |restart_in| Notice::Died {
             part: 0,
             pid: 7,
-            exit_reason: "it was ended by signal 9".into(),
-            restart_in: again_in,
+            why: "it was ended by signal 9".into(),
+            restart_in,
         };
         assert_eq!(
             describe_notice(&died(Some(Duration::from_secs(1))), "master-1"),

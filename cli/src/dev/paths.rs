@@ -14,7 +14,6 @@ impl Paths {
         Paths { dir }
     }
 
-    /// Returns DIR itself.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
@@ -39,7 +38,6 @@ impl Paths {
         self.dir.join("LOCK")
     }
 
-    /// Returns the folder of a component.
     pub(crate) fn component(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -49,7 +47,6 @@ impl Paths {
         self.component(name).join("data")
     }
 
-    /// Returns the log of a component.
     pub(crate) fn log(&self, part: &ComponentSpec) -> PathBuf {
         let file = if part.kind.is_server() {
             "redis.log".to_owned()

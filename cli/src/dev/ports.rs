@@ -6,6 +6,7 @@ use crate::failure::Failure;
 use crate::small_files;
 use redoubt_env::Env;
 use redoubt_env::files::Files;
+use rustix::fs::{Dir, Mode, OFlags};
 use std::io;
 use std::path::Path;
 
@@ -18,7 +19,7 @@ const LISTEN: &str = "0A";
 /// When a port can't be bound. The error names the port and, if possible, the process that holds it.
 pub(crate) async fn check_free(env: &Env, parts: &[ComponentSpec]) -> Result<(), Failure> {
     for part in parts {
-        for port in [Some(part.port), part.metrics_port].into_iter().flatten() {
+        for port in part.ports() {
             check_one(env, &part.name, port).await?;
         }
     }
@@ -72,17 +73,11 @@ fn holder(files: &dyn Files, port: u16) -> Option<String> {
 }
 
 fn has_open(pid: u32, link: &str) -> bool {
-    let Ok(dir) = rustix::fs::open(
-        format!("/proc/{pid}/fd"),
-        rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::DIRECTORY | rustix::fs::OFlags::CLOEXEC,
-        rustix::fs::Mode::empty(),
-    ) else {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let Ok(dir) = rustix::fs::open(format!("/proc/{pid}/fd"), flags, Mode::empty()) else {
         return false;
     };
-    let Ok(entries) = rustix::fs::Dir::read_from(&dir) else {
-        return false;
-    };
-    entries.flatten().any(|entry| {
+    Dir::read_from(&dir).into_iter().flatten().flatten().any(|entry| {
         let target = rustix::fs::readlinkat(&dir, entry.file_name(), Vec::new());
         target.is_ok_and(|t| t.as_bytes() == link.as_bytes())
     })
@@ -95,11 +90,7 @@ fn listening_inode(table: &str, port: u16) -> Option<u64> {
         let fields: Vec<_> = line.split_ascii_whitespace().collect();
         let (_, local_port) = fields.get(1)?.rsplit_once(':')?;
         let is_match = u16::from_str_radix(local_port, 16).ok()? == port && *fields.get(3)? == LISTEN;
-        if is_match {
-            fields.get(9)?.parse().ok()
-        } else {
-            None
-        }
+        fields.get(9).filter(|_| is_match)?.parse().ok()
     })
 }
 

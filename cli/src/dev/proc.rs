@@ -198,24 +198,16 @@ mod tests {
 
     #[test]
     fn programs_are_known_by_their_file_name() {
-        let args = |list: &[&str]| list.iter().map(|a| (*a).to_owned()).collect::<Vec<_>>();
-        assert!(runs_program(
-            &args(&["/usr/bin/redis-server", "127.0.0.1:7201"]),
-            "redis-server"
-        ));
-        assert!(runs_program(
-            &args(&["bash", "/opt/redis-server", "--port"]),
-            "redis-server"
-        ));
-        assert!(!runs_program(
-            &args(&["vim", "-R", "/opt/redis-server"]),
-            "redis-server"
-        ));
-        assert!(!runs_program(
-            &args(&["/usr/bin/redis-server-old"]),
-            "redis-server"
-        ));
-        assert!(!runs_program(&[], "redis-server"));
+        for (command_line, expected) in [
+            ("/usr/bin/redis-server 127.0.0.1:7201", true),
+            ("bash /opt/redis-server --port", true),
+            ("vim -R /opt/redis-server", false),
+            ("/usr/bin/redis-server-old", false),
+            ("", false),
+        ] {
+            let args: Vec<_> = command_line.split_whitespace().map(str::to_owned).collect();
+            assert_eq!(runs_program(&args, "redis-server"), expected, "{command_line}");
+        }
     }
 
     #[tokio::test]
@@ -226,26 +218,13 @@ mod tests {
         let exe = std::env::current_exe().unwrap();
         let identity = identify(files, own_pid, exe.file_name().unwrap().to_str().unwrap()).unwrap();
         assert!(is_alive(files, &identity));
-        assert!(!is_alive(
-            files,
-            &Identity {
-                start_ticks: identity.start_ticks + 1,
-                ..identity.clone()
-            }
-        ));
-        assert!(!is_alive(
-            files,
-            &Identity {
-                boot_id: "another boot".into(),
-                ..identity.clone()
-            }
-        ));
-        assert!(!is_alive(
-            files,
-            &Identity {
-                program: "redis-server".into(),
-                ..identity
-            }
-        ));
+        let is_alive_with = |change: fn(&mut Identity)| {
+            let mut other = identity.clone();
+            change(&mut other);
+            is_alive(files, &other)
+        };
+        assert!(!is_alive_with(|other| other.start_ticks += 1));
+        assert!(!is_alive_with(|other| other.boot_id = "another boot".into()));
+        assert!(!is_alive_with(|other| other.program = "redis-server".into()));
     }
 }

@@ -51,7 +51,7 @@ impl Programs {
         let server = match server {
             // Servers start in their own directories, so the path must be absolute. A bare name is looked up on the PATH.
             Some(path) if path.components().count() > 1 => std::path::absolute(path)
-                .map_err(|e| Failure::io(format_args!("find {}", path.display()), &e))?,
+                .map_err(Failure::at("find", path))?,
             Some(path) => path.to_owned(),
             None => on_path("redis-server").ok_or_else(|| {
                 Failure::failed(
@@ -93,22 +93,11 @@ impl Programs {
         };
         let journal = endpoints(all).join(",");
         let redoubt_args = |flags: &[(&str, &str)]| {
-            let fixed = [
-                "--name".into(),
-                part.name.clone().into(),
-                "--listen".into(),
-                part.address().into(),
-            ];
-            let flags = flags
-                .iter()
-                .flat_map(|(flag, value)| [OsString::from(flag), OsString::from(value)]);
-            let metrics = part.metrics_address().into_iter();
-            let metrics = metrics.flat_map(|at| ["--metrics".into(), at.into()]);
-            fixed
-                .into_iter()
-                .chain(metrics)
-                .chain(flags)
-                .collect::<Vec<OsString>>()
+            let (address, metrics) = (part.address(), part.metrics_address());
+            let mut pairs = vec![("--name", part.name.as_str()), ("--listen", &address)];
+            pairs.extend(metrics.as_deref().map(|at| ("--metrics", at)));
+            let words = pairs.iter().chain(flags).flat_map(|(flag, value)| [flag, value]);
+            words.map(OsString::from).collect::<Vec<_>>()
         };
         let (program, mut args) = match part.kind {
             ComponentKind::Journal => {
@@ -145,16 +134,10 @@ impl Programs {
         if !part.kind.is_server() && !part.journal.is_default() {
             args.extend(["--journal".into(), part.journal.as_str().into()]);
         }
-        args.extend(
-            self.extra_args
-                .iter()
-                .filter(|(kind, _)| *kind == part.kind)
-                .map(|(_, arg)| arg.clone()),
-        );
-        CommandLine {
-            program: program.clone(),
-            args,
-        }
+        let extra = self.extra_args.iter().filter(|(kind, _)| *kind == part.kind);
+        args.extend(extra.map(|(_, arg)| arg.clone()));
+        let program = program.clone();
+        CommandLine { program, args }
     }
 }
 
@@ -165,26 +148,15 @@ impl Programs {
 /// diverge silently, so it is configured to exit and log the error (H17).
 fn server_args(part: &ComponentSpec, replay: &str, paths: &Paths) -> Vec<OsString> {
     let (replay_host, replay_port) = replay.split_once(':').unwrap_or(("127.0.0.1", ""));
-    let mut args: Vec<OsString> = [
-        "--port",
-        &part.port.to_string(),
-        "--bind",
-        "127.0.0.1",
-        "--replicaof",
-        replay_host,
-        replay_port,
-        "--enable-debug-command",
-        "local",
-        "--appendonly",
-        "no",
-        "--daemonize",
-        "no",
-        "--propagation-error-behavior",
-        "panic-on-replicas",
-    ]
-    .iter()
-    .map(OsString::from)
-    .collect();
+    let mut args = Vec::new();
+    let mut set = |setting: &[&str]| args.extend(setting.iter().map(OsString::from));
+    set(&["--port", &part.port.to_string()]);
+    set(&["--bind", "127.0.0.1"]);
+    set(&["--replicaof", replay_host, replay_port]);
+    set(&["--enable-debug-command", "local"]);
+    set(&["--appendonly", "no"]);
+    set(&["--daemonize", "no"]);
+    set(&["--propagation-error-behavior", "panic-on-replicas"]);
     args.extend(["--dir".into(), paths.component(&part.name).into()]);
     args.extend(["--logfile".into(), paths.log(part).into()]);
     args
@@ -238,11 +210,7 @@ mod tests {
     use super::*;
 
     fn line(call: &CommandLine) -> String {
-        call.args
-            .iter()
-            .map(|a| a.to_string_lossy().into_owned())
-            .collect::<Vec<_>>()
-            .join(" ")
+        call.args.join(std::ffi::OsStr::new(" ")).into_string().unwrap()
     }
 
     fn calls() -> Vec<String> {

@@ -12,9 +12,6 @@ pub(crate) struct Signals {
 
 impl Signals {
     /// Installs the handlers. From then on, these signals no longer terminate the process.
-    ///
-    /// # Errors
-    /// When a handler can't be installed.
     pub(crate) fn listen() -> io::Result<Signals> {
         Ok(Signals {
             interrupt: signal(SignalKind::interrupt())?,

@@ -5,12 +5,11 @@ use crate::failure::Failure;
 use crate::output;
 use crate::small_files;
 use crate::{bootstrap, duration, journal};
-use futures_util::future::try_join_all;
+use futures_util::future::{FutureExt, try_join_all};
 use redoubt_env::Env;
 use redoubt_env::files::Files;
 use redoubt_types::{BootTime, Quota};
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
@@ -45,54 +44,34 @@ pub(crate) enum TaskEvent {
 /// Bootstraps the journal, and waits at most `timeout` until everything is healthy.
 pub(crate) async fn start(
     env: Env,
-    health_checker: HealthChecker,
+    checker: HealthChecker,
     timeout: Duration,
     events: mpsc::Sender<TaskEvent>,
 ) {
     let until = env.now().plus(timeout);
     // A send fails only if the supervisor is gone, which also ends this task.
-    let bootstrapped = with_progress_message(
-        &env,
-        "waiting for the journal nodes",
-        bootstrap::bootstrap(health_checker.client(), timeout),
-    );
-    match bootstrapped.await {
+    let send = |event| events.send(event).map(drop);
+    let bootstrapping = bootstrap::bootstrap(checker.client(), timeout);
+    match with_progress_message(&env, "waiting for the journal nodes", bootstrapping).await {
         Ok(_) => {}
         Err(bootstrap::Error::Unavailable(_)) => {
-            drop(
-                events
-                    .send(TaskEvent::TimedOut(health_checker.check_all().await))
-                    .await,
-            );
-            return;
+            return send(TaskEvent::TimedOut(checker.check_all().await)).await;
         }
-        Err(bootstrap::Error::Final(failure)) => {
-            drop(events.send(TaskEvent::Failed(failure)).await);
-            return;
-        }
+        Err(bootstrap::Error::Final(failure)) => return send(TaskEvent::Failed(failure)).await,
     }
-    let created = with_progress_message(
-        &env,
-        "creating the journals",
-        create_journals(&env, &health_checker, until),
-    );
-    if let Err(failure) = created.await {
-        drop(events.send(TaskEvent::Failed(failure)).await);
-        return;
+    let creating = create_journals(&env, &checker, until);
+    if let Err(failure) = with_progress_message(&env, "creating the journals", creating).await {
+        return send(TaskEvent::Failed(failure)).await;
     }
-    drop(events.send(TaskEvent::Bootstrapped).await);
-    health_checker.wait_for_replays(REPLAY_WAIT).await;
-    drop(events.send(TaskEvent::ReplayListens).await);
-    drop(
-        events
-            .send(until_healthy(&env, &health_checker, until).await)
-            .await,
-    );
+    send(TaskEvent::Bootstrapped).await;
+    checker.wait_for_replays(REPLAY_WAIT).await;
+    send(TaskEvent::ReplayListens).await;
+    send(until_healthy(&env, &checker, until).await).await;
 }
 
-async fn create_journals(env: &Env, health_checker: &HealthChecker, until: BootTime) -> Result<(), Failure> {
-    for names in health_checker.named_journals().chunks(journal::CREATIONS_MAX) {
-        let create = |name| journal::create(env, health_checker.client(), name, Quota::default(), until);
+async fn create_journals(env: &Env, checker: &HealthChecker, until: BootTime) -> Result<(), Failure> {
+    for names in checker.named_journals().chunks(journal::CREATIONS_MAX) {
+        let create = |name| journal::create(env, checker.client(), name, Quota::default(), until);
         try_join_all(names.iter().map(create)).await?;
     }
     Ok(())
@@ -109,18 +88,22 @@ async fn with_progress_message<F: Future>(env: &Env, message: &str, work: F) -> 
     }
 }
 
-async fn until_healthy(env: &Env, health_checker: &HealthChecker, until: BootTime) -> TaskEvent {
+async fn until_healthy(env: &Env, checker: &HealthChecker, until: BootTime) -> TaskEvent {
     let mut next_report_at = env.now().plus(PROGRESS_INTERVAL);
-    let mut progress = Progress::default();
+    let mut reported_healthy = BTreeSet::new();
     loop {
-        let health = health_checker.check_all().await;
-        for (part, message) in progress.newly_healthy(&health) {
-            output::note(&format!("  {}: {message}", health_checker.name(part)));
+        let health = checker.check_all().await;
+        for (part, health) in health.iter().enumerate() {
+            if let Ok(state) = health
+                && reported_healthy.insert(part)
+            {
+                output::note(&format!("  {}: {state}", checker.name(part)));
+            }
         }
         if health.iter().all(Result::is_ok) {
             // Wait for the replicas, because a replica shows old values until it has caught up (H29).
             let _late = env
-                .timeout(until.since(env.now()), health_checker.wait_for_replicas())
+                .timeout(until.since(env.now()), checker.wait_for_replicas())
                 .await;
             return TaskEvent::Healthy(health);
         }
@@ -132,29 +115,12 @@ async fn until_healthy(env: &Env, health_checker: &HealthChecker, until: BootTim
             next_report_at = now.plus(PROGRESS_INTERVAL);
             for (part, health) in health.iter().enumerate() {
                 if let Err(why) = health {
-                    output::note(&format!("  {} is waited for: {why}", health_checker.name(part)));
+                    output::note(&format!("  {} is waited for: {why}", checker.name(part)));
                 }
             }
             output::note(&format!("  ({} left)", duration::format(until.since(now))));
         }
         env.sleep(HEALTH_CHECK_INTERVAL).await;
-    }
-}
-
-/// The components that were already reported as healthy.
-#[derive(Default)]
-struct Progress {
-    reported: BTreeSet<usize>,
-}
-
-impl Progress {
-    /// Returns the components that are healthy for the first time, with their states.
-    fn newly_healthy<'a>(&mut self, health: &'a [Health]) -> Vec<(usize, &'a str)> {
-        let healthy = health
-            .iter()
-            .enumerate()
-            .filter_map(|(part, h)| Some((part, h.as_ref().ok()?.as_str())));
-        healthy.filter(|(part, _)| self.reported.insert(*part)).collect()
     }
 }
 
@@ -166,9 +132,6 @@ pub(crate) fn last_lines(files: &dyn Files, path: &Path) -> String {
     };
     let lines: Vec<_> = text.lines().collect();
     let from = lines.len().saturating_sub(LOG_LINES);
-    lines[from..]
-        .iter()
-        .map(|l| format!("    {l}"))
-        .collect::<Vec<_>>()
-        .join("\n")
+    let indented: Vec<_> = lines[from..].iter().map(|l| format!("    {l}")).collect();
+    indented.join("\n")
 }

@@ -17,7 +17,7 @@ use super::signals::Signals;
 use super::starting::{self, TaskEvent};
 use super::up::remove_cluster_file;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{self, Output};
 use crate::small_files;
 use redoubt_env::{Env, Task, planted};
 use redoubt_types::BootTime;
@@ -46,8 +46,8 @@ pub(crate) struct Supervisor {
     core: Core,
     children: Children,
     control: Control,
-    dev_output: DevOutput,
-    health_checker: HealthChecker,
+    printer: DevOutput,
+    checker: HealthChecker,
     clients: BTreeMap<Ticket, Client>,
     /// The clients that requested the shutdown.
     shutdown_clients: Vec<Client>,
@@ -79,8 +79,8 @@ impl Supervisor {
             core: Core::new(&setup.parts, setup.restart),
             children: Children::default(),
             control,
-            dev_output: DevOutput::new(output, &setup.parts),
-            health_checker: HealthChecker::new(&env, &setup.parts),
+            printer: DevOutput::new(output, &setup.parts),
+            checker: HealthChecker::new(&env, &setup.parts),
             clients: BTreeMap::new(),
             shutdown_clients: Vec::new(),
             next_ticket: 0,
@@ -100,13 +100,11 @@ impl Supervisor {
     /// # Errors
     /// When the cluster can't start, is not healthy in time, or is killed.
     pub(crate) async fn run(mut self, mut signals: Signals) -> Result<(), Failure> {
-        self.dev_output.note(&format!(
-            "starting a cluster in {}",
-            self.setup.paths.dir().display()
-        ));
+        let dir = self.setup.paths.dir().display();
+        output::note(&format!("starting a cluster in {dir}"));
         let starting = starting::start(
             self.env.clone(),
-            self.health_checker.clone(),
+            self.checker.clone(),
             self.setup.timeout,
             self.task_event_sender.clone(),
         );
@@ -116,17 +114,11 @@ impl Supervisor {
             let wake = self.next_wakeup(&mut signals).await;
             finished = self.handle_wakeup(wake).await;
         }
-        self.dev_output.report_shutdown("stopped", "everything has ended");
-        let response = match &self.failure {
-            None => ControlResponse {
-                ok: true,
-                message: "everything has ended, in order".to_owned(),
-            },
-            Some(failure) => ControlResponse {
-                ok: false,
-                message: failure.to_string(),
-            },
-        };
+        self.printer.report_shutdown("stopped", "everything has ended");
+        let response = ControlResponse::from(match &self.failure {
+            None => Ok("everything has ended, in order".to_owned()),
+            Some(failure) => Err(failure.to_string()),
+        });
         for client in std::mem::take(&mut self.shutdown_clients) {
             client.respond(&self.env, &response).await;
         }
@@ -145,8 +137,8 @@ impl Supervisor {
         tokio::select! {
             biased;
             () = signals.next() => Wakeup::Signal,
-            (part, how) = self.children.next_exit() => Wakeup::Exited(part, how),
-            Some(note) = self.task_events.recv() => Wakeup::Task(note),
+            (part, why) = self.children.next_exit() => Wakeup::Exited(part, why),
+            Some(event) = self.task_events.recv() => Wakeup::Task(event),
             Some((request, client)) = self.control.next() => Wakeup::Request(request, client),
             () = tick => Wakeup::Due,
         }
@@ -154,21 +146,17 @@ impl Supervisor {
 
     async fn handle_wakeup(&mut self, wake: Wakeup) -> bool {
         match wake {
-            Wakeup::Exited(part, how) => {
+            Wakeup::Exited(part, why) => {
                 let record = self.setup.paths.pid(&self.setup.parts[part].name);
                 // A failure is harmless, because a later run recognizes a stale pid file.
                 drop(small_files::remove(self.env.files().as_ref(), &record));
-                self.handle(Event::Exited {
-                    part,
-                    exit_reason: how,
-                })
-                .await
+                self.handle(Event::Exited { part, why }).await
             }
             Wakeup::Due => self.handle(Event::Tick).await,
-            Wakeup::Task(note) => self.handle_task_event(note).await,
+            Wakeup::Task(event) => self.handle_task_event(event).await,
             Wakeup::Request(request, client) => self.handle_request(request, client).await,
             Wakeup::Signal if self.core.is_ending() => {
-                self.dev_output.note("killing everything at once");
+                output::note("killing everything at once");
                 self.failure = Some(Failure::killed("killed before everything had ended in order"));
                 self.handle(Event::KillAll).await
             }
@@ -179,8 +167,8 @@ impl Supervisor {
         }
     }
 
-    async fn handle_task_event(&mut self, note: TaskEvent) -> bool {
-        match note {
+    async fn handle_task_event(&mut self, event: TaskEvent) -> bool {
+        match event {
             TaskEvent::Bootstrapped => self.handle(Event::Bootstrapped).await,
             TaskEvent::ReplayListens => self.handle(Event::ReplayListens).await,
             TaskEvent::Healthy(health) => {
@@ -210,25 +198,18 @@ impl Supervisor {
         };
         match find(&self.setup.parts, &name) {
             Err(message) => {
-                client
-                    .respond(&self.env, &ControlResponse { ok: false, message })
-                    .await;
+                client.respond(&self.env, &Err(message).into()).await;
                 false
             }
             Ok(part) => {
                 let ticket = Ticket(self.next_ticket);
                 self.next_ticket += 1;
                 self.clients.insert(ticket, client);
-                self.handle(if start {
-                    Event::Start {
-                        part,
-                        ticket,
-                        dying: self.children.is_dying(&self.env, part),
-                    }
-                } else {
-                    Event::Stop { part, ticket }
-                })
-                .await
+                if !start {
+                    return self.handle(Event::Stop { part, ticket }).await;
+                }
+                let dying = self.children.is_dying(&self.env, part);
+                self.handle(Event::Start { part, ticket, dying }).await
             }
         }
     }
@@ -240,14 +221,14 @@ impl Supervisor {
 
     /// Records a failure and prints it at once, because the shutdown takes a while.
     fn record_failure(&mut self, failure: &Failure) {
-        self.dev_output.note(&format!("redoubt: {failure}"));
+        output::note(&format!("redoubt: {failure}"));
         self.failure = Some(failure.with_message("the cluster was stopped for the reason given above"));
     }
 
     async fn begin_shutdown(&mut self, message: &str) -> bool {
         if !self.core.is_ending() {
             self.background_task = None;
-            self.dev_output.report_shutdown("stopping", message);
+            self.printer.report_shutdown("stopping", message);
         }
         self.handle(Event::End).await
     }
@@ -269,7 +250,7 @@ impl Supervisor {
                     Action::Publish => self.publish(),
                     Action::Unpublish => self.unpublish(),
                     Action::WatchReplicas => self.watch_replicas(),
-                    Action::Print(notice) => self.dev_output.report_notice(&notice),
+                    Action::Print(notice) => self.printer.report_notice(&notice),
                     Action::Respond(ticket, result) => {
                         if let Some(client) = self.clients.remove(&ticket) {
                             client.respond(&self.env, &result.into()).await;
@@ -289,13 +270,8 @@ impl Supervisor {
     }
 
     fn spawn(&mut self, part: usize) -> Event {
-        let Setup {
-            parts,
-            paths,
-            programs,
-            ..
-        } = &self.setup;
-        let call = programs.command_line(&parts[part], parts, paths);
+        let (parts, paths) = (&self.setup.parts, &self.setup.paths);
+        let call = self.setup.programs.command_line(&parts[part], parts, paths);
         match self.children.spawn(&self.env, paths, part, &parts[part], &call) {
             Ok(pid) => Event::Spawned { part, pid },
             Err(e) => Event::NotSpawned {
@@ -309,16 +285,15 @@ impl Supervisor {
     fn end_busy_script(&mut self, part: usize) {
         let part = &self.setup.parts[part];
         if part.kind.is_server() && !planted::on("busy_servers_are_waited_for") {
-            let script_killers =
-                kill_scripts::end_busy_script(self.env.clone(), part.name.clone(), part.address());
-            self.script_killers.push(self.env.spawn(script_killers));
+            let killer = kill_scripts::end_busy_script(self.env.clone(), part.name.clone(), part.address());
+            self.script_killers.push(self.env.spawn(killer));
         }
     }
 
     fn watch_replicas(&mut self) {
-        let (health_checker, task_events) = (self.health_checker.clone(), self.task_event_sender.clone());
+        let (checker, task_events) = (self.checker.clone(), self.task_event_sender.clone());
         self.background_task = Some(self.env.spawn(async move {
-            health_checker.wait_for_replicas().await;
+            checker.wait_for_replicas().await;
             // A send fails only if the supervisor has finished.
             drop(task_events.send(TaskEvent::ReplicasCaughtUp).await);
         }));
@@ -333,7 +308,7 @@ impl Supervisor {
             log: self.setup.paths.log(p).to_string_lossy().into_owned(),
             metrics: p.metrics_address(),
             cell: p.cell.map(|cell| format!("cell-{cell}")),
-            journal: crate::output::name_of(&p.journal),
+            journal: output::name_of(&p.journal),
         };
         Cluster {
             components: self.setup.parts.iter().enumerate().map(component).collect(),
@@ -344,20 +319,19 @@ impl Supervisor {
         let path = self.setup.paths.cluster();
         let content = self.cluster().to_json() + "\n";
         if let Err(e) = small_files::replace(self.env.files().as_ref(), &path, content.as_bytes()) {
-            self.dev_output
-                .note(&format!("can't write {}: {e}", path.display()));
+            output::note(&format!("can't write {}: {e}", path.display()));
         }
     }
 
     fn unpublish(&self) {
         if let Err(e) = remove_cluster_file(self.env.files().as_ref(), &self.setup.paths) {
-            self.dev_output.note(&e.to_string());
+            output::note(&e.to_string());
         }
     }
 
     fn report_healthy(&self, health: &[Health]) {
         let took = self.env.now().since(self.started_at);
-        self.dev_output
+        self.printer
             .report_healthy(&self.cluster(), health, &self.setup.paths, took);
     }
 

@@ -8,53 +8,22 @@
 //! 5. Check the ports.
 
 use super::control::{self, Control};
-use super::core::RestartPolicy;
 use super::layout::{ComponentKind, JOURNALS, Layout, PORT_BASE};
 use super::paths::Paths;
 use super::programs::Programs;
 use super::signals::Signals;
 use super::supervisor::{Setup, Supervisor};
 use super::{orphans, ports};
+use crate::args::Up;
 use crate::certs;
 use crate::failure::Failure;
-use crate::output::{self, Output};
+use crate::output;
 use crate::small_files;
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files, Mode};
 use serde::{Deserialize, Serialize};
-use std::ffi::OsString;
 use std::io::{self, IoSlice};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// The options of `dev up`.
-#[derive(Clone, Debug)]
-pub(crate) struct Options {
-    /// The cluster's directory.
-    pub(crate) dir: PathBuf,
-    /// The first port. It defaults to the value that DIR was created with.
-    pub(crate) port_base: Option<u16>,
-    /// The number of journal nodes. It defaults to the value that DIR was created with.
-    pub(crate) journals: Option<u16>,
-    /// The number of replicas of each master.
-    pub(crate) replicas: u16,
-    /// The number of masters, each with its own journal.
-    pub(crate) masters: u16,
-    /// The number of cells of each master.
-    pub(crate) cells: u16,
-    /// Whether connections to the journal nodes use TLS.
-    pub(crate) tls: bool,
-    /// The policy for a component that dies.
-    pub(crate) restart: RestartPolicy,
-    /// The time limit for the cluster to become healthy.
-    pub(crate) timeout: Duration,
-    /// The server's program.
-    pub(crate) redis_server: Option<PathBuf>,
-    /// Extra arguments for components.
-    pub(crate) extra_args: Vec<(ComponentKind, OsString)>,
-    /// The output format.
-    pub(crate) output: Output,
-}
+use std::path::Path;
 
 /// The settings that DIR was created with. A later `dev up` can't change them, because the journal nodes record each other's addresses at
 /// bootstrap.
@@ -68,10 +37,10 @@ struct StoredLayout {
 ///
 /// # Errors
 /// When the cluster can't start, is not healthy in time, or is killed.
-pub(crate) async fn up(env: &Env, options: Options) -> Result<(), Failure> {
-    let programs = Programs::find(options.redis_server.as_deref(), options.extra_args.clone()).await?;
+pub(crate) async fn up(env: &Env, options: Up) -> Result<(), Failure> {
+    let programs = Programs::find(options.redis_server.as_deref(), options.arg.clone()).await?;
     let mut env = env.clone();
-    let paths = open(&env, &options.dir)?;
+    let paths = open(&env, &options.dir.dir)?;
     // From here on, Ctrl-C is deferred until an orderly shutdown is possible.
     let signals = Signals::listen().map_err(|e| Failure::io("listen for signals", &e))?;
     let _lock = lock(&env, &paths)?;
@@ -88,11 +57,9 @@ pub(crate) async fn up(env: &Env, options: Options) -> Result<(), Failure> {
 /// Enables TLS for the journal nodes and their clients. It adds flags to `programs`, and changes `env` for this process.
 fn with_tls(env: &mut Env, paths: &Paths, programs: Programs) -> Result<Programs, Failure> {
     let certificates = certs::for_loopback(env, &paths.tls())?;
-    *env = certificates
-        .admin
-        .towards_nodes(env)
-        .map_err(|e| Failure::io("use TLS", &e))?;
-    let variables = certificates.admin.variables().into_iter();
+    let admin = &certificates.admin;
+    *env = admin.towards_nodes(env).map_err(|e| Failure::io("use TLS", &e))?;
+    let variables = admin.variables().into_iter();
     let variables: Vec<_> = variables.map(|(name, file)| format!("{name}={file}")).collect();
     output::note(&format!(
         "The journal's nodes speak TLS. For `redoubt`:\n  export {}",
@@ -105,7 +72,7 @@ fn with_tls(env: &mut Env, paths: &Paths, programs: Programs) -> Result<Programs
 
 async fn run_with_lock(
     env: &Env,
-    options: Options,
+    options: Up,
     paths: &Paths,
     programs: Programs,
     signals: Signals,
@@ -114,12 +81,7 @@ async fn run_with_lock(
     remove_cluster_file(files, paths)?;
     let layout = load_or_store_layout(files, paths, &options)?;
     let parts = layout.parts();
-    let control = Control::listen(env, paths).map_err(|e| {
-        Failure::io(
-            format_args!("listen on a socket in {}", paths.dir().display()),
-            &e,
-        )
-    })?;
+    let control = Control::listen(env, paths).map_err(Failure::at("listen on a socket in", paths.dir()))?;
     let orphans = orphans::find(files, paths)?;
     orphans::stop_all(env, paths, &orphans, |line| output::note(&line)).await?;
     ports::check_free(env, &parts).await?;
@@ -139,9 +101,6 @@ async fn run_with_lock(
 }
 
 /// Creates DIR if it is missing. Returns its absolute path without links, which is the form that /proc shows.
-///
-/// # Errors
-/// When DIR can't be created or resolved.
 pub(crate) fn open(env: &Env, dir: &Path) -> Result<Paths, Failure> {
     let failed =
         |e: io::Error| Failure::io(format_args!("use {} as a cluster's directory", dir.display()), &e);
@@ -177,16 +136,13 @@ pub(crate) fn lock(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure
 }
 
 /// Removes cluster.json.
-///
-/// # Errors
-/// When the file exists and can't be removed.
 pub(crate) fn remove_cluster_file(files: &dyn Files, paths: &Paths) -> Result<(), Failure> {
     let path = paths.cluster();
-    small_files::remove(files, &path).map_err(|e| Failure::io(format_args!("remove {}", path.display()), &e))
+    small_files::remove(files, &path).map_err(Failure::at("remove", &path))
 }
 
 /// Returns the layout that DIR was created with. For a new DIR, records and returns the requested layout.
-fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Options) -> Result<Layout, Failure> {
+fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Up) -> Result<Layout, Failure> {
     let path = paths.layout();
     let failed = |e: io::Error| Failure::io(format_args!("use {}", path.display()), &e);
     let stored = match small_files::read(files, &path) {
@@ -207,20 +163,15 @@ fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Options) -> 
     Ok(layout)
 }
 
-fn decide_layout(stored: Option<StoredLayout>, options: &Options, dir: &str) -> Result<Layout, String> {
-    let requested = Layout::new(
-        options
-            .port_base
-            .or(stored.map(|m| m.port_base))
-            .unwrap_or(PORT_BASE),
-        options
-            .journals
-            .or(stored.map(|m| m.journals))
-            .unwrap_or(JOURNALS),
-        options.replicas,
-        options.cells,
-    )?
-    .with_masters(options.masters)?;
+fn decide_layout(stored: Option<StoredLayout>, options: &Up, dir: &str) -> Result<Layout, String> {
+    let port_base = options
+        .port_base
+        .unwrap_or(stored.map_or(PORT_BASE, |s| s.port_base));
+    let journals = options
+        .journals
+        .unwrap_or(stored.map_or(JOURNALS, |s| s.journals));
+    let requested = Layout::new(port_base, journals, options.replicas, options.cells)?;
+    let requested = requested.with_masters(options.masters)?;
     match stored {
         Some(StoredLayout { port_base, journals })
             if (requested.port_base(), requested.journals()) != (port_base, journals) =>
@@ -237,22 +188,13 @@ fn decide_layout(stored: Option<StoredLayout>, options: &Options, dir: &str) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::{Args, FromArgMatches};
 
-    fn options(port_base: Option<u16>, journals: Option<u16>) -> Options {
-        Options {
-            dir: PathBuf::new(),
-            port_base,
-            journals,
-            replicas: 1,
-            cells: 1,
-            masters: 1,
-            tls: false,
-            restart: RestartPolicy::Never,
-            timeout: Duration::ZERO,
-            redis_server: None,
-            extra_args: Vec::new(),
-            output: Output::Table,
-        }
+    fn options(port_base: Option<u16>, journals: Option<u16>) -> Up {
+        let command = Up::augment_args(clap::Command::new("up"));
+        let mut options = Up::from_arg_matches(&command.get_matches_from(["up"])).unwrap();
+        (options.port_base, options.journals) = (port_base, journals);
+        options
     }
 
     #[test]

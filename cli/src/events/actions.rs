@@ -53,12 +53,11 @@ impl Actions {
     pub(super) async fn fetch(&self, reader: &mut AuditReader) -> bool {
         let batch = reader.read().await;
         self.pending.borrow_mut().extend(batch.actions);
-        let missing = batch.missing.into_iter();
-        self.missing.replace(
-            missing
-                .map(|(node, error)| (node, failure::cause_of(&error)))
-                .collect(),
-        );
+        let missing = batch
+            .missing
+            .into_iter()
+            .map(|(node, e)| (node, failure::cause_of(&e)));
+        self.missing.replace(missing.collect());
         !batch.is_forbidden
     }
 
@@ -105,14 +104,10 @@ impl Actions {
         let time = timestamp::format(action.at);
         match self.output {
             Output::Table => {
-                let journal = self
-                    .journal
-                    .as_ref()
-                    .map_or_else(String::new, |name| format!("  journal {name}"));
-                let caller = action
-                    .caller
-                    .as_ref()
-                    .map_or("(no certificate)".to_owned(), |name| format!("\"{name}\""));
+                let journal = self.journal.as_ref().map(|name| format!("  journal {name}"));
+                let journal = journal.unwrap_or_default();
+                let caller = action.caller.as_ref().map(|name| format!("\"{name}\""));
+                let caller = caller.as_deref().unwrap_or("(no certificate)");
                 format!("{time}{journal}  admin {caller} from {address} at {node}  {message} ({outcome})")
             }
             Output::Json => serde_json::to_string(&JsonAction {

@@ -28,11 +28,8 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: Deletion) -> Result<(),
             if export.is_none() {
                 export = offer_export(env).await?;
             }
-            prompt(
-                env,
-                "This can't be undone. Type the journal's name to delete it: ",
-            )
-            .await?
+            let question = "This can't be undone. Type the journal's name to delete it: ";
+            prompt(env, question).await?
         }
     };
     if repeated != name.as_str() {

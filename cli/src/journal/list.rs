@@ -155,11 +155,7 @@ fn print(view: &ListView<'_>) {
         table.add_row(row.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
     }
     output::line(&output::table(&table));
-    for journal in view
-        .journals
-        .iter()
-        .filter(|journal| !journal.troubles.is_empty())
-    {
+    for journal in view.journals.iter().filter(|j| !j.troubles.is_empty()) {
         output::line(&format!(" {}: {}", journal.name, journal.troubles.join("; ")));
     }
     if !view.silent_nodes.is_empty() {
@@ -210,28 +206,22 @@ impl Summary {
     /// Returns rows for the status table, each a label and a text.
     pub(crate) fn rows(&self) -> Vec<(&'static str, String)> {
         let remarks = |all: &[Remark]| {
-            let lines = all
-                .iter()
-                .map(|Remark { name, message }| match message.is_empty() {
-                    true => name.clone(),
-                    false => format!("{name}: {message}"),
-                });
+            let lines = all.iter().map(|r| match r.message.is_empty() {
+                true => r.name.clone(),
+                false => format!("{}: {}", r.name, r.message),
+            });
             shortened(lines.collect()).join("\n")
         };
         let (named, troubled) = (self.named, self.in_trouble.len());
-        let mut rows = vec![(
-            "journals",
-            format!("{named} named, {troubled} in trouble (redoubt journal list)"),
-        )];
+        let counts = format!("{named} named, {troubled} in trouble (redoubt journal list)");
+        let mut rows = vec![("journals", counts)];
         if troubled > 0 {
             rows.push(("in trouble", remarks(&self.in_trouble)));
         }
         if !self.members_pending.is_empty() {
             let done = self.members_done.len();
-            rows.push((
-                "members",
-                format!("changing: {done} of {named} named journals are done"),
-            ));
+            let progress = format!("changing: {done} of {named} named journals are done");
+            rows.push(("members", progress));
             if done > 0 {
                 rows.push(("done", shortened(self.members_done.clone()).join(", ")));
             }

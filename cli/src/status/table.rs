@@ -34,11 +34,8 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
                 text.push_str(&format!("\n {} can't take over: {why}", cell.name));
             }
             if !cell.differs.is_empty() {
-                text.push_str(&format!(
-                    "\n {} differs from the writer: {}",
-                    cell.name,
-                    cell.differs.join(", ")
-                ));
+                let settings = cell.differs.join(", ");
+                text.push_str(&format!("\n {} differs from the writer: {settings}", cell.name));
             }
         }
     }
@@ -70,10 +67,9 @@ fn missing_value_text(view: &View) -> &'static str {
 
 fn head(view: &View, columns: Option<u16>) -> String {
     let mut table = output::borderless_table();
-    let missing_value_text = missing_value_text(view);
-    let or_absent =
-        |value: Option<u64>| value.map_or_else(|| missing_value_text.to_owned(), |v| v.to_string());
-    let no_cluster = if missing_value_text == "unknown" {
+    let missing = missing_value_text(view);
+    let or_absent = |value: Option<u64>| value.map_or_else(|| missing.to_owned(), |v| v.to_string());
+    let no_cluster = if missing == "unknown" {
         "unknown"
     } else {
         "not bootstrapped"
@@ -86,7 +82,7 @@ fn head(view: &View, columns: Option<u16>) -> String {
     let no_leader = if view.cluster.is_some() {
         "unknown"
     } else {
-        missing_value_text
+        missing
     };
     table.add_row(["leader", view.leader.as_deref().unwrap_or(no_leader)]);
     let confirmation = if view.confirmed {
@@ -96,13 +92,13 @@ fn head(view: &View, columns: Option<u16>) -> String {
     };
     let tail = match (view.tail, view.txid) {
         (Some(tail), Some(txid)) => format!("{tail} ({confirmation}), txid {txid}"),
-        _ => missing_value_text.to_owned(),
+        _ => missing.to_owned(),
     };
     table.add_row(["tail", &tail]);
     table.add_row(["committed", &or_absent(view.committed)]);
     table.add_row(["epoch", &or_absent(view.epoch)]);
     match &view.writer {
-        None => drop(table.add_row(["writer", missing_value_text])),
+        None => drop(table.add_row(["writer", missing])),
         Some(writer) => {
             table.add_row(["writer", &lease(writer)]);
             table.add_row(["session", &session(writer)]);
@@ -110,24 +106,19 @@ fn head(view: &View, columns: Option<u16>) -> String {
     }
     if let Some(last) = view.lineage.last() {
         let before = view.lineage.len() - 1;
-        table.add_row([
-            "replid",
-            &format!("{} from {} on, {before} before it", last.replid, last.from),
-        ]);
+        let text = format!("{} from {} on, {before} before it", last.replid, last.from);
+        table.add_row(["replid", &text]);
     }
     if let Some(text) = adoption(view) {
         table.add_row(["adoption", &text]);
     }
     table.add_row(["base", &base(view)]);
-    if let Some(compaction) = &view.fold {
-        if compaction.state != "idle" {
-            let text = format!(
-                "{}, {}: {}",
-                compaction.state, compaction.replay, compaction.message
-            );
+    if let Some(status) = &view.compaction {
+        if status.state != "idle" {
+            let text = format!("{}, {}: {}", status.state, status.replay, status.message);
             table.add_row(["fold", &text]);
         }
-        for replica in &compaction.differing {
+        for replica in &status.differing {
             table.add_row(["ALARM", &format!("{replica} DIFFERS from the journal")]);
         }
     }
@@ -138,7 +129,7 @@ fn head(view: &View, columns: Option<u16>) -> String {
 }
 
 fn base(view: &View) -> String {
-    let behind = view.fold.as_ref().map(|f| f.bytes_since_base);
+    let behind = view.compaction.as_ref().map(|c| c.bytes_since_base);
     let behind = behind.map(|bytes| format!("; {} behind it", size(bytes)));
     let behind = behind.unwrap_or_default();
     match &view.base {

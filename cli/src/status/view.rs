@@ -2,10 +2,12 @@
 //!
 //! This module is pure. If nodes disagree, it prefers a confirmed description to an unconfirmed one, and then the leader's to a follower's.
 
+use crate::duration::ms;
 use crate::failure::cause_of;
 use crate::journal::list::Summary;
+use crate::member::follows_word;
 use redoubt_client::{
-    Cell, ClientError, CompactionStatus, Description, Follows, NodeStatus, Reason, ReplicaReport, Writer,
+    Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, ReplicaReport, Writer,
 };
 use redoubt_types::{ClusterId, Offset, WallTime};
 use serde::Serialize;
@@ -18,49 +20,43 @@ pub(crate) type NodeResponse = (String, Result<NodeStatus, ClientError>);
 /// The endpoints that belong to a different cluster than the one shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ForeignNodes {
-    expected_cluster: ClusterId,
-    foreign_nodes: Vec<(String, ClusterId)>,
+    expected: ClusterId,
+    nodes: Vec<(String, ClusterId)>,
     /// No node that answered belongs to the cluster.
     are_all_foreign: bool,
 }
 
 impl ForeignNodes {
-    /// Replaces the responses of other clusters' nodes in `responses` with errors. The cluster shown is `wanted`, or else the one with the most
-    /// responses.
+    /// Replaces the responses of other clusters' nodes in `responses` with errors. The cluster shown is `wanted`, or else the one with the
+    /// most responses.
     pub(crate) fn exclude(responses: &mut [NodeResponse], wanted: Option<ClusterId>) -> Option<ForeignNodes> {
         let cluster_of = |status: &NodeStatus| status.identity.cluster;
         let statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
         let nodes_of = |cluster: &ClusterId| {
             let clusters = statuses.clone().filter_map(cluster_of);
-            clusters
-                .filter(|expected_cluster| expected_cluster == cluster)
-                .count()
+            clusters.filter(|other| other == cluster).count()
         };
         // On a tie, choose the cluster whose endpoint is listed first.
         let largest = || statuses.clone().rev().filter_map(cluster_of).max_by_key(nodes_of);
-        let expected_cluster = wanted.or_else(largest)?;
+        let expected = wanted.or_else(largest)?;
         let are_all_foreign = !statuses
             .clone()
-            .any(|status| cluster_of(status) == Some(expected_cluster));
-        let mut foreign_nodes = Vec::new();
+            .any(|status| cluster_of(status) == Some(expected));
+        let mut nodes = Vec::new();
         for (endpoint, status) in responses {
-            let Some(other) = status
-                .as_ref()
-                .ok()
-                .and_then(cluster_of)
-                .filter(|other| *other != expected_cluster)
-            else {
+            let cluster = status.as_ref().ok().and_then(cluster_of);
+            let Some(other) = cluster.filter(|other| *other != expected) else {
                 continue;
             };
-            foreign_nodes.push((endpoint.clone(), other));
+            nodes.push((endpoint.clone(), other));
             *status = Err(ClientError::Refused {
                 reason: Reason::WrongCluster,
-                message: format!("it belongs to cluster {other}, not to {expected_cluster}"),
+                message: format!("it belongs to cluster {other}, not to {expected}"),
             });
         }
-        (!foreign_nodes.is_empty()).then_some(ForeignNodes {
-            expected_cluster,
-            foreign_nodes,
+        (!nodes.is_empty()).then_some(ForeignNodes {
+            expected,
+            nodes,
             are_all_foreign,
         })
     }
@@ -68,30 +64,17 @@ impl ForeignNodes {
 
 impl fmt::Display for ForeignNodes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = self.foreign_nodes.first().map(|(_, cluster)| *cluster);
-        let share_one_cluster = self
-            .foreign_nodes
-            .iter()
-            .all(|(_, cluster)| Some(*cluster) == first);
-        match first {
-            Some(other) if self.are_all_foreign && share_one_cluster => {
-                write!(
-                    f,
-                    "the endpoints belong to cluster {other}, not to {}",
-                    self.expected_cluster
-                )
+        let (expected, nodes) = (self.expected, &self.nodes);
+        match nodes.first() {
+            Some((_, other)) if self.are_all_foreign && nodes.iter().all(|(_, cluster)| cluster == other) => {
+                write!(f, "the endpoints belong to cluster {other}, not to {expected}")
             }
             _ => {
-                let names: Vec<_> = self
-                    .foreign_nodes
-                    .iter()
-                    .map(|(endpoint, _)| endpoint.as_str())
-                    .collect();
+                let names: Vec<_> = nodes.iter().map(|(endpoint, _)| endpoint.as_str()).collect();
+                let names = names.join(", ");
                 write!(
                     f,
-                    "not all endpoints belong to cluster {}: leave out {}",
-                    self.expected_cluster,
-                    names.join(", ")
+                    "not all endpoints belong to cluster {expected}: leave out {names}"
                 )
             }
         }
@@ -135,7 +118,8 @@ pub(crate) struct View {
     /// The base from which the editlogs continue, or null if there is none.
     pub(crate) base: Option<BaseView>,
     /// The compaction state that the leader reports, or null if no node reports one.
-    pub(crate) fold: Option<CompactionView>,
+    #[serde(rename = "fold")]
+    pub(crate) compaction: Option<CompactionView>,
     /// The cells that have recently reported to the leader, sorted by name.
     pub(crate) cells: Vec<CellView>,
 }
@@ -169,7 +153,6 @@ pub(crate) struct BaseView {
     pub(crate) at: u64,
     /// The size of its RDB.
     pub(crate) bytes: u64,
-    /// Its number of keys.
     pub(crate) keys: u64,
     /// The product and version of the server that wrote it.
     pub(crate) server: String,
@@ -177,7 +160,6 @@ pub(crate) struct BaseView {
     pub(crate) held_by: Vec<String>,
 }
 
-/// The state of compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct CompactionView {
     /// `idle`, `wanted`, `folding` or `failed`.
@@ -296,23 +278,14 @@ pub(crate) struct ReplicaView {
     pub(crate) age_ms: u64,
 }
 
-fn ms(d: Duration) -> u64 {
-    u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
-}
-
 impl View {
     /// Combines the responses of all endpoints. `now` is this machine's wall time.
     pub(crate) fn new(responses: &[NodeResponse], now: WallTime) -> Self {
-        let statuses: Vec<_> = responses
-            .iter()
-            .filter_map(|(_, status)| status.as_ref().ok())
-            .collect();
+        let statuses: Vec<_> = responses.iter().filter_map(|(_, s)| s.as_ref().ok()).collect();
+        let cluster = statuses.iter().find_map(|s| s.identity.cluster);
         let mut view = View {
             nodes: responses.iter().map(node).collect(),
-            cluster: statuses
-                .iter()
-                .find_map(|s| s.identity.cluster)
-                .map(|c| c.to_string()),
+            cluster: cluster.map(|c| c.to_string()),
             leader: leader(responses, &statuses),
             ..View::default()
         };
@@ -326,7 +299,7 @@ impl View {
         view.replay_warnings.dedup();
         view.cells = cells(&statuses, &view);
         view.base = base(&statuses);
-        view.fold = statuses.iter().find_map(|s| s.fold.as_ref()).map(compaction_view);
+        view.compaction = statuses.iter().find_map(|s| s.fold.as_ref()).map(compaction_view);
         view
     }
 
@@ -338,11 +311,7 @@ impl View {
         self.txid = Some(position.groups);
         self.beginning = Some(description.beginning.get());
         self.epoch = description.writer.epoch.map(|e| e.get());
-        self.writer = description
-            .writer
-            .epoch
-            .is_some()
-            .then(|| writer(description, now));
+        self.writer = self.epoch.map(|_| writer(description, now));
         let step = |s: &redoubt_types::LineageStep| StepView {
             replid: s.replid.to_string(),
             from: s.from.get(),
@@ -386,20 +355,12 @@ fn cells(statuses: &[&NodeStatus], view: &View) -> Vec<CellView> {
 /// Returns the node that claims to lead, or else the leader that the other nodes name. A named leader is ignored if it was queried and did
 /// not answer.
 fn leader(responses: &[NodeResponse], statuses: &[&NodeStatus]) -> Option<String> {
-    let self_declared = statuses
-        .iter()
-        .find(|s| s.role == "leader")
-        .map(|s| s.identity.address.clone());
-    let silent = |address: &String| {
-        responses
-            .iter()
-            .any(|(endpoint, status)| endpoint == address && status.is_err())
-    };
-    self_declared.or_else(|| {
-        statuses
-            .iter()
-            .find_map(|s| s.leader.clone().filter(|l| !silent(l)))
-    })
+    if let Some(leader) = statuses.iter().find(|s| s.role == "leader") {
+        return Some(leader.identity.address.clone());
+    }
+    let is_silent = |address: &String| responses.iter().any(|(at, s)| at == address && s.is_err());
+    let mut named = statuses.iter().filter_map(|s| s.leader.clone());
+    named.find(|leader| !is_silent(leader))
 }
 
 /// Chooses the description to show. It prefers a confirmed one, then the leader's, then the one with the highest tail.
@@ -523,11 +484,7 @@ fn add_members(nodes: &mut Vec<NodeView>, statuses: &[&NodeStatus]) {
             Some(node) => *node == id,
             None => n.endpoint == member.address,
         };
-        let follows = Some(match member_state.follows() {
-            Follows::Level => "level",
-            Follows::Lags => "lags",
-            Follows::Missing => "missing",
-        });
+        let follows = Some(follows_word(member_state));
         if let Some(node) = nodes.iter_mut().find(is_this_member) {
             node.follows = follows;
             node.name.get_or_insert_with(|| member.name.clone());

@@ -215,10 +215,8 @@ impl Printer {
     /// Tracks the transaction boundaries and the selected database across a command.
     fn track_command(&mut self, command: &Command<'_>) {
         if command.is("SELECT")
-            && let Some(db) = command
-                .args
-                .get(1)
-                .and_then(|db| std::str::from_utf8(db).ok()?.parse().ok())
+            && let Some(arg) = command.args.get(1)
+            && let Ok(Ok(db)) = str::from_utf8(arg).map(str::parse)
         {
             self.db = db;
         }
@@ -247,10 +245,7 @@ impl Printer {
                     lines.push_str(" ... (cut off; the rest of this group is not shown)\n");
                 }
                 Output::Json => {
-                    let args = args
-                        .into_iter()
-                        .map(|(shown, _)| Arg::from_bytes(shown))
-                        .collect();
+                    let args = args.iter().map(|(shown, _)| Arg::from_bytes(shown)).collect();
                     let shown = self.command_view(self.joined_at, epoch, captured, args, true);
                     lines.push_str(&serde_json::to_string(&shown).unwrap_or_default());
                     lines.push('\n');

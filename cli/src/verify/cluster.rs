@@ -64,25 +64,19 @@ pub(crate) async fn run(client: &Client, endpoints: &[String], output: Output) -
         Output::Json => print_json(&view)?,
         Output::Table => print(&view),
     }
-    let names = |nodes: Vec<&NodeCheckView>| {
-        nodes
-            .iter()
-            .map(|n| n.endpoint.as_str())
-            .collect::<Vec<_>>()
-            .join(", ")
+    let nodes_with = |findings: fn(&NodeCheckView) -> &[String]| {
+        let nodes = view.nodes.iter().filter(|node| !findings(node).is_empty());
+        let names: Vec<_> = nodes.map(|node| node.endpoint.as_str()).collect();
+        (!names.is_empty()).then(|| names.join(", "))
     };
-    let damaged: Vec<&NodeCheckView> = view.nodes.iter().filter(|n| !n.damage.is_empty()).collect();
-    let unchecked: Vec<&NodeCheckView> = view.nodes.iter().filter(|n| !n.unchecked.is_empty()).collect();
-    if !damaged.is_empty() {
-        return Err(Failure::failed(format!("damage was found at {}", names(damaged))));
+    match (
+        nodes_with(|node| &node.damage),
+        nodes_with(|node| &node.unchecked),
+    ) {
+        (Some(names), _) => Err(Failure::failed(format!("damage was found at {names}"))),
+        (_, Some(names)) => Err(Failure::unchecked(format!("not all could be checked at {names}"))),
+        (None, None) => Ok(()),
     }
-    if !unchecked.is_empty() {
-        return Err(Failure::unchecked(format!(
-            "not all could be checked at {}",
-            names(unchecked)
-        )));
-    }
-    Ok(())
 }
 
 async fn check(
@@ -102,12 +96,9 @@ async fn check(
         unchecked: Vec::new(),
     };
     let record_finding = |found| match found {
-        CheckFound::Read {
-            bytes,
-            of: total_bytes,
-        } => {
+        CheckFound::Read { bytes, of } => {
             node.bytes = bytes;
-            set_progress(&bar, bytes, total_bytes);
+            set_progress(&bar, bytes, of);
         }
         CheckFound::Damage(problem) => node.damage.push(problem),
         CheckFound::Unchecked(why) => node.unchecked.push(why),

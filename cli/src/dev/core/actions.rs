@@ -30,8 +30,8 @@ pub(crate) enum Event {
     Spawned { part: usize, pid: u32 },
     /// A process could not be started.
     NotSpawned { part: usize, why: String },
-    /// A process exited. `exit_reason` is text for the user.
-    Exited { part: usize, exit_reason: String },
+    /// A process exited. `why` is text for the user.
+    Exited { part: usize, why: String },
     /// `dev start`. `dying` means that the process was killed and has not exited yet.
     Start {
         part: usize,
@@ -84,7 +84,7 @@ pub(crate) enum Notice {
     Died {
         part: usize,
         pid: u32,
-        exit_reason: String,
+        why: String,
         restart_in: Option<Duration>,
     },
     /// A component stopped on request.

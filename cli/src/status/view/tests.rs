@@ -1,4 +1,5 @@
 use super::*;
+use crate::status::table::render;
 use redoubt_client::{DiskStatus, NodeIdentity, Position, Session};
 use redoubt_types::{
     Base, BaseName, Chain, ClusterId, Db, Epoch, HolderId, Lineage, LineageStep, NodeId, ReplId, RunId,
@@ -82,6 +83,14 @@ fn status(endpoint: &str, role: &str, description: Description) -> NodeResponse 
     (endpoint.to_owned(), Ok(status))
 }
 
+fn silent(endpoint: &str, why: &str) -> NodeResponse {
+    (endpoint.to_owned(), Err(ClientError::Unavailable(why.into())))
+}
+
+fn view_of(responses: &[NodeResponse]) -> View {
+    View::new(responses, WallTime::from_ms(0))
+}
+
 fn report(acked: u64) -> ReplicaReport {
     ReplicaReport {
         address: "127.0.0.1:7211".into(),
@@ -100,10 +109,7 @@ fn the_view_prefers_the_confirmed_description_of_the_leader() {
     let responses = [
         status("127.0.0.1:7101", "follower", description(100, false)),
         status("127.0.0.1:7102", "leader", confirmed),
-        (
-            "127.0.0.1:7103".to_owned(),
-            Err(ClientError::Unavailable("connection refused".into())),
-        ),
+        silent("127.0.0.1:7103", "connection refused"),
     ];
     let view = View::new(&responses, WallTime::from_ms(1500));
     assert_eq!(
@@ -123,14 +129,11 @@ fn the_view_prefers_the_confirmed_description_of_the_leader() {
 fn a_silent_leader_is_not_shown() {
     let responses = [
         status("127.0.0.1:7101", "follower", description(100, false)),
-        (
-            "127.0.0.1:7102".to_owned(),
-            Err(ClientError::Unavailable("connection refused".into())),
-        ),
+        silent("127.0.0.1:7102", "connection refused"),
     ];
-    assert_eq!(View::new(&responses, WallTime::from_ms(0)).leader, None);
+    assert_eq!(view_of(&responses).leader, None);
     assert!(
-        View::new(&responses[..1], WallTime::from_ms(0)).leader.is_some(),
+        view_of(&responses[..1]).leader.is_some(),
         "one that was not asked may lead"
     );
 }
@@ -161,27 +164,20 @@ fn the_newest_report_about_a_replica_wins() {
         status("127.0.0.1:7102", "leader", description(100, true)),
     ];
     for (at, acked, age) in [(0, 60, 900), (1, 80, 100)] {
-        let Ok(status) = &mut responses[at].1 else {
-            panic!()
-        };
-        status
-            .replicas
-            .push(("replay-1".into(), report(acked), Duration::from_millis(age)));
+        let replicas = &mut responses[at].1.as_mut().unwrap().replicas;
+        replicas.push(("replay-1".into(), report(acked), Duration::from_millis(age)));
     }
-    let view = View::new(&responses, WallTime::from_ms(0));
+    let view = view_of(&responses);
     let lags: Vec<_> = view.replicas.iter().map(|r| (r.acked, r.lag_bytes)).collect();
     assert_eq!(lags, [(80, Some(20))]);
 }
 
 #[test]
 fn the_view_renders_when_no_node_answers() {
-    let responses = [(
-        "127.0.0.1:7101".to_owned(),
-        Err(ClientError::Unavailable("gone".into())),
-    )];
-    let view = View::new(&responses, WallTime::from_ms(0));
+    let responses = [silent("127.0.0.1:7101", "gone")];
+    let view = view_of(&responses);
     assert_eq!((view.tail, view.confirmed, view.nodes.len()), (None, false, 1));
-    let text = crate::status::table::render(&view, None);
+    let text = render(&view, None);
     assert!(text.contains("127.0.0.1:7101: gone"), "{text}");
     assert!(!text.contains("none yet"), "nobody knows that\n{text}");
 }
@@ -196,14 +192,14 @@ fn none_yet_is_shown_only_if_all_nodes_answer() {
         let status = status.as_mut().unwrap();
         (status.identity.cluster, status.description, status.leader) = (None, None, None);
     }
-    let text = crate::status::table::render(&View::new(&responses, WallTime::from_ms(0)), None);
+    let text = render(&view_of(&responses), None);
     assert!(
         text.contains("not bootstrapped") && text.contains("none yet"),
         "{text}"
     );
     // The node that answers may have lost its disk, or may never have been a member.
     responses[0].1 = Err(ClientError::Unavailable("gone".into()));
-    let text = crate::status::table::render(&View::new(&responses, WallTime::from_ms(0)), None);
+    let text = render(&view_of(&responses), None);
     let head = text.split("NODE").next().unwrap();
     assert!(
         !head.contains("not bootstrapped") && !head.contains("none yet"),
@@ -228,28 +224,20 @@ fn nodes_of_another_cluster_are_left_out_and_named() {
     ];
     assert_eq!(ForeignNodes::exclude(&mut both.clone()[..1], None), None);
     assert_eq!(ForeignNodes::exclude(&mut both.clone()[..1], Some(ours)), None);
-    let foreign_nodes = ForeignNodes::exclude(&mut both, None).unwrap().to_string();
-    assert!(
-        foreign_nodes.contains("leave out 127.0.0.1:7102"),
-        "{foreign_nodes}"
-    );
-    let view = View::new(&both, WallTime::from_ms(0));
+    let foreign = ForeignNodes::exclude(&mut both, None).unwrap().to_string();
+    assert!(foreign.contains("leave out 127.0.0.1:7102"), "{foreign}");
+    let view = view_of(&both);
     assert_eq!(view.leader.as_deref(), Some("127.0.0.1:7101"));
-    assert!(
-        view.nodes[1]
-            .error
-            .as_ref()
-            .unwrap()
-            .contains("belongs to cluster")
-    );
+    let error = view.nodes[1].error.as_ref().unwrap();
+    assert!(error.contains("belongs to cluster"));
 
     let mut all = [status_with("127.0.0.1:7102", other)];
-    let foreign_nodes = ForeignNodes::exclude(&mut all, Some(ours)).unwrap().to_string();
+    let foreign = ForeignNodes::exclude(&mut all, Some(ours)).unwrap().to_string();
     assert_eq!(
-        foreign_nodes,
+        foreign,
         format!("the endpoints belong to cluster {other}, not to {ours}")
     );
-    assert_eq!(View::new(&all, WallTime::from_ms(0)).cluster, None);
+    assert_eq!(view_of(&all).cluster, None);
 }
 
 #[test]
@@ -258,16 +246,11 @@ fn wide_text_wraps_within_its_column() {
         status("127.0.0.1:7101", "leader", description(123_456_789_012, true)),
         status("127.0.0.1:7102", "follower", description(123_456_789_012, true)),
     ];
-    let reports = (report(80), Duration::from_millis(100));
-    responses[0]
-        .1
-        .as_mut()
-        .unwrap()
-        .replicas
-        .push(("replay-1".into(), reports.0, reports.1));
-    let view = View::new(&responses, WallTime::from_ms(0));
-    let whole = crate::status::table::render(&view, None);
-    let text = crate::status::table::render(&view, Some(80));
+    let replicas = &mut responses[0].1.as_mut().unwrap().replicas;
+    replicas.push(("replay-1".into(), report(80), Duration::from_millis(100)));
+    let view = view_of(&responses);
+    let whole = render(&view, None);
+    let text = render(&view, Some(80));
     for line in text.lines() {
         assert!(line.chars().count() <= 80, "{line:?} is too long in\n{text}");
     }
@@ -322,7 +305,7 @@ fn the_view_shows_the_newest_base_and_its_holders() {
     let view = View::new(&responses, WallTime::from_ms(1500));
     let found = view.base.as_ref().unwrap();
     assert_eq!((found.at, found.held_by.len()), (50, 1));
-    let text = crate::status::table::render(&view, None);
+    let text = render(&view, None);
     for expected in [
         "50 (4 keys",
         "held by 1 of 3",

@@ -28,6 +28,14 @@ fn entry(start: u64, bytes: Bytes, first_txid: u64, transactions: u32) -> Tailed
     }
 }
 
+fn table_printer() -> Printer {
+    Printer::new(Offset::ZERO, Output::Table)
+}
+
+fn format_all(printer: &mut Printer, entries: &[TailedEntry]) -> String {
+    entries.iter().map(|e| printer.format_entry(e).unwrap()).collect()
+}
+
 const TIME: &str = "2024-02-29T00:00:00.000Z";
 
 #[test]
@@ -40,9 +48,7 @@ fn each_command_gets_a_line_with_its_transactions_txid() {
         &["EXEC"],
         &["PING"],
     ]);
-    let lines = Printer::new(Offset::ZERO, Output::Table)
-        .format_entry(&entry(0, bytes, 7, 3))
-        .unwrap();
+    let lines = format_all(&mut table_printer(), &[entry(0, bytes, 7, 3)]);
     assert_eq!(
         lines,
         format!(
@@ -78,9 +84,7 @@ fn partial_entries_are_skipped_until_a_transaction_begins() {
         ..entry(8, Bytes::from_static(b"yyyyyyyyyyyy"), 1, 1)
     };
     assert_eq!(printer.format_entry(&fragment).unwrap(), "");
-    let lines = printer
-        .format_entry(&entry(20, encoded(&[&["PING"]]), 2, 1))
-        .unwrap();
+    let lines = format_all(&mut printer, &[entry(20, encoded(&[&["PING"]]), 2, 1)]);
     assert_eq!(lines, format!("2 20 {TIME} \"PING\"\n"));
     assert!(printer.take_note().is_some());
 }
@@ -108,15 +112,10 @@ fn fragments_are_joined_however_they_are_cut() {
         &["DEL", "x"],
         &["EXEC"],
     ]);
-    let whole = Printer::new(Offset::ZERO, Output::Table)
-        .format_entry(&entry(0, bytes.clone(), 5, 1))
-        .unwrap();
+    let whole = format_all(&mut table_printer(), &[entry(0, bytes.clone(), 5, 1)]);
     for size in [1, 7, 64, 100] {
-        let mut printer = Printer::new(Offset::ZERO, Output::Table);
-        let lines: String = fragments(&bytes, size)
-            .iter()
-            .map(|e| printer.format_entry(e).unwrap())
-            .collect();
+        let mut printer = table_printer();
+        let lines = format_all(&mut printer, &fragments(&bytes, size));
         assert_eq!(lines, whole, "cut every {size} bytes");
     }
 }
@@ -129,16 +128,11 @@ fn an_oversized_command_is_truncated_and_the_next_transaction_printed() {
         &["DEL", "x"],
         &["EXEC"],
     ]);
-    let mut printer = Printer::new(Offset::ZERO, Output::Table);
+    let mut printer = table_printer();
     printer.join_bytes_max = 1000;
-    let mut lines: String = fragments(&bytes, 700)
-        .iter()
-        .map(|e| printer.format_entry(e).unwrap())
-        .collect();
+    let mut lines = format_all(&mut printer, &fragments(&bytes, 700));
     let end = bytes.len() as u64;
-    lines += &printer
-        .format_entry(&entry(end, encoded(&[&["PING"]]), 6, 1))
-        .unwrap();
+    lines += &format_all(&mut printer, &[entry(end, encoded(&[&["PING"]]), 6, 1)]);
     let shown = "v".repeat(CUT_ARGUMENT_BYTES);
     assert_eq!(
         lines,
@@ -154,7 +148,7 @@ fn an_oversized_command_is_truncated_and_the_next_transaction_printed() {
 #[test]
 fn the_error_for_malformed_bytes_names_their_offset() {
     let bytes = Bytes::from_static(b"*1\r\n$4\r\nPING\r\n+OK\r\n");
-    let error = Printer::new(Offset::ZERO, Output::Table)
+    let error = table_printer()
         .format_entry(&entry(100, bytes, 1, 1))
         .unwrap_err();
     assert_eq!(error.at, Offset::new(114));

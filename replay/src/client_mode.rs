@@ -1,8 +1,8 @@
 //! Client mode: applies the journal in order to any RESP server (the *target*), as an ordinary client.
 //!
 //! This mode is for servers that don't accept REPLICAOF. The target stores its *position* in the journal under one key, and holds exactly
-//! the result of the stream up to that position (docs/guides/client-mode.md). The reason is that the position is written in the same transaction
-//! as the effects that lead to it, and by one program at a time. After a failure on either side, the replay resumes there.
+//! the result of the stream up to that position (docs/guides/client-mode.md). The reason is that the position is written in the same
+//! transaction as the effects that lead to it, and by one program at a time. After a failure on either side, the replay resumes there.
 //!
 //! The outcome of a batch is never guessed. If the connection breaks or no reply comes, the next connection reads the position. A batch
 //! from an abandoned connection can't do harm later either: it follows a WATCH of the position that it was built for, and EXEC does nothing
@@ -14,9 +14,8 @@
 //! - `batch` builds the batches and interprets the replies.
 //! - `target` is the connection, and `position` records how far the target is.
 //!
-//! `rate_limit`, `progress`, `endpoint` and `detach` are off that path. An empty target starts from a base, which `base` turns into commands and
-//! `load` sends. `restore_live` is separate: it restores a past dataset into a server that is in use. All modules are pure except `target`,
-//! `progress`, `apply`, `load`, `detach`, `restore_live` and [`follow`].
+//! `rate_limit`, `progress`, `endpoint` and `detach` are off that path. An empty target starts from a base, which `base` turns into
+//! commands and `load` sends. All modules are pure except `target`, `progress`, `apply`, `load`, `detach` and [`follow`].
 
 mod apply;
 mod base;

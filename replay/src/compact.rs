@@ -6,8 +6,8 @@
 //! nothing. Only then is the RDB uploaded to the nodes and committed as the base. If any step fails, the old base and all editlogs are
 //! unchanged, and the scratch directory is removed.
 //!
-//! In data-path order: [`schedule`] waits until the leader picks this replay to compact, [`candidates`] and [`choose`] select the live server,
-//! [`live_replica`] reads its dataset and offset, and [`build`] runs all the steps.
+//! In data-path order: [`schedule`] waits until the leader picks this replay to compact, [`candidates`] and [`choose`] select the live
+//! server, [`live_replica`] reads its dataset and offset, and [`build`] runs all the steps.
 
 mod build;
 mod candidates;

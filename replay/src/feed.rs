@@ -42,9 +42,6 @@ impl Feed {
 
     /// Listens on a free port of the IP address `host`, to serve `base` and the stream after it up to `goal`. The server's `masterauth`
     /// must be `password`.
-    ///
-    /// # Errors
-    /// When the address can't be bound.
     pub(crate) async fn listen(
         env: &Env,
         client: Client,
@@ -56,12 +53,8 @@ impl Feed {
         let listener = listen_on(env, &format!("{}:0", bracket_ipv6(host)), &PortOptions::default()).await?;
         let address = listener.local_addr();
         let port = address.rsplit(':').next().unwrap_or_default().to_owned();
-        let shared = Arc::new(Shared::for_rebuild(
-            env.clone(),
-            client,
-            Span { base, end: goal },
-            password,
-        ));
+        let span = Span { base, end: goal };
+        let shared = Arc::new(Shared::for_rebuild(env.clone(), client, span, password));
         Ok(Feed {
             host: host.to_owned(),
             port,
@@ -143,14 +136,14 @@ fn bracket_ipv6(ip: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use redoubt_resp::info::parse_replication;
 
-    const X: &str = "0123456789abcdef0123456789abcdef01234567";
-    const NONE: &str = "0000000000000000000000000000000000000000";
+    pub(crate) const X: &str = "0123456789abcdef0123456789abcdef01234567";
+    pub(crate) const NONE: &str = "0000000000000000000000000000000000000000";
 
-    fn replica(link: &str, at: u64) -> ReplicationInfo {
+    pub(crate) fn replica(link: &str, at: u64) -> ReplicationInfo {
         let text = format!(
             "role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:1\r\nmaster_link_status:{link}\r\n\
              slave_repl_offset:{at}\r\nmaster_replid:{X}\r\nmaster_replid2:{NONE}\r\n\
@@ -166,16 +159,10 @@ mod tests {
         assert!(!has_reached_goal(&replica("down", 90), x, goal));
         assert!(!has_reached_goal(&replica("up", 89), x, goal));
         assert!(!has_reached_goal(&replica("up", 91), x, goal));
-        assert!(!has_reached_goal(
-            &replica("up", 90),
-            ReplId::parse(NONE.as_bytes()).unwrap(),
-            goal
-        ));
-        let master = replica("up", 90);
-        let master = ReplicationInfo {
-            role: Role::Master,
-            ..master
-        };
+        let other = ReplId::parse(NONE.as_bytes()).unwrap();
+        assert!(!has_reached_goal(&replica("up", 90), other, goal));
+        let mut master = replica("up", 90);
+        master.role = Role::Master;
         assert!(!has_reached_goal(&master, x, goal));
     }
 }

@@ -1,5 +1,5 @@
-//! Reads and verifies the journal, and replays it in order into stock redis-servers as their master. In client mode ([`client_mode`]) it writes as
-//! an ordinary client to a server that does not accept REPLICAOF.
+//! Reads and verifies the journal, and replays it in order into stock redis-servers as their master. In [`client_mode`] it writes as an
+//! ordinary client to a server that does not accept REPLICAOF.
 //!
 //! A stock server whose `REPLICAOF` names this program gets the journal byte for byte over the normal replication protocol. Journal offsets
 //! are replication offsets. So a replica's acknowledgement says how much of the journal it has applied, and a promoted replica continues
@@ -8,8 +8,8 @@
 //! A replica receives only bytes that the client library has verified. The replay never adds bytes of its own to a stream that has begun.
 //! It never answers a PSYNC from one node's view alone. It promotes no server except the target of a rebuild.
 //!
-//! In data-path order: `source` reads the journal, `master` serves replicas, [`client_mode`] implements client mode, and [`rebuild`] makes one
-//! empty server equal to the journal and then detaches it.
+//! In data-path order: `source` reads the journal, `master` serves replicas, [`client_mode`] implements client mode, and [`rebuild`] makes
+//! one empty server equal to the journal and then detaches it.
 
 pub mod client_mode;
 mod compact;

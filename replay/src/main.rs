@@ -58,9 +58,9 @@ struct Flags {
     #[arg(long, value_name = "N", default_value_t = CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
     connection_rate_max: u32,
     #[command(flatten)]
-    secure: TlsFlags,
+    replica_tls: TlsFlags,
     #[command(flatten)]
-    folding: CompactionFlags,
+    compaction: CompactionFlags,
     #[command(flatten)]
     archiving: ArchiveFlags,
     #[command(flatten)]
@@ -122,14 +122,14 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
     let default_name = target
         .as_ref()
         .map_or("replay-1".to_owned(), |t| format!("into-{}", t.address()));
-    let replica_tls = flags.secure.client_files();
+    let client_files = flags.replica_tls.client_files();
     let mut config = Config {
         listen: flags.listen,
         access: Access {
             password_file: flags.listen_password_file,
-            roles: PortRoles::new(&env, &flags.tls, flags.secure.tls_client_role)?,
+            roles: PortRoles::new(&env, &flags.tls, flags.replica_tls.tls_client_role)?,
         },
-        tls: flags.secure.server_files(),
+        tls: flags.replica_tls.server_files(),
         endpoints: flags.endpoints,
         journal: flags.journal,
         cluster: flags.cluster,
@@ -140,7 +140,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
             ports: ports.clone(),
         }),
         ports,
-        fold: flags.folding.config(&env, replica_tls)?,
+        fold: flags.compaction.config(&env, client_files)?,
     };
     let env = flags.archiving.source(&mut config, env).await?;
     let _archiving = flags.archiving.start(&config, &env)?;

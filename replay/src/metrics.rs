@@ -1,4 +1,5 @@
-//! A replay's metrics about its replicas and compactions; docs/reference/metrics.md lists them. In client mode the target counts as the only replica.
+//! Builds a replay's metrics about its replicas and compactions; docs/reference/metrics.md lists them. In client mode the target counts as
+//! the only replica.
 
 use crate::config::METRICS_DESCRIBE_DEADLINE;
 use crate::error::Error;
@@ -23,9 +24,6 @@ pub(crate) struct Replica<'a> {
 }
 
 /// Serves the metrics at `place` with [`redoubt_metrics::serve`].
-///
-/// # Errors
-/// When the address can't be bound.
 pub(crate) async fn serve<F, P>(env: &Env, place: &MetricsPort, page: F) -> Result<Task<()>, Error>
 where
     F: Fn() -> P + Send + Sync + 'static,
@@ -62,9 +60,7 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
     page.gauges(
         "replica_differs",
         "A replica that holds something else than the journal says: 1 until it has loaded a base",
-        differing
-            .into_iter()
-            .map(|address| replica_sample(&address, true)),
+        differing.into_iter().map(|address| sample(&address, true)),
     );
     let exposures = shared.exposures.iter();
     page.gauges(
@@ -123,7 +119,7 @@ pub(crate) async fn tail(page: &mut Page, client: &Client) -> Option<Offset> {
 pub(crate) fn replicas(page: &mut Page, replicas: &[Replica<'_>], tail: Option<Offset>) {
     let states = replicas.iter().flat_map(|replica| {
         STATES.map(|state| {
-            let (mut labels, value) = replica_sample(replica.address, replica.state == state);
+            let (mut labels, value) = sample(replica.address, replica.state == state);
             labels.push(("state", state.to_owned()));
             (labels, value)
         })
@@ -132,14 +128,12 @@ pub(crate) fn replicas(page: &mut Page, replicas: &[Replica<'_>], tail: Option<O
     page.gauges(
         "replica_acked_offset_bytes",
         "What a replica has acknowledged",
-        replicas
-            .iter()
-            .map(|replica| replica_sample(replica.address, replica.acked)),
+        replicas.iter().map(|r| sample(r.address, r.acked)),
     );
     let lags = tail.into_iter().flat_map(|tail| {
         replicas
             .iter()
-            .map(move |replica| replica_sample(replica.address, tail.since(replica.acked).unwrap_or(0)))
+            .map(move |replica| sample(replica.address, tail.since(replica.acked).unwrap_or(0)))
     });
     page.gauges(
         "replica_lag_bytes",
@@ -148,6 +142,6 @@ pub(crate) fn replicas(page: &mut Page, replicas: &[Replica<'_>], tail: Option<O
     );
 }
 
-fn replica_sample(replica: &str, value: impl Into<Value>) -> (Vec<(&'static str, String)>, Value) {
+fn sample(replica: &str, value: impl Into<Value>) -> (Vec<(&'static str, String)>, Value) {
     (vec![("replica", replica.to_owned())], value.into())
 }

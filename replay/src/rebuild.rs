@@ -129,9 +129,12 @@ pub async fn rebuild(
     match fed.await {
         Ok(report) => Ok(report),
         Err(why) => {
-            let left = match ServerConnection::reconnect_and_detach(&env, into, original_password.as_deref())
-                .await
-            {
+            // Use a new connection, because the first connection may be broken.
+            let detached = async {
+                let mut target = ServerConnection::connect(&env, into).await?;
+                target.detach(original_password.as_deref()).await
+            };
+            let left = match detached.await {
                 Ok(()) => "it was told REPLICAOF NO ONE".to_owned(),
                 Err(e) => format!(
                     "it may still be a replica of {}:{}, which is gone ({e})",

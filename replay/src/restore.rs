@@ -8,7 +8,7 @@ pub(crate) mod point;
 
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
 use crate::restore::into_live::{GiveError, Given, Recipient, dataset_name, restore_live};
-use crate::restore::point::{MomentError, RestorePoint, resolve};
+use crate::restore::point::{MomentError, resolve};
 use crate::scratch::{RdbContent, Scratch, ScratchError, remove_orphans};
 use crate::source::{Moment, StreamPosition};
 use redoubt_client::Client;
@@ -91,25 +91,22 @@ async fn make_dataset_unboxed(
     scratch: &ScratchConfig,
     progress: &(dyn Fn(String) + Send + Sync),
 ) -> Result<RestoredDataset, RestoreError> {
-    let RestorePoint {
-        base,
-        position,
-        captured,
-    } = resolve(env, client, moment).await?;
+    let point = resolve(env, client, moment).await?;
+    let position = point.position;
     progress(format!("restoring offset {}", position.at));
-    let journal = client
-        .describe(REBUILD_CONFIRM_DEADLINE)
-        .await
-        .map_err(MomentError::from)?;
+    let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await;
+    let journal = journal.map_err(MomentError::from)?;
     // A restore that was killed may have left its files.
     remove_orphans(env, &scratch.dir);
     let mut server = Scratch::start(env, scratch, &journal).await?;
     let known = std::future::ready(Ok(position));
-    let (position, content) = server.make(client, base, position.at, known, progress).await?;
+    let (position, content) = server
+        .make(client, point.base, position.at, known, progress)
+        .await?;
     let report = RestoreReport {
         at: position.at,
         groups: position.transactions,
-        captured,
+        captured: point.captured,
         keys: content.summary.keys,
         bytes: content.summary.bytes,
         server: content.summary.server.clone().unwrap_or_default(),
@@ -163,16 +160,8 @@ pub async fn restore_into(
     progress: impl Fn(String) + Send + Sync,
 ) -> Result<(RestoreReport, Given), RestoreError> {
     let dataset = make_dataset(env, client, moment, scratch, &progress).await?;
-    let restore_name = dataset_name(dataset.cluster, dataset.position.at, &to.filter);
-    let rdb = dataset.server.rdb();
-    let given = restore_live(
-        env,
-        net,
-        to,
-        (&rdb, &dataset.content.summary),
-        &restore_name,
-        &progress,
-    )
-    .await?;
+    let name = dataset_name(dataset.cluster, dataset.position.at, &to.filter);
+    let (rdb, summary) = (dataset.server.rdb(), &dataset.content.summary);
+    let given = restore_live(env, net, to, (&rdb, summary), &name, &progress).await?;
     Ok((dataset.report, given))
 }

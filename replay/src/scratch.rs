@@ -8,13 +8,13 @@ mod content;
 
 pub(crate) use content::{RdbContent, difference, uncompared_warning};
 
-use crate::config::ScratchConfig;
-use crate::config::{SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE};
+use crate::config::{SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE, ScratchConfig};
 use crate::error::Error;
 use crate::feed::{Feed, Progress};
 use crate::server::{ServerConnection, ServerError};
 use crate::source::{HistoryError, StreamPosition};
 use content::ContentError;
+use futures_util::TryFutureExt;
 use redoubt_client::{Client, Description};
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files};
@@ -137,13 +137,10 @@ impl Scratch {
         let writer = writer_of(journal);
         let databases = writer.as_ref().and_then(ServerCapabilities::databases);
         let (scratch, modules) = Self::launch(env, config, databases.unwrap_or(DATABASES)).await?;
-        let scratch_server = scratch.identity.as_ref();
-        let scratch_server = scratch_server.map(|scratch_server| {
-            ServerCapabilities::new(scratch_server, databases.unwrap_or_default(), modules)
-        });
-        if let Some(why) = scratch_server
-            .zip(writer)
-            .and_then(|(scratch_server, writer)| scratch_server.passes_over(&writer))
+        let capabilities =
+            |identity| ServerCapabilities::new(identity, databases.unwrap_or_default(), modules);
+        if let Some((ours, writer)) = scratch.identity.as_ref().map(capabilities).zip(writer)
+            && let Some(why) = ours.passes_over(&writer)
         {
             return Err(ScratchError::Unfit(why));
         }
@@ -232,19 +229,12 @@ impl Scratch {
         let password = Feed::new_password(&env);
         server.set_master_password(&password).await?;
         let feed = Feed::listen(&env, client.clone(), "127.0.0.1", Some(password), base, goal).await?;
-        let mut report_progress = |at: Progress| {
-            progress(format!(
-                "the scratch server holds {} of {} bytes",
-                at.fed, at.goal
-            ));
-        };
-        let fed = async {
-            feed.drive_to_goal(server, &mut report_progress)
-                .await
-                .map_err(ScratchError::from)
-        };
-        let walked = async { position.await.map_err(ScratchError::from) };
-        let (replid, position) = tokio::try_join!(fed, walked)?;
+        let mut report =
+            |Progress { fed, goal }| progress(format!("the scratch server holds {fed} of {goal} bytes"));
+        let fed = feed
+            .drive_to_goal(server, &mut report)
+            .map_err(ScratchError::from);
+        let (replid, position) = tokio::try_join!(fed, position.map_err(ScratchError::from))?;
         progress("the scratch server writes its RDB".to_owned());
         // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
         server.save(SCRATCH_SAVE_DEADLINE).await?;
@@ -308,8 +298,8 @@ impl Drop for Scratch {
     }
 }
 
-/// Checks that the RDB matches `position`. It must have a checksum, which the reader has verified. It must name the offset and replid that the
-/// server was fed, and the database that the stream has selected there (H19).
+/// Checks that the RDB matches `position`. It must have a checksum, which the reader has verified. It must name the offset and replid that
+/// the server was fed, and the database that the stream has selected there (H19).
 fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(), ScratchError> {
     let wrong = |detail: String| Err(ScratchError::Rdb(detail));
     if !rdb.checksummed {
@@ -338,33 +328,15 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
         .current_dir(dir)
         .args(["--port", "0", "--unixsocket", SOCKET, "--unixsocketperm", "700"])
         .args(["--dir", ".", "--dbfilename", RDB, "--logfile", LOG])
-        .args([
-            "--daemonize",
-            "no",
-            "--supervised",
-            "no",
-            "--databases",
-            &databases.to_string(),
-        ])
+        .args(["--daemonize", "no", "--supervised", "no"])
+        .args(["--databases", &databases.to_string()])
         // No automatic saves. The server is saved explicitly at its offset.
-        .args([
-            "--save",
-            "",
-            "--appendonly",
-            "no",
-            "--rdbchecksum",
-            "yes",
-            "--rdbcompression",
-            "yes",
-        ])
+        .args(["--save", "", "--appendonly", "no"])
+        .args(["--rdbchecksum", "yes", "--rdbcompression", "yes"])
         .args(["--maxmemory", "0", "--replica-read-only", "yes"])
         // Load the base directly from the socket, without writing it to disk first.
-        .args([
-            "--repl-diskless-load",
-            "on-empty-db",
-            "--repl-backlog-size",
-            "1mb",
-        ]);
+        .args(["--repl-diskless-load", "on-empty-db"])
+        .args(["--repl-backlog-size", "1mb"]);
     for module in &config.modules {
         command.arg("--loadmodule").arg(absolute_path(module));
     }

@@ -58,18 +58,6 @@ impl ServerConnection {
         })
     }
 
-    /// Detaches the server over a new connection, because the first connection may be broken.
-    pub(crate) async fn reconnect_and_detach(
-        env: &Env,
-        address: &str,
-        master_password: Option<&str>,
-    ) -> Result<(), ServerError> {
-        ServerConnection::connect(env, address)
-            .await?
-            .detach(master_password)
-            .await
-    }
-
     /// Returns the IP address at which the server sees this program. The server can connect back to that address, unless there is address
     /// translation in between.
     pub(crate) async fn local_address(&mut self) -> Result<String, ServerError> {
@@ -121,7 +109,7 @@ impl ServerConnection {
 
     /// Makes the server a replica of `host:port`.
     pub(crate) async fn replicate_from(&mut self, host: &str, port: &str) -> Result<(), ServerError> {
-        self.call_expecting_ok(&["REPLICAOF", host, port]).await
+        self.call_ok(&["REPLICAOF", host, port]).await
     }
 
     /// Returns the password that the server sends to its master, or an empty string if it has none.
@@ -135,12 +123,9 @@ impl ServerConnection {
 
     /// Sets the password that the server sends to its master.
     pub(crate) async fn set_master_password(&mut self, password: &str) -> Result<(), ServerError> {
-        // Replace the errors of `call_expecting_ok`, because they would quote the password.
+        // Replace the errors of `call_ok`, because they would quote the password.
         let command = "CONFIG SET masterauth".to_owned();
-        match self
-            .call_expecting_ok(&["CONFIG", "SET", "masterauth", password])
-            .await
-        {
+        match self.call_ok(&["CONFIG", "SET", "masterauth", password]).await {
             Err(ServerError::Silent(_, deadline)) => Err(ServerError::Silent(command, deadline)),
             Err(ServerError::Refused { .. }) => Err(ServerError::Unexpected(format!("it refused {command}"))),
             other => other,
@@ -149,7 +134,7 @@ impl ServerConnection {
 
     /// Makes the server a master again, and restores its `master_password` if one is given.
     pub(crate) async fn detach(&mut self, master_password: Option<&str>) -> Result<(), ServerError> {
-        self.call_expecting_ok(&["REPLICAOF", "NO", "ONE"]).await?;
+        self.call_ok(&["REPLICAOF", "NO", "ONE"]).await?;
         match master_password {
             Some(password) => self.set_master_password(password).await,
             None => Ok(()),
@@ -166,11 +151,8 @@ impl ServerConnection {
         let modules = parse_info(text).fields().filter(|(name, _)| *name == b"module");
         let modules = modules.filter_map(|(_, value)| {
             let value = std::str::from_utf8(value).ok()?;
-            let field_value = |key| value.split(',').find_map(|f| f.strip_prefix(key));
-            Some((
-                field_value("name=")?.to_owned(),
-                field_value("ver=")?.parse().ok()?,
-            ))
+            let field = |key| value.split(',').find_map(|f| f.strip_prefix(key));
+            Some((field("name=")?.to_owned(), field("ver=")?.parse().ok()?))
         });
         Ok((parse_server(text)?, modules.collect()))
     }
@@ -190,7 +172,7 @@ impl ServerConnection {
         }
     }
 
-    async fn call_expecting_ok(&mut self, command: &[&str]) -> Result<(), ServerError> {
+    async fn call_ok(&mut self, command: &[&str]) -> Result<(), ServerError> {
         let reply = self.call(command).await?;
         // A server that is already in the requested state adds text after the OK.
         match reply.as_str() {

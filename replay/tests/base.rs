@@ -3,7 +3,7 @@
 use crate::common::bases::{Fault, base_at_tail};
 use crate::common::journal::{FakeJournal, replid};
 use crate::common::redis::{Redis, until};
-use crate::common::{replay, reported_full_syncs};
+use crate::common::{replay, until_full_syncs_reported};
 use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -64,10 +64,7 @@ async fn h19_a_replica_from_a_base_equals_a_replica_from_the_stream() {
         "33000000000000"
     );
     assert_eq!((second.full_syncs(), first.full_syncs()), (1, 1));
-    until("the journal was told", async || {
-        reported_full_syncs(&journal, &second) == Some(1)
-    })
-    .await;
+    until_full_syncs_reported(&journal, &second, 1).await;
 }
 
 #[tokio::test]

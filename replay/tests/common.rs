@@ -1,10 +1,4 @@
 //! Helpers for the tests of this folder.
-#![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test fails by panicking"
-)]
 #![allow(
     dead_code,
     missing_docs,
@@ -17,7 +11,7 @@ pub mod journal;
 pub mod redis;
 
 use journal::{FakeJournal, FakeNode};
-use redis::Redis;
+use redis::{Redis, until};
 use redoubt_env::{Env, Task};
 use redoubt_replay::{CompactionConfig, Config, Replay};
 
@@ -69,12 +63,10 @@ impl RunningReplay {
     }
 }
 
-/// Returns the number of the server's full syncs, as the replay last reported it to the journal.
-pub fn reported_full_syncs(journal: &FakeJournal, redis: &Redis) -> Option<u64> {
+/// Waits until the replay has reported `count` full syncs of the server to the journal.
+pub async fn until_full_syncs_reported(journal: &FakeJournal, redis: &Redis, count: u64) {
     let address = format!("127.0.0.1:{}", redis.port);
-    journal
-        .reports()
-        .iter()
-        .find(|r| r.address == address)
-        .map(|r| r.full_syncs)
+    let report = || journal.reports().into_iter().find(|r| r.address == address);
+    let is_reported = async || report().is_some_and(|r| r.full_syncs == count);
+    until(&format!("{count} full syncs are reported"), is_reported).await;
 }

@@ -3,7 +3,7 @@
 use crate::common::bases::chain_of;
 use crate::common::journal::{FakeJournal, FakeNode};
 use crate::common::redis::{Redis, until};
-use crate::common::{RunningReplay, compacting_replay, replay, reported_full_syncs};
+use crate::common::{RunningReplay, compacting_replay, replay, until_full_syncs_reported};
 use redoubt_env::ports::free_port;
 use redoubt_proto::v1::FoldState;
 use redoubt_replay::{CompactionConfig, ScratchConfig};
@@ -124,15 +124,15 @@ fn write_keys(journal: &FakeJournal, from: u32) -> u64 {
 
 #[tokio::test]
 async fn h19_a_base_matches_the_stream_and_keeps_the_selected_database() {
-    let bench = Fixture::new().await;
-    let journal = &bench.journal;
-    let first = bench.replica(&[]).await;
+    let fixture = Fixture::new().await;
+    let journal = &fixture.journal;
+    let first = fixture.replica(&[]).await;
     let mut previous = None;
     for round in 0..3 {
         let tail = write_keys(journal, round * 200);
         wait_until_following(journal, &first, tail).await;
         let (replid, at, chain, transactions, db) = journal.tail_position();
-        bench.compact().await.unwrap();
+        fixture.compact().await.unwrap();
         let (base, from) = journal.bases.commits()[round as usize].clone();
         assert_eq!(from, previous, "it names what it was made from");
         previous = Some(base.name);
@@ -158,7 +158,7 @@ async fn h19_a_base_matches_the_stream_and_keeps_the_selected_database() {
         journal.trim(at);
     }
     // A new replica starts from the last base, and continues in the database that was selected there.
-    let second = bench.replica(&[]).await;
+    let second = fixture.replica(&[]).await;
     let tail = journal.append(&[&["SET", "after", "1"], &["APPEND", "k7", "tail"]]);
     for redis in [&first, &second] {
         redis.wait_for_offset(tail).await;
@@ -171,18 +171,18 @@ async fn h19_a_base_matches_the_stream_and_keeps_the_selected_database() {
 
 #[tokio::test]
 async fn h20_expired_keys_stay_in_a_base_until_the_stream_deletes_them() {
-    let bench = Fixture::new().await;
-    let journal = &bench.journal;
-    let first = bench.replica(&[]).await;
+    let fixture = Fixture::new().await;
+    let journal = &fixture.journal;
+    let first = fixture.replica(&[]).await;
     let tail = journal.append(&[&["SELECT", "0"], &["SET", "cnt", "5", "PXAT", "1600000000000"]]);
     wait_until_following(journal, &first, tail).await;
-    bench.compact().await.unwrap();
+    fixture.compact().await.unwrap();
     journal.trim(tail);
     let tail = journal.append(&[&["INCR", "cnt"], &["PERSIST", "cnt"]]);
     wait_until_following(journal, &first, tail).await;
-    bench.compact().await.unwrap();
+    fixture.compact().await.unwrap();
     journal.trim(tail);
-    let second = bench.replica(&[]).await;
+    let second = fixture.replica(&[]).await;
     second.wait_for_offset(tail).await;
     for redis in [&first, &second] {
         assert_eq!(redis.call(&["GET", "cnt"]).await, "6");
@@ -191,13 +191,13 @@ async fn h20_expired_keys_stay_in_a_base_until_the_stream_deletes_them() {
 
 #[tokio::test]
 async fn h19_a_replica_that_was_written_to_is_named_and_gets_a_full_sync() {
-    let bench = Fixture::new().await;
-    let journal = &bench.journal;
-    let replica = bench.replica(&["--replica-read-only", "no"]).await;
+    let fixture = Fixture::new().await;
+    let journal = &fixture.journal;
+    let replica = fixture.replica(&["--replica-read-only", "no"]).await;
     let tail = write_keys(journal, 0);
     wait_until_following(journal, &replica, tail).await;
     assert_eq!(replica.call(&["-n", "3", "SET", "k7", "tampered"]).await, "OK");
-    let why = bench.compact().await.unwrap_err();
+    let why = fixture.compact().await.unwrap_err();
     let address = format!("127.0.0.1:{}", replica.port);
     assert!(why.contains(&address) && why.contains("differs"), "{why}");
     assert_eq!(journal.bases.commits(), [], "nothing comes of it");
@@ -205,26 +205,23 @@ async fn h19_a_replica_that_was_written_to_is_named_and_gets_a_full_sync() {
         journal.differing().contains(&vec![address.clone()])
     })
     .await;
-    until("it has had a full sync", async || {
-        reported_full_syncs(journal, &replica) == Some(2)
-    })
-    .await;
+    until_full_syncs_reported(journal, &replica, 2).await;
     wait_until_following(journal, &replica, tail).await;
     assert_ne!(replica.call(&["-n", "3", "GET", "k7"]).await, "tampered");
     until("it is not named any more", async || {
         journal.differing().last().is_some_and(Vec::is_empty)
     })
     .await;
-    bench.compact().await.unwrap();
+    fixture.compact().await.unwrap();
     assert_eq!(journal.bases.commits().len(), 1);
 }
 
 #[tokio::test]
 async fn a_compaction_waits_for_a_replica_that_is_about_to_follow() {
-    let bench = Fixture::new().await;
-    let journal = &bench.journal;
+    let fixture = Fixture::new().await;
+    let journal = &fixture.journal;
     let tail = write_keys(journal, 0);
-    let replica = bench.replica(&[]).await;
+    let replica = fixture.replica(&[]).await;
     wait_until_following(journal, &replica, tail).await;
     assert_eq!(
         replica
@@ -234,29 +231,25 @@ async fn a_compaction_waits_for_a_replica_that_is_about_to_follow() {
     );
     until("nobody follows", async || journal.reports().is_empty()).await;
     let returns = async {
-        let waits = async || {
-            journal
-                .bases
-                .offers()
-                .iter()
-                .any(|offer| offer.message.contains("waiting for a live replica"))
-        };
+        let offers = || journal.bases.offers().into_iter();
+        let waits = async || offers().any(|offer| offer.message.contains("waiting for a live replica"));
         until("the compaction waits", waits).await;
         replica
-            .call(&["REPLICAOF", "127.0.0.1", &bench.replay.port])
+            .call(&["REPLICAOF", "127.0.0.1", &fixture.replay.port])
             .await
     };
-    assert_eq!(tokio::join!(bench.compact(), returns), (Ok(()), "OK".to_owned()));
+    assert_eq!(
+        tokio::join!(fixture.compact(), returns),
+        (Ok(()), "OK".to_owned())
+    );
 }
 
 #[tokio::test]
 async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
-    let bench = Fixture::new().await;
-    let journal = &bench.journal;
+    let fixture = Fixture::new().await;
+    let journal = &fixture.journal;
     // A second journal feeds the master. It holds the same stream, plus further writes that the first journal has not committed.
-    let written = FakeJournal::new('a');
-    written.promote('b');
-    let node = written.node("journal-1", None).await;
+    let (written, node) = FakeJournal::promoted().await;
     let feeding = replay("127.0.0.1:0", &[&node]).await;
     let feed = format!("127.0.0.1 {}", feeding.port);
     let master = Redis::start(&[&["--replicaof", &feed][..], &NO_SYNC_DELAY].concat()).await;
@@ -275,7 +268,7 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
             .await;
             while_waiting();
         };
-        (tokio::join!(bench.compact(), meanwhile).0, offset)
+        (tokio::join!(fixture.compact(), meanwhile).0, offset)
     };
     let commits = || _ = journal.append(&[&["INCR", "count"]]);
     let (outcome, committed) = compact_ahead(&commits).await;
@@ -287,40 +280,36 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
     };
     let why = compact_ahead(&takes_over).await.0.unwrap_err();
     assert!(why.contains("not committed"), "{why}");
-    let bases: Vec<_> = journal
-        .bases
-        .commits()
-        .iter()
-        .map(|(base, _)| base.at().get())
-        .collect();
+    let committed_bases = journal.bases.commits();
+    let bases: Vec<_> = committed_bases.iter().map(|(base, _)| base.at().get()).collect();
     assert_eq!(bases, [committed]);
 }
 
 #[tokio::test]
 async fn a_failed_compaction_reports_its_reason() {
-    let bench = Fixture::new().await;
-    let journal = &bench.journal;
+    let fixture = Fixture::new().await;
+    let journal = &fixture.journal;
     // The replay checks the writer's version before its first offer, and again 15 s later. The version must change between the two checks.
     until("the first offer", async || !journal.bases.offers().is_empty()).await;
     journal.set_server("redis 99.0.0, 16 databases");
-    let why = bench.compact().await.unwrap_err();
+    let why = fixture.compact().await.unwrap_err();
     assert!(why.contains("redis 99.0.0 or newer"), "{why}");
     journal.set_server("redis 7.0.15, 16 databases");
     let tail = write_keys(journal, 0);
-    let replica = bench.replica(&[]).await;
+    let replica = fixture.replica(&[]).await;
     wait_until_following(journal, &replica, tail).await;
     drop(replica);
     until("nobody follows", async || journal.reports().is_empty()).await;
-    let why = bench.compact().await.unwrap_err();
+    let why = fixture.compact().await.unwrap_err();
     assert!(why.contains("no live replica"), "{why}");
-    let replica = bench.replica(&[]).await;
+    let replica = fixture.replica(&[]).await;
     wait_until_following(journal, &replica, tail).await;
     journal.set_server("redis 7.0.15, 2 databases");
-    let why = bench.compact().await.unwrap_err();
+    let why = fixture.compact().await.unwrap_err();
     assert!(why.contains("commands of the journal failed"), "{why}");
     journal.set_server("redis 7.0.15, 16 databases");
-    bench.compact().await.unwrap();
-    let why = bench.compact().await.unwrap_err();
+    fixture.compact().await.unwrap();
+    let why = fixture.compact().await.unwrap_err();
     assert!(why.contains("no further than the base"), "{why}");
     assert_eq!(journal.bases.commits().len(), 1);
     assert_eq!(journal.bases.commits()[0].0.at(), Offset::new(tail));
@@ -328,9 +317,7 @@ async fn a_failed_compaction_reports_its_reason() {
 
 #[tokio::test]
 async fn the_next_replay_removes_the_files_of_a_killed_replay() {
-    let journal = FakeJournal::new('a');
-    journal.promote('b');
-    let node = journal.node("journal-1", None).await;
+    let (journal, node) = FakeJournal::promoted().await;
     let dir = tempfile::tempdir().unwrap();
     let port = free_port().to_string();
     let start = || {

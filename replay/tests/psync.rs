@@ -1,9 +1,8 @@
 //! Stock redis-servers follow the journal through a replay. A replica needs only one full sync in its life.
 
-use crate::common;
 use crate::common::journal::{FakeJournal, replid};
-use crate::common::redis::until;
-use crate::common::{replay, reported_full_syncs};
+use crate::common::redis::{Redis, until};
+use crate::common::{replay, until_full_syncs_reported};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -18,7 +17,7 @@ fn write(journal: &FakeJournal, tag: &str) -> u64 {
     journal.append(&[&["SELECT", "3"], &["SET", &format!("c{tag}"), "3"], &["PING"]])
 }
 
-async fn assert_has_writes(redis: &common::redis::Redis, tag: &str) {
+async fn assert_has_writes(redis: &Redis, tag: &str) {
     assert_eq!(redis.call(&["GET", &format!("a{tag}")]).await, "1");
     assert_eq!(redis.call(&["GET", &format!("b{tag}")]).await, "2");
     assert_eq!(redis.call(&["-n", "3", "GET", &format!("c{tag}")]).await, "3");
@@ -36,10 +35,7 @@ async fn a_stock_server_is_fed_the_journal() {
     assert_has_writes(&redis, "2").await;
     assert_eq!(redis.call(&["GET", "count"]).await, "2");
     assert_eq!(redis.replication("master_replid").await, replid('b').to_string());
-    until("the journal was told", async || {
-        reported_full_syncs(&journal, &redis) == Some(1)
-    })
-    .await;
+    until_full_syncs_reported(&journal, &redis, 1).await;
     let tail = write(&journal, "3");
     let is_reported = || {
         journal
@@ -73,10 +69,7 @@ async fn a_cut_link_continues_without_a_full_sync() {
     let _second = replay(&address, &[&node]).await;
     redis.wait_for_offset(tail).await;
     assert_eq!((redis.full_syncs(), redis.partial_resyncs()), (1, 2));
-    until("the journal was told", async || {
-        reported_full_syncs(&journal, &redis) == Some(0)
-    })
-    .await;
+    until_full_syncs_reported(&journal, &redis, 0).await;
 
     // The replica shuts down cleanly and starts again.
     redis
@@ -113,10 +106,7 @@ async fn h15_promotions_with_or_without_writes_need_no_further_full_sync() {
     redis.wait_for_offset(tail).await;
     assert_has_writes(&redis, "2").await;
     assert_eq!((redis.full_syncs(), redis.partial_resyncs()), (1, 2));
-    until("the journal was told", async || {
-        reported_full_syncs(&journal, &redis) == Some(1)
-    })
-    .await;
+    until_full_syncs_reported(&journal, &redis, 1).await;
     // The old replid ends exactly where the new one began. A later promotion of this replica depends on that.
     assert_eq!(redis.replication("master_replid2").await, replid('c').to_string());
     assert_eq!(
@@ -190,7 +180,7 @@ async fn h07_a_damaged_record_is_read_from_another_node() {
 async fn a_foreign_replica_takes_a_full_sync() {
     let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
-    let redis = common::redis::Redis::start(&[]).await;
+    let redis = Redis::start(&[]).await;
     redis.call(&["SET", "stale", "1"]).await;
     redis.call(&["REPLICAOF", "127.0.0.1", &replay.port]).await;
     redis.wait_for_offset(write(&journal, "1")).await;

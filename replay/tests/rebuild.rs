@@ -18,14 +18,8 @@ async fn rebuild_into(node: &FakeNode, target: &str) -> Result<RebuildReport, Re
         journal: Default::default(),
         cluster: None,
     };
-    rebuild(
-        env.clone(),
-        Client::new(env, config),
-        target,
-        Moment::Tail,
-        |_| {},
-    )
-    .await
+    let client = Client::new(env.clone(), config);
+    rebuild(env, client, target, Moment::Tail, |_| {}).await
 }
 
 fn address(redis: &Redis) -> String {

@@ -136,29 +136,16 @@ impl Translator {
             }
             Item::Key(key) if key.fields_may_expire() => self.add_hash(key, at, out)?,
             Item::Key(key) => {
-                let expires = key.expires_at_ms.unwrap_or(0).to_string();
-                let dump = key.dump();
-                let args: [&[u8]; 6] = [
-                    b"RESTORE",
-                    key.key,
-                    expires.as_bytes(),
-                    &dump,
-                    b"ABSTTL",
-                    b"REPLACE",
-                ];
-                out.push_back(self.effect_with_deferred_expiry(&args, key.db, at)?);
+                let (time, dump) = (key.expires_at_ms.unwrap_or(0).to_string(), key.dump());
+                let args: [&[u8]; 6] = [b"RESTORE", key.key, time.as_bytes(), &dump, b"ABSTTL", b"REPLACE"];
+                out.push_back(self.deferred_effect(&args, key.db, at)?);
             }
         }
         Ok(())
     }
 
     /// Returns the effect for `args`, with its expiry times deferred.
-    fn effect_with_deferred_expiry(
-        &self,
-        args: &[&[u8]],
-        db: Db,
-        at: Offset,
-    ) -> Result<Effect, TranslateError> {
+    fn deferred_effect(&self, args: &[&[u8]], db: Db, at: Offset) -> Result<Effect, TranslateError> {
         let changed = deferred(args).map_err(|e| TranslateError::expiry(args[0], at, e))?;
         Ok(match changed {
             Some(args) => effect(&args.iter().map(AsRef::as_ref).collect::<Vec<_>>(), db),
@@ -190,16 +177,13 @@ impl Translator {
             for (name, expires_at_ms) in times {
                 let time = expires_at_ms.to_string();
                 let args: [&[u8]; 6] = [b"HPEXPIREAT", key.key, time.as_bytes(), b"FIELDS", b"1", &name];
-                out.extend([self.effect_with_deferred_expiry(&args, key.db, at)?]);
+                out.extend([self.deferred_effect(&args, key.db, at)?]);
             }
         }
         if let Some(expires_at_ms) = key.expires_at_ms {
             let time = expires_at_ms.to_string();
-            out.extend([self.effect_with_deferred_expiry(
-                &[b"PEXPIREAT", key.key, time.as_bytes()],
-                key.db,
-                at,
-            )?]);
+            let args: [&[u8]; 3] = [b"PEXPIREAT", key.key, time.as_bytes()];
+            out.extend([self.deferred_effect(&args, key.db, at)?]);
         }
         Ok(())
     }

@@ -182,18 +182,10 @@ pub(crate) fn outcome_of(batch: &Batch, queued: &[Value], exec: &Value) -> Outco
     match exec {
         Value::Null => Outcome::PositionChanged,
         Value::Array(results) if results.len() == batch.queued.len() => {
-            let error = results
-                .iter()
-                .enumerate()
-                .find_map(|(n, r)| Some((n, r.as_error()?)));
-            error.map_or(Outcome::Applied, |(n, error)| failed(n, error, true))
+            first_error(results).map_or(Outcome::Applied, |(n, error)| failed(n, error, true))
         }
         Value::Error(_) => {
-            let refused = queued
-                .iter()
-                .enumerate()
-                .find_map(|(n, r)| Some((n, r.as_error()?)));
-            let (n, error) = refused.unwrap_or((usize::MAX, exec.as_error().unwrap_or_default()));
+            let (n, error) = first_error(queued).unwrap_or((usize::MAX, exec.as_error().unwrap_or_default()));
             if is_temporary(error) {
                 Outcome::RetryLater(error.to_owned())
             } else {
@@ -201,26 +193,24 @@ pub(crate) fn outcome_of(batch: &Batch, queued: &[Value], exec: &Value) -> Outco
             }
         }
         // The reply is unexpected, so the outcome is unknown. Assume the worst case.
-        other => failed(
-            usize::MAX,
-            &format!("its answer is {}", describe_value(other)),
-            true,
-        ),
+        other => failed(usize::MAX, &format!("its answer is {}", describe(other)), true),
     }
+}
+
+/// Returns the index and text of the first error among `replies`.
+fn first_error(replies: &[Value]) -> Option<(usize, &str)> {
+    let mut replies = replies.iter().enumerate();
+    replies.find_map(|(n, reply)| Some((n, reply.as_error()?)))
 }
 
 /// Whether an error is temporary. For EXECABORT, it looks at the reason that follows.
 pub(crate) fn is_temporary(error: &str) -> bool {
     let reason = error.rsplit("because of: ").next().unwrap_or(error);
-    let code = reason
-        .trim_start_matches('-')
-        .split(' ')
-        .next()
-        .unwrap_or_default();
-    TEMPORARY_ERRORS.contains(&code)
+    let code = reason.trim_start_matches('-').split(' ').next();
+    code.is_some_and(|code| TEMPORARY_ERRORS.contains(&code))
 }
 
-fn describe_value(value: &Value) -> String {
+fn describe(value: &Value) -> String {
     match value {
         Value::Array(results) => format!("an array of {}", results.len()),
         Value::Simple(text) => format!("+{}", text.escape_ascii()),
@@ -237,14 +227,8 @@ mod tests {
     use redoubt_types::Chain;
 
     fn effect(command: &str, db: u32) -> Effect {
-        let mut bytes = BytesMut::new();
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        encode_command(&args, &mut bytes);
-        Effect {
-            name: command.split(' ').next().unwrap().to_owned(),
-            db: Db::new(db),
-            bytes: bytes.freeze(),
-        }
+        crate::client_mode::translate::effect(&args, Db::new(db))
     }
 
     fn place(offset: u64) -> Place {

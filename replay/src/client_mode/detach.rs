@@ -71,9 +71,7 @@ pub async fn detach(
     let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
     let dbs = target.state().await.map_err(failed)?.keys;
     for (db, _) in dbs {
-        restore_db_expiries(&mut target, db, &mut report)
-            .await
-            .map_err(failed)?;
+        restore_db(&mut target, db, &mut report).await.map_err(failed)?;
     }
     let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
     target.watch(key).await.map_err(failed)?;
@@ -121,33 +119,21 @@ fn unreadable_reply(command: &str) -> TargetError {
     }
 }
 
-async fn restore_db_expiries(
-    target: &mut Target,
-    db: Db,
-    report: &mut DetachReport,
-) -> Result<(), TargetError> {
+/// Sets the real expiry times of all keys and hash fields in `db`.
+async fn restore_db(target: &mut Target, db: Db, report: &mut DetachReport) -> Result<(), TargetError> {
     target.call(&[b"SELECT", db.to_string().as_bytes()]).await?;
     let mut cursor = b"0".to_vec();
     loop {
         let reply = target.call(&[b"SCAN", &cursor, b"COUNT", SCAN_COUNT]).await?;
         let (next, keys) = parse_scan_reply(&reply).ok_or_else(|| unreadable_reply("SCAN"))?;
-        let request: Vec<Vec<&[u8]>> = keys
-            .iter()
-            .flat_map(|key| {
-                [
-                    vec![b"PEXPIRETIME".as_slice(), *key],
-                    vec![b"TYPE".as_slice(), *key],
-                ]
-            })
-            .collect();
+        let queries = |key| [vec![&b"PEXPIRETIME"[..], key], vec![&b"TYPE"[..], key]];
+        let request: Vec<_> = keys.iter().copied().flat_map(queries).collect();
         let replies = target.call_many(&request).await?;
-        for (key, key_replies) in keys.iter().zip(replies.chunks_exact(2)) {
-            if key_replies[1].as_str() == Some("hash") {
-                fields(target, key, report).await?;
+        for (key, pair) in keys.iter().zip(replies.chunks_exact(2)) {
+            if pair[1].as_str() == Some("hash") {
+                restore_fields(target, key, report).await?;
             }
-            let time = key_replies[0]
-                .as_int()
-                .ok_or_else(|| unreadable_reply("PEXPIRETIME"))?;
+            let time = pair[0].as_int().ok_or_else(|| unreadable_reply("PEXPIRETIME"))?;
             if let Some(time) = restored(time) {
                 target
                     .call(&[b"PEXPIREAT", key, time.to_string().as_bytes()])
@@ -163,7 +149,11 @@ async fn restore_db_expiries(
 }
 
 /// Sets the real expiry times of one hash's fields.
-async fn fields(target: &mut Target, key: &[u8], report: &mut DetachReport) -> Result<(), TargetError> {
+async fn restore_fields(
+    target: &mut Target,
+    key: &[u8],
+    report: &mut DetachReport,
+) -> Result<(), TargetError> {
     let mut cursor = b"0".to_vec();
     loop {
         let reply = target

@@ -10,7 +10,6 @@ use std::io;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The default port.
 const DEFAULT_PORT: u16 = 6379;
 
 /// A target: `redis://[[user]:password@]host[:port][/0]`, the same with `rediss://`, or `unix://[[user]:password@]/path/to/socket`.

@@ -21,6 +21,7 @@
 
 use redoubt_env::planted;
 use std::borrow::Cow;
+use std::str::FromStr;
 
 /// The milliseconds added to every expiry time: about 1,100 years, in whole seconds. Redis accepts no hash field time past 2^46 ms (the
 /// year 4199), so the shift must be less than half of that. The shift must also exceed any real expiry time, so that a shifted time can be
@@ -43,6 +44,9 @@ pub(crate) enum ExpiryError {
     InsideDump,
 }
 
+/// The arguments of a command, some of which may be rewritten.
+type Args<'a> = Vec<Cow<'a, [u8]>>;
+
 /// Whether an expiry time belongs to a key or to a hash field.
 #[derive(Clone, Copy)]
 enum ExpiryTarget {
@@ -62,7 +66,7 @@ pub(crate) const HASHES_WITH_TIMES: std::ops::RangeInclusive<u8> = 22..=25;
 ///
 /// # Errors
 /// When a time is relative, unreadable or inside a dump. The command's effect would then depend on the target's clock.
-pub(crate) fn deferred<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
+pub(crate) fn deferred<'a>(args: &[&'a [u8]]) -> Result<Option<Args<'a>>, ExpiryError> {
     if planted::on("h20_expiries_are_not_deferred") {
         return Ok(None);
     }
@@ -102,16 +106,15 @@ fn defer_argument<'a>(
     at: usize,
     unit: i64,
     target: ExpiryTarget,
-) -> Result<Vec<Cow<'a, [u8]>>, ExpiryError> {
-    let time = args.get(at).and_then(|text| std::str::from_utf8(text).ok());
-    let time: i64 = time.and_then(|t| t.parse().ok()).ok_or(ExpiryError::Unreadable)?;
+) -> Result<Args<'a>, ExpiryError> {
+    let time: i64 = number_at(args, at)?;
     let max = match target {
         ExpiryTarget::Key => i64::MAX,
         ExpiryTarget::Field => FIELD_MS_MAX,
     };
     // Cap the time. A time near the maximum means "never", with or without the shift.
     let later = time.saturating_add(DEFER_MS / unit).min(max / unit);
-    let mut changed: Vec<Cow<'a, [u8]>> = args.iter().map(|a| Cow::Borrowed(*a)).collect();
+    let mut changed: Args<'a> = args.iter().map(|a| Cow::Borrowed(*a)).collect();
     changed[at] = Cow::Owned(later.to_string().into_bytes());
     Ok(changed)
 }
@@ -123,7 +126,7 @@ fn defer_option<'a>(
     mut at: usize,
     target: ExpiryTarget,
     args_per_field: usize,
-) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
+) -> Result<Option<Args<'a>>, ExpiryError> {
     while let Some(arg) = args.get(at) {
         let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
         if let Some((_, unit)) = ABSOLUTE.iter().find(|(name, _)| is(name)) {
@@ -133,31 +136,27 @@ fn defer_option<'a>(
             return Err(ExpiryError::Relative);
         }
         if args_per_field > 0 && is("FIELDS") {
-            let count = args
-                .get(at + 1)
-                .and_then(|n| std::str::from_utf8(n).ok()?.parse::<u32>().ok());
-            at += 2 + args_per_field * count.ok_or(ExpiryError::Unreadable)? as usize;
+            at += 2 + args_per_field * number_at::<u32>(args, at + 1)? as usize;
             continue;
         }
-        at += if WITH_VALUE.iter().any(|name| is(name)) {
-            2
-        } else {
-            1
-        };
+        let has_value = WITH_VALUE.iter().any(|name| is(name));
+        at += if has_value { 2 } else { 1 };
     }
     Ok(None)
 }
 
 /// Returns the index at which the options of `MSETEX numkeys key value …` begin.
 fn msetex_options_start(args: &[&[u8]]) -> Result<usize, ExpiryError> {
-    let keys = args
-        .get(1)
-        .and_then(|n| std::str::from_utf8(n).ok()?.parse::<u32>().ok());
-    keys.map(|n| 2 + 2 * n as usize).ok_or(ExpiryError::Unreadable)
+    Ok(2 + 2 * number_at::<u32>(args, 1)? as usize)
+}
+
+fn number_at<T: FromStr>(args: &[&[u8]], at: usize) -> Result<T, ExpiryError> {
+    let number = args.get(at).and_then(|n| str::from_utf8(n).ok()?.parse().ok());
+    number.ok_or(ExpiryError::Unreadable)
 }
 
 /// Defers the time of `RESTORE key ttl dump [options]`. A ttl of 0 means no expiry.
-fn defer_restore<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
+fn defer_restore<'a>(args: &[&'a [u8]]) -> Result<Option<Args<'a>>, ExpiryError> {
     let dump = args.get(3).ok_or(ExpiryError::Unreadable)?;
     let absolute = args[4..].iter().any(|a| a.eq_ignore_ascii_case(b"ABSTTL"));
     if args[2] != b"0" && !absolute {

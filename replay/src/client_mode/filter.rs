@@ -1,8 +1,8 @@
 //! Decides which parts of the stream the target does not get.
 //!
-//! It filters by database, command and key prefix. The module `keys` finds a command's keys, and `partial` reduces a command to the included
-//! keys. The position stored on the target includes the text of the [`Filter`], because a target that was fed with another filter lacks
-//! writes that can't be recovered. This module is pure.
+//! It filters by database, command and key prefix. The module `keys` finds a command's keys, and `partial` reduces a command to the
+//! included keys. The position stored on the target includes the text of the [`Filter`], because a target that was fed with another filter
+//! lacks writes that can't be recovered. This module is pure.
 
 pub(crate) mod partial;
 

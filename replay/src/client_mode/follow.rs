@@ -17,6 +17,7 @@ use redoubt_env::net::{BoxFuture, Net};
 use redoubt_env::{Env, ServiceState};
 use redoubt_types::{Db, Offset};
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -116,13 +117,8 @@ async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Res
         writer: env.random_nonzero(),
     };
     let (name, target) = (config.name.clone(), config.into.address().to_owned());
-    let _reporting = env.spawn(report_periodically(
-        env.clone(),
-        client.clone(),
-        progress.clone(),
-        name,
-        target,
-    ));
+    let reporting = report_periodically(env.clone(), client.clone(), progress.clone(), name, target);
+    let _reporting = env.spawn(reporting);
     let translator = Translator {
         position_key: config.position_key.clone(),
         filter: config.filter.clone(),
@@ -154,10 +150,8 @@ impl Follower {
                 DisconnectReason::Done(at) => return Ok(at),
                 DisconnectReason::Fatal(error) => return Err(error),
                 DisconnectReason::Retry(why) => {
-                    if let Some((at, times)) = self
-                        .uncertain_batch
-                        .as_ref()
-                        .filter(|(_, times)| *times > BATCH_ATTEMPTS_MAX)
+                    if let Some((at, times)) = &self.uncertain_batch
+                        && *times > BATCH_ATTEMPTS_MAX
                     {
                         return Err(SinkError::Stuck {
                             target: self.config.into.address().to_owned(),
@@ -194,28 +188,17 @@ impl Follower {
     }
 
     /// Applies batches over one connection until it ends.
-    async fn run_connection(
-        &mut self,
-        last_logged: &mut String,
-    ) -> Result<std::convert::Infallible, DisconnectReason> {
+    async fn run_connection(&mut self, last_logged: &mut String) -> Result<Infallible, DisconnectReason> {
         let opened = Target::open(&self.env, &self.net, &self.config.into).await;
         let mut target = opened.map_err(|e| self.disconnect_reason(e))?;
         if !self.config.filter.prefixes.is_empty() {
             // Ask for the key specifications on each connection, because another server may have the address now.
-            let commands = target
-                .call(&[b"COMMAND"])
-                .await
-                .map_err(|e| self.disconnect_reason(e))?;
+            let commands = target.call(&[b"COMMAND"]).await;
+            let commands = commands.map_err(|e| self.disconnect_reason(e))?;
             self.translator.keys = Arc::new(KeySpecs::from_command_reply(&commands));
         }
         let target_state = self.read_target_state(&mut target).await?;
-        if self
-            .uncertain_batch
-            .as_ref()
-            .is_some_and(|(at, _)| *at != target_state)
-        {
-            self.uncertain_batch = None;
-        }
+        self.uncertain_batch.take_if(|(at, _)| *at != target_state);
         let mut place = match target_state {
             TargetState::At(place) => {
                 target.multi().await.map_err(|e| self.disconnect_reason(e))?;
@@ -268,10 +251,8 @@ impl Follower {
                 self.unfit_error(Unfollowable::IsReplica)
             });
         }
-        let stored = target
-            .watch(&self.config.position_key)
-            .await
-            .map_err(|e| self.disconnect_reason(e))?;
+        let stored = target.watch(&self.config.position_key).await;
+        let stored = stored.map_err(|e| self.disconnect_reason(e))?;
         let Some(stored) = stored else {
             // Count the keys again after the WATCH. From here on, any write of the position is noticed.
             let state = target.state().await.map_err(|e| self.disconnect_reason(e))?;

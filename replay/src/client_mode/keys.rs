@@ -57,11 +57,9 @@ impl KeySpecs {
     /// Parses the reply to `COMMAND`.
     pub(crate) fn from_command_reply(reply: &Value) -> Self {
         let mut keys = KeySpecs::default();
-        reply
-            .as_array()
-            .unwrap_or_default()
-            .iter()
-            .for_each(|c| keys.add(c));
+        for command in reply.as_array().unwrap_or_default() {
+            keys.add(command);
+        }
         keys
     }
 

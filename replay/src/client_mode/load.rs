@@ -145,11 +145,8 @@ impl Follower {
                 return Ok(Some(base));
             }
         }
-        let journal = self
-            .client
-            .describe(RPC_DEADLINE)
-            .await
-            .map_err(base_read_error)?;
+        let journal = self.client.describe(RPC_DEADLINE).await;
+        let journal = journal.map_err(base_read_error)?;
         if journal.base.is_none() && loaded.is_some() {
             return Err(DisconnectReason::Retry(
                 "the node that answered knows of no base yet".to_owned(),

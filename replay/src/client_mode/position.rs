@@ -66,7 +66,6 @@ impl Stage {
 /// How much of a base a target holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Loading {
-    /// The base's name.
     pub(crate) base: BaseName,
     /// The number of the base's effects that the target has.
     pub(crate) effects: u64,
@@ -141,13 +140,10 @@ impl TargetState {
 /// The value of the position's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The journal's cluster.
     pub(crate) cluster: ClusterId,
-    /// The journal's name.
     pub(crate) journal: JournalName,
     /// The place in the journal. It is the journal's start while a base is loading.
     pub(crate) place: Place,
-    /// The target's stage.
     pub(crate) stage: Stage,
     /// The filter's text, which has no spaces.
     pub(crate) filter: String,

@@ -210,11 +210,9 @@ impl Target {
         if outcome != Outcome::Applied {
             return Ok(outcome);
         }
-        let (_watch, get, multi) = (
-            self.read_reply().await?,
-            self.read_reply().await?,
-            self.read_reply().await?,
-        );
+        let _watch = self.read_reply().await?;
+        let get = self.read_reply().await?;
+        let multi = self.read_reply().await?;
         if let Some(error) = multi.as_error() {
             return Err(refused("MULTI", error));
         }

@@ -315,11 +315,8 @@ fn destination_db(command: &Command<'_>, at: Offset) -> Result<Option<Db>, Trans
         return parse_db(command, 2, at).map(Some);
     }
     if command.is("COPY") {
-        let option = command
-            .args
-            .iter()
-            .skip(3)
-            .position(|a| a.eq_ignore_ascii_case(b"DB"));
+        let mut options = command.args.iter().skip(3);
+        let option = options.position(|a| a.eq_ignore_ascii_case(b"DB"));
         return option.map(|n| parse_db(command, n + 4, at)).transpose();
     }
     Ok(None)
@@ -334,8 +331,13 @@ mod tests {
 
     const KEY: &str = "redoubt:position";
 
+    fn words(effect: &Effect) -> String {
+        let command = commands(&effect.bytes).next().unwrap().unwrap();
+        String::from_utf8(command.args.join(&b' ')).unwrap()
+    }
+
     /// Translates `stream`, and returns each effect as `db command`.
-    fn translate_stream(filter: Filter, stream: &[&str]) -> Result<Vec<String>, TranslateError> {
+    fn translate(filter: Filter, stream: &[&str]) -> Result<Vec<String>, TranslateError> {
         let mut bytes = BytesMut::new();
         for command in stream {
             let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
@@ -343,14 +345,8 @@ mod tests {
         }
         let bytes = bytes.freeze();
         let mut splitter = TransactionSplitter::new(Place::beginning());
-        splitter
-            .push(
-                Offset::ZERO,
-                &bytes,
-                Chain::EMPTY.extend(&bytes),
-                WallTime::default(),
-            )
-            .unwrap();
+        let (chain, captured) = (Chain::EMPTY.extend(&bytes), WallTime::default());
+        splitter.push(Offset::ZERO, &bytes, chain, captured).unwrap();
         let translator = Translator {
             position_key: KEY.to_owned(),
             filter,
@@ -359,13 +355,7 @@ mod tests {
         let mut all = Vec::new();
         while let Some(transaction) = splitter.next() {
             for effect in translator.translate_transaction(transaction)? {
-                let command = commands(&effect.bytes).next().unwrap().unwrap();
-                let words: Vec<_> = command
-                    .args
-                    .iter()
-                    .map(|a| String::from_utf8_lossy(a).into_owned())
-                    .collect();
-                all.push(format!("{} {}", effect.db, words.join(" ")));
+                all.push(format!("{} {}", effect.db, words(&effect)));
             }
             splitter.pop();
         }
@@ -389,28 +379,22 @@ mod tests {
             "PUBLISH c m",
             "SPUBLISH c m",
         ];
-        assert_eq!(
-            translate_stream(Filter::default(), &stream).unwrap(),
-            ["2 SET k v"]
-        );
+        assert_eq!(translate(Filter::default(), &stream).unwrap(), ["2 SET k v"]);
         let stream = [
             "SET a 1", "MULTI", "INCR a", "SELECT 3", "INCR b", "EXEC", "INCR c",
         ];
         let all = ["0 SET a 1", "0 INCR a", "3 INCR b", "3 INCR c"];
-        assert_eq!(translate_stream(Filter::default(), &stream).unwrap(), all);
+        assert_eq!(translate(Filter::default(), &stream).unwrap(), all);
         let publish = Filter {
             publish: true,
             ..Filter::default()
         };
-        assert_eq!(
-            translate_stream(publish, &["PUBLISH c m"]).unwrap(),
-            ["0 PUBLISH c m"]
-        );
+        assert_eq!(translate(publish, &["PUBLISH c m"]).unwrap(), ["0 PUBLISH c m"]);
     }
 
     #[test]
     fn a_copy_of_the_position_that_swapdb_carries_away_is_removed() {
-        let all = translate_stream(
+        let all = translate(
             Filter::default(),
             &["SWAPDB 0 3", "SWAPDB 4 0", "SWAPDB 1 2", "SWAPDB 0 0"],
         )
@@ -434,7 +418,7 @@ mod tests {
             "DEL a redoubt:position",
             "MOVE redoubt:position 1",
         ] {
-            let refused = translate_stream(Filter::default(), &["SET a 1", command]);
+            let refused = translate(Filter::default(), &["SET a 1", command]);
             assert!(
                 matches!(refused, Err(TranslateError::NamesThePosition { .. })),
                 "{command}: {refused:?}"
@@ -454,7 +438,7 @@ mod tests {
             "FUNCTION FLUSH",
             "SWAPDB 0 2",
         ];
-        let all = translate_stream(only(&[1, 3]), &stream).unwrap();
+        let all = translate(only(&[1, 3]), &stream).unwrap();
         let expected = [
             "1 SET b 1",
             "1 COPY b c",
@@ -464,14 +448,14 @@ mod tests {
         ];
         assert_eq!(all, expected);
         for command in ["MOVE a 1", "COPY a b DB 3", "SWAPDB 0 1", "copy a b replace db 1"] {
-            let refused = translate_stream(only(&[1, 3]), &[command]);
+            let refused = translate(only(&[1, 3]), &[command]);
             assert!(
                 matches!(refused, Err(TranslateError::AcrossTheFilter { .. })),
                 "{command}: {refused:?}"
             );
         }
         assert_eq!(
-            translate_stream(only(&[1, 3]), &["SELECT 1", "MOVE a 3"]).unwrap(),
+            translate(only(&[1, 3]), &["SELECT 1", "MOVE a 3"]).unwrap(),
             ["1 MOVE a 3"]
         );
     }
@@ -491,7 +475,7 @@ mod tests {
             "FLUSHALL",
             "SWAPDB 0 0",
         ];
-        let all = translate_stream(filter.clone(), &stream).unwrap();
+        let all = translate(filter.clone(), &stream).unwrap();
         let expected = [
             "0 SET in1 v PXAT 35000000000007",
             "0 DEL in1",
@@ -499,12 +483,12 @@ mod tests {
             "0 SWAPDB 0 0",
         ];
         assert_eq!(all, expected);
-        let refused = translate_stream(filter.clone(), &["RENAME out in1"]);
+        let refused = translate(filter.clone(), &["RENAME out in1"]);
         assert!(
             matches!(refused, Err(TranslateError::DependsOnWhatIsOut { .. })),
             "{refused:?}"
         );
-        let refused = translate_stream(filter, &["NEW.COMMAND in1"]);
+        let refused = translate(filter, &["NEW.COMMAND in1"]);
         assert!(
             matches!(refused, Err(TranslateError::UnknownKeys { .. })),
             "{refused:?}"
@@ -532,10 +516,6 @@ mod tests {
         };
         let restore: [&[u8]; 6] = [b"RESTORE", b"h", b"7", dump, b"ABSTTL", b"REPLACE"];
         let effects = translator.translate_transaction(&transaction(&restore)).unwrap();
-        let words = |effect: &Effect| {
-            let command = commands(&effect.bytes).next().unwrap().unwrap();
-            String::from_utf8(command.args.join(&b' ')).unwrap()
-        };
         assert_eq!(
             effects.iter().map(words).collect::<Vec<_>>(),
             [
@@ -565,9 +545,6 @@ mod tests {
             commands: [b"flushall".to_vec()].into(),
             ..Filter::default()
         };
-        assert_eq!(
-            translate_stream(filter, &["FlushAll", "DEL a"]).unwrap(),
-            ["0 DEL a"]
-        );
+        assert_eq!(translate(filter, &["FlushAll", "DEL a"]).unwrap(), ["0 DEL a"]);
     }
 }

@@ -71,10 +71,7 @@ pub(super) struct Compaction<'a> {
 }
 
 impl Compaction<'_> {
-    /// Builds a new base, uploads it and commits it.
-    ///
-    /// # Errors
-    /// When a step fails, or the base differs from the live server's data.
+    /// Builds a new base, uploads it and commits it. Fails if the base differs from the live server's data.
     pub(super) async fn run(self) -> Result<Base, CompactionError> {
         let Compaction { shared, config, .. } = self;
         remove_orphans(&shared.env, &config.scratch.dir);

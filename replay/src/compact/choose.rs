@@ -2,7 +2,7 @@
 
 use super::build::{Compaction, CompactionError};
 use super::candidates::{Candidate, KnownServers};
-use super::live_replica::{self, LiveDataset};
+use super::live_replica::{self, LiveDataset, LiveError};
 use crate::config::{COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT};
 use crate::master::Shared;
 use bytes::Bytes;
@@ -15,8 +15,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// If `error` is a refused login, adds a hint that names the setting to change.
-fn with_login_hint(error: live_replica::LiveError) -> live_replica::LiveError {
-    let live_replica::LiveError::Refused(why) = &error else {
+fn with_login_hint(error: LiveError) -> LiveError {
+    let LiveError::Refused(why) = &error else {
         return error;
     };
     let hint = match why.split(' ').next() {
@@ -26,7 +26,7 @@ fn with_login_hint(error: live_replica::LiveError) -> live_replica::LiveError {
         _ if why.contains("without any password configured") => "remove the replay's replica-password-file",
         _ => return error,
     };
-    live_replica::LiveError::Refused(format!("{why} ({hint})"))
+    LiveError::Refused(format!("{why} ({hint})"))
 }
 
 /// Returns the servers that the replay knows now.
@@ -106,7 +106,7 @@ impl Compaction<'_> {
         let is_withheld = auth.is_none() && self.config.auth.is_some();
         let read = live_replica::read(&self.env_towards(server)?, &server.address, auth, version).await;
         let live = read.map_err(|source| match source {
-            live_replica::LiveError::Refused(why) if is_withheld && why.starts_with("NOAUTH") => {
+            LiveError::Refused(why) if is_withheld && why.starts_with("NOAUTH") => {
                 CompactionError::Untrusted(server.to_string())
             }
             source => CompactionError::Live {

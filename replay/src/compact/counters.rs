@@ -8,7 +8,6 @@ use std::time::Duration;
 pub(crate) struct CompactionCounters {
     /// The number of compactions that committed a new base.
     pub(crate) done: u64,
-    /// The number of failed compactions.
     pub(crate) failed: u64,
     /// The last successful compaction.
     pub(crate) last: Option<CompletedCompaction>,
@@ -17,7 +16,6 @@ pub(crate) struct CompactionCounters {
 /// A successful compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CompletedCompaction {
-    /// How long it took.
     pub(crate) duration: Duration,
     /// The size of its base.
     pub(crate) bytes: u64,

@@ -124,8 +124,8 @@ impl Link {
         })
     }
 
-    /// Asks for the stream after offset `replica_offset`. Returns `None` if the server continues from there. If the server starts a full sync
-    /// instead, returns the replid and offset of its RDB.
+    /// Asks for the stream after offset `replica_offset`. Returns `None` if the server continues from there. If the server starts a full
+    /// sync instead, returns the replid and offset of its RDB.
     async fn request_psync(
         &mut self,
         identity: ReplicaIdentity,

@@ -39,10 +39,7 @@ impl CompactionBlocker {
             return;
         }
         self.checked_at = Some(now);
-        let why = match self.find_reason(shared, config).await {
-            Ok(why) => why,
-            Err(why) => Some(why),
-        };
+        let why = self.find_reason(shared, config).await.unwrap_or_else(Some);
         if let Some(why) = why.as_ref().filter(|why| self.reason.as_ref() != Some(why)) {
             tracing::warn!(
                 "this replay makes no bases, and unless another one does the journal is never trimmed: {why}; see --redis-server, or say \
@@ -172,9 +169,7 @@ impl RunningCompaction {
     }
 
     fn progress_text(&self) -> String {
-        self.progress
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        let text = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        text.clone()
     }
 }

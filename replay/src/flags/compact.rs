@@ -51,9 +51,6 @@ pub(crate) struct CompactionFlags {
 
 impl CompactionFlags {
     /// Returns the compaction settings, or `None` if compaction is off. `tls` is for connections to replicas.
-    ///
-    /// # Errors
-    /// When the password can't be read.
     pub(crate) fn config(
         self,
         env: &Env,

@@ -46,12 +46,9 @@ impl Budget {
         let mut reservations = self.lock();
         let used =
             |reservations: &BTreeMap<u64, Reservation>| reservations.values().map(|r| r.bytes).sum::<usize>();
-        let large_links = reservations
-            .values()
-            .filter(|r| r.bytes == LARGE_LINK_BYTES)
-            .count();
-        let is_large =
-            large_links < LARGE_LINKS_MAX && used(&reservations) + LARGE_LINK_BYTES <= LINKS_BYTES_MAX;
+        let large_links = reservations.values().filter(|r| r.bytes == LARGE_LINK_BYTES);
+        let is_large = large_links.count() < LARGE_LINKS_MAX
+            && used(&reservations) + LARGE_LINK_BYTES <= LINKS_BYTES_MAX;
         let bytes = match (is_large, sends_base) {
             (true, _) => LARGE_LINK_BYTES,
             (false, true) => SMALL_BASE_LINK_BYTES,

@@ -132,22 +132,15 @@ async fn link(
         }
         request => request?,
     };
-    if shared
-        .password
-        .as_ref()
-        .is_some_and(|password| !password.admits(&shared.env, &handshake))
+    if let Some(password) = &shared.password
+        && !password.admits(&shared.env, &handshake)
     {
-        return refuse(
-            &mut conn,
-            "the replay's password is missing or wrong: set masterauth",
-        )
-        .await;
+        let why = "the replay's password is missing or wrong: set masterauth";
+        return refuse(&mut conn, why).await;
     }
     let replica = Replica::new(shared, id, address(peer, request.ip.as_deref(), request.port));
-    if shared
-        .login
-        .as_ref()
-        .is_some_and(|login| handshake.has_shown(&login.password))
+    if let Some(login) = &shared.login
+        && handshake.has_shown(&login.password)
     {
         shared.registry().showed_password(&replica.address, id);
     }
@@ -261,9 +254,8 @@ async fn reply_to_psync<'a>(
         // A replica must not discard its data for a base that it can't load (H24) or that can't be read (H16). So check both before
         // announcing the full sync.
         PsyncAnswer::FullResync { at, .. } => {
-            if let Some(why) = base
-                .as_ref()
-                .and_then(|b| check_loadable(b, request.version.as_deref()).err())
+            if let Some(base) = &base
+                && let Err(why) = check_loadable(base, request.version.as_deref())
             {
                 shared.registry().record_error(why.clone());
                 return refuse(conn, &why).await;
@@ -302,20 +294,14 @@ async fn reply_to_psync<'a>(
         None => tracing::info!(address, %replid, offset, tail, full_syncs, asked = ?request.ask, "continue"),
     }
     conn.write_all(&out).await?;
-    Ok((
-        LinkPlan::new(lineage, from, shared.span.as_ref().map(|span| span.end)),
-        full,
-        share,
-    ))
+    let limit = shared.span.as_ref().map(|span| span.end);
+    Ok((LinkPlan::new(lineage, from, limit), full, share))
 }
 
 /// Warns when a base replaces data that this journal never had, such as that of a deleted journal of the same name.
 fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
-    if let PsyncAsk::Partial {
-        replid,
-        held: acked_offset,
-    } = ask
-        && *acked_offset > Offset::ZERO
+    if let PsyncAsk::Partial { replid, held } = ask
+        && *held > Offset::ZERO
         && lineage.steps().all(|step| step.replid != *replid)
     {
         let (address, journal) = (&replica.address, replica.shared.client.journal());
@@ -479,12 +465,8 @@ async fn read_acks(
     loop {
         acks.feed(&mut input, |ack| replica.acked(ack.offset))?;
         let is_receiving_base = replica.is_receiving_base.load(Ordering::Relaxed);
-        let read = replica
-            .shared
-            .env
-            .timeout(REPLICA_SILENCE_MAX, read_more(reader, &mut input))
-            .await;
-        match read {
+        let reading = read_more(reader, &mut input);
+        match replica.shared.env.timeout(REPLICA_SILENCE_MAX, reading).await {
             Ok(read) => read?,
             Err(_) if is_receiving_base => {}
             Err(_) => return Err(LinkError::Silent),

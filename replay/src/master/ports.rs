@@ -50,11 +50,8 @@ pub(super) async fn listen_with_tls(
     });
     let inner = bind(env, address).await?;
     tracing::info!(listen = inner.local_addr(), "replicas may connect over TLS");
-    Ok(with_limits(
-        env,
-        Box::new(Prepared::new(env.clone(), inner, prepare)),
-        ports,
-    ))
+    let prepared = Box::new(Prepared::new(env.clone(), inner, prepare));
+    Ok(with_limits(env, prepared, ports))
 }
 
 /// The name of a port's setting, with a warning if the port is unsafe.
@@ -62,10 +59,7 @@ pub(crate) type Exposure = (&'static str, Option<String>);
 
 /// Finds the ports that expose the data without authentication.
 pub(super) fn exposures(config: &Config) -> Vec<Exposure> {
-    let servers_have_password = config
-        .fold
-        .as_ref()
-        .is_some_and(|compaction| compaction.auth.is_some());
+    let servers_have_password = config.fold.as_ref().is_some_and(|c| c.auth.is_some());
     let warning = |address: &str| {
         let audience = match is_loopback(host_of(address)) {
             _ if config.access.password_file.is_some() => return None,

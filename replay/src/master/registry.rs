@@ -24,6 +24,11 @@ pub(crate) fn address(peer: &str, ip: Option<&str>, port: Option<u16>) -> String
     }
 }
 
+/// Returns as many of `addresses` as one report may name.
+fn first_reportable(addresses: &BTreeSet<String>) -> Vec<String> {
+    addresses.iter().take(DIFFERING_REPORTED_MAX).cloned().collect()
+}
+
 /// The state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkState {
@@ -186,11 +191,7 @@ impl Registry {
 
     /// Returns the differing replicas that have no link here.
     pub(crate) fn unreported_differing(&self) -> Vec<String> {
-        self.unreported_differing
-            .iter()
-            .take(DIFFERING_REPORTED_MAX)
-            .cloned()
-            .collect()
+        first_reportable(&self.unreported_differing)
     }
 
     /// Records that these replicas were reported to the journal's leader.
@@ -211,20 +212,13 @@ impl Registry {
 
     /// Returns this replay's replicas that differ from the journal.
     pub(crate) fn differing(&self) -> Vec<String> {
-        self.differing
-            .iter()
-            .take(DIFFERING_REPORTED_MAX)
-            .cloned()
-            .collect()
+        first_reportable(&self.differing)
     }
 
     /// Returns the replicas that have loaded their base, the most advanced first.
     pub(crate) fn followers(&self) -> Vec<Follower> {
-        let mut loaded: Vec<_> = self
-            .links
-            .iter()
-            .filter(|(_, l)| l.state >= LinkState::CatchingUp)
-            .collect();
+        let mut loaded: Vec<_> = self.links.iter().collect();
+        loaded.retain(|(_, link)| link.state >= LinkState::CatchingUp);
         loaded.sort_by_key(|(_, link)| std::cmp::Reverse(link.acked));
         let follower = |(address, link): (&String, &Link)| Follower {
             address: address.clone(),
@@ -297,12 +291,8 @@ impl Registry {
         }
         if self.full_syncs.len() >= REPLICA_ADDRESSES_MAX {
             // Forget an address that has no link. Otherwise a peer that keeps announcing new addresses could fill the memory.
-            let idle = self
-                .full_syncs
-                .keys()
-                .find(|a| !self.links.contains_key(*a))
-                .cloned();
-            match idle {
+            let idle = self.full_syncs.keys().find(|a| !self.links.contains_key(*a));
+            match idle.cloned() {
                 Some(address) => drop(self.full_syncs.remove(&address)),
                 None => return,
             }

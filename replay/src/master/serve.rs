@@ -14,7 +14,7 @@ use crate::metrics;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use redoubt_client::{Client, ClientConfig, Upstream, own_network};
-use redoubt_env::net::{Conn, Listener, Listeners};
+use redoubt_env::net::{Listener, Listeners};
 use redoubt_env::{Env, ServiceState, Task};
 use redoubt_resp::psync::Auth;
 use redoubt_types::{Base, BootTime, Offset};
@@ -33,7 +33,6 @@ pub(crate) struct Span {
 /// The state that all links of a replay share.
 pub(crate) struct Shared {
     pub(crate) env: Env,
-    /// The journal's client.
     pub(crate) client: Client,
     /// The journal's nodes. The client chooses which node to ask.
     pub(crate) endpoints: Vec<String>,
@@ -183,13 +182,9 @@ impl Replay {
         let metrics = match metrics {
             None => None,
             Some(address) => {
-                let shared = shared.clone();
-                Some(
-                    metrics::serve(&shared.env.clone(), &address, move || {
-                        metrics::page(shared.clone())
-                    })
-                    .await?,
-                )
+                let state = shared.clone();
+                let page = move || metrics::page(state.clone());
+                Some(metrics::serve(&shared.env, &address, page).await?)
             }
         };
         Ok(Replay {
@@ -210,13 +205,8 @@ impl Replay {
     pub async fn serve(self) {
         let env = &self.shared.env;
         let _metrics = self.metrics;
-        let _compaction_task = self.compaction.map(|compaction| {
-            env.spawn(run_compactions(
-                self.shared.clone(),
-                self.name.clone(),
-                compaction,
-            ))
-        });
+        let compact = |config| env.spawn(run_compactions(self.shared.clone(), self.name.clone(), config));
+        let _compacting = self.compaction.map(compact);
         let _reporting = env.spawn(report(self.shared.clone(), self.name));
         env.notify_service_manager(ServiceState::Ready);
         accept(self.shared, self.listener).await;
@@ -235,7 +225,7 @@ pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
             }
         };
         match accepted {
-            Ok((conn, peer)) => links.push(start(&shared, id, conn, peer)),
+            Ok((conn, peer)) => links.push(shared.env.spawn(link::serve(shared.clone(), id, conn, peer))),
             Err(e) => {
                 tracing::warn!("can't accept a connection: {e}");
                 shared.env.sleep(ACCEPT_PAUSE).await;
@@ -244,19 +234,11 @@ pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
     }
 }
 
-fn start(shared: &Arc<Shared>, id: u64, conn: Box<dyn Conn>, peer: String) -> Task<()> {
-    shared.env.spawn(link::serve(shared.clone(), id, conn, peer))
-}
-
 /// Reports the replicas' progress to the journal's nodes every second, and learns which replicas another replay found to differ. A lost
 /// report is harmless, because the next compaction finds those replicas again.
 async fn report(shared: Arc<Shared>, name: String) {
     let mut differing = shared.differing.subscribe();
-    let warnings: Vec<String> = shared
-        .exposures
-        .iter()
-        .filter_map(|(_, text)| text.clone())
-        .collect();
+    let warnings: Vec<String> = shared.exposures.iter().filter_map(|(_, w)| w.clone()).collect();
     loop {
         // Report a differing replica at once.
         let _woken = shared.env.timeout(REPORT_EVERY, differing.changed()).await;

@@ -74,19 +74,8 @@ pub(super) fn is_detached_at(replication: &ReplicationInfo, replid: ReplId, goal
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::feed::tests::{NONE, X, replica};
     use redoubt_resp::info::{parse_replication, parse_server};
-
-    const X: &str = "0123456789abcdef0123456789abcdef01234567";
-    const NONE: &str = "0000000000000000000000000000000000000000";
-
-    fn replica(link: &str, at: u64) -> ReplicationInfo {
-        let text = format!(
-            "role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:1\r\nmaster_link_status:{link}\r\n\
-             slave_repl_offset:{at}\r\nmaster_replid:{X}\r\nmaster_replid2:{NONE}\r\n\
-             master_repl_offset:{at}\r\nsecond_repl_offset:-1\r\nconnected_slaves:0\r\n"
-        );
-        parse_replication(text.as_bytes()).unwrap()
-    }
 
     fn master(replicas: u64) -> ReplicationInfo {
         let text = format!(

@@ -336,11 +336,8 @@ impl LiveRestore<'_> {
             }
             _ => {}
         }
-        if !conn
-            .reads_rdb_version(MARKER_KEY, summary.version)
-            .await
-            .map_err(failed)?
-        {
+        let reads = conn.reads_rdb_version(MARKER_KEY, summary.version).await;
+        if !reads.map_err(failed)? {
             return Err(self.unfit(format!(
                 "it is {} and can't read what {} wrote (RDB version {}): name one like the cluster's servers by --redis-server",
                 state.server,
@@ -391,17 +388,13 @@ impl LiveRestore<'_> {
     }
 
     async fn send_once(&mut self, batch: &CommandBatch) -> Result<Vec<Value>, TargetError> {
-        let mut conn = self.open().await?;
+        let mut conn = match self.conn.take() {
+            Some(conn) => conn,
+            None => Target::open(&self.env, &self.net, &self.to.into).await?,
+        };
         let replies = conn.pipeline(&batch.bytes, batch.kinds.len()).await?;
         self.conn = Some(conn);
         Ok(replies)
-    }
-
-    async fn open(&mut self) -> Result<Target, TargetError> {
-        match self.conn.take() {
-            Some(conn) => Ok(conn),
-            None => Target::open(&self.env, &self.net, &self.to.into).await,
-        }
     }
 
     /// Adds a pipeline's results to `counts`, or returns the reason why it must be sent again.

@@ -86,14 +86,14 @@ pub(crate) struct RestorePoint {
 /// When the moment is outside the retained history or before the first write, or the journal can't be read.
 pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Result<RestorePoint, MomentError> {
     let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await?;
-    let tail_position = journal.position;
+    let end = journal.position;
     match moment {
-        Moment::Offset(asked) if asked > tail_position.tail => {
-            let tail = tail_position.tail;
+        Moment::Offset(asked) if asked > end.tail => {
+            let tail = end.tail;
             return Err(MomentError::BeyondTail { asked, tail });
         }
-        Moment::Txid(asked) if asked.get() > tail_position.groups => {
-            let last = tail_position.groups;
+        Moment::Txid(asked) if asked.get() > end.groups => {
+            let last = end.groups;
             return Err(MomentError::NoGroup { asked, last });
         }
         _ => {}
@@ -101,11 +101,8 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
     let (bases, beginning) = client.bases().await?;
     // A base is usable only if the stream after it still exists.
     let bases = bases.into_iter().filter(|base| base.at() >= beginning).map(Some);
-    let starts: Vec<Option<Base>> = (beginning == Offset::ZERO)
-        .then_some(None)
-        .into_iter()
-        .chain(bases)
-        .collect();
+    let empty_start = (beginning == Offset::ZERO).then_some(None);
+    let starts: Vec<Option<Base>> = empty_start.into_iter().chain(bases).collect();
     let is_before_moment =
         |base: &&Option<Base>| moment.is_at_or_after(&StreamPosition::at_base(base.as_ref()));
     let Some(base) = starts.iter().rev().find(is_before_moment).cloned() else {
@@ -123,10 +120,10 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
     let from = StreamPosition::at_base(base.as_ref());
     if moment == Moment::Tail {
         let position = StreamPosition {
-            at: tail_position.tail,
-            chain: tail_position.tail_chain,
-            transactions: tail_position.groups,
-            db: tail_position.db,
+            at: end.tail,
+            chain: end.tail_chain,
+            transactions: end.groups,
+            db: end.db,
             captured: from.captured,
         };
         let captured = None;
@@ -136,10 +133,10 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
             captured,
         });
     }
-    let position = find_position(env, client, from, moment, tail_position.tail).await?;
+    let position = find_position(env, client, from, moment, end.tail).await?;
     if base.is_none() {
         // Refuse a moment before the first write. The user could mistake an empty dataset for the wanted data.
-        let (at, captured) = first_write(env, client, tail_position.tail)
+        let (at, captured) = first_write(env, client, end.tail)
             .await?
             .ok_or(MomentError::NothingWritten)?;
         if position.at <= at {

@@ -35,15 +35,11 @@ impl Scratch {
         range: Range<Offset>,
     ) -> Result<RdbContent, ScratchError> {
         let (env, rdb, saved_base) = (self.env.clone(), self.dir.join(RDB), self.dir.join(SAVED_BASE));
+        let files = env.files();
         let server = self.server.as_mut().ok_or(ServerError::Closed)?;
-        env.files()
-            .rename(&rdb, &saved_base)
-            .map_err(ScratchError::Ahead)?;
-        let mut listener = env
-            .net()
-            .listen("127.0.0.1:0")
-            .await
-            .map_err(ScratchError::Ahead)?;
+        files.rename(&rdb, &saved_base).map_err(ScratchError::Ahead)?;
+        let listener = env.net().listen("127.0.0.1:0").await;
+        let mut listener = listener.map_err(ScratchError::Ahead)?;
         let (address, password) = (listener.local_addr(), Feed::new_password(&env));
         server.set_master_password(&password).await?;
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
@@ -65,9 +61,7 @@ impl Scratch {
         let _link = fed.flatten().map_err(ScratchError::Ahead)?;
         server.save(SCRATCH_SAVE_DEADLINE).await?;
         let content = content::read(&env, rdb.clone()).await?;
-        env.files()
-            .rename(&saved_base, &rdb)
-            .map_err(ScratchError::Ahead)?;
+        files.rename(&saved_base, &rdb).map_err(ScratchError::Ahead)?;
         Ok(content)
     }
 }

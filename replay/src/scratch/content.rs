@@ -31,9 +31,6 @@ pub(crate) enum ContentError {
 }
 
 /// Reads the whole RDB at `path` on a separate thread.
-///
-/// # Errors
-/// When the file can't be read or is not a valid RDB.
 pub(crate) async fn read(env: &Env, path: PathBuf) -> Result<RdbContent, ContentError> {
     let (done, content) = oneshot::channel();
     let inner = env.clone();

@@ -68,8 +68,8 @@ pub(crate) struct LinkPlan {
 }
 
 impl LinkPlan {
-    /// Creates the plan for a link under the newest replid of `psync_lineage`. The replica already has all bytes before `from`. With a `limit`,
-    /// the link sends up to that offset and then idles.
+    /// Creates the plan for a link under the newest replid of `psync_lineage`. The replica already has all bytes before `from`. With a
+    /// `limit`, the link sends up to that offset and then idles.
     pub(crate) fn new(psync_lineage: Lineage, from: Offset, limit: Option<Offset>) -> Self {
         LinkPlan {
             psync_lineage,
@@ -96,13 +96,8 @@ impl LinkPlan {
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
     pub(crate) fn learn_lineage(&mut self, lineage: &Lineage) -> Result<LinkAction, PlanError> {
         let link_replid = self.replid();
-        let successor = lineage
-            .steps()
-            .skip_while(|s| s.replid != link_replid)
-            .nth(1)
-            .copied();
-        match successor {
-            Some(step) => self.learn_step(&step),
+        match lineage.steps().skip_while(|s| s.replid != link_replid).nth(1) {
+            Some(step) => self.learn_step(step),
             None => self.next_action(),
         }
     }
@@ -178,11 +173,7 @@ impl LinkPlan {
 
     /// Returns the nearest offset at which the link stops, if one is known.
     fn end(&self) -> Option<Offset> {
-        let successor = self.successor.map(|s| s.from);
-        match (successor, self.limit) {
-            (Some(a), Some(b)) => Some(a.min(b)),
-            (a, b) => a.or(b),
-        }
+        self.successor.map(|s| s.from).into_iter().chain(self.limit).min()
     }
 
     fn knows_replid(&self, replid: &ReplId) -> bool {

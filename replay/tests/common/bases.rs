@@ -221,7 +221,7 @@ impl Bases {
 
 /// Returns the manifest for `rdb` at the journal's tail, as a compaction would make it. `rdb` must hold the journal's data.
 pub fn base_at_tail(journal: &FakeJournal, rdb: &[u8]) -> Base {
-    let (replid, at, chain, groups, db) = journal.tail_position();
+    let (replid, at, chain, transactions, db) = journal.tail_position();
     Base {
         name: BaseName {
             at: Offset::new(at),
@@ -229,7 +229,7 @@ pub fn base_at_tail(journal: &FakeJournal, rdb: &[u8]) -> Base {
         },
         replid,
         chain,
-        groups,
+        groups: transactions,
         db: Db::new(db),
         captured: WallTime::from_ms(1_700_000_000_000),
         bytes: rdb.len() as u64,

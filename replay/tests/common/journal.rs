@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tokio_stream::Stream;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
-use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 const CLUSTER: &str = "00112233445566778899aabbccddeeff";
@@ -161,16 +161,12 @@ impl FakeJournal {
         self.change(|s| {
             let tail = Offset::new(s.bytes.len() as u64);
             let epoch = Epoch::new(s.lineage.len() as u64);
-            s.lineage
-                .push(
-                    LineageStep {
-                        replid: replid(digit),
-                        from: tail,
-                        epoch,
-                    },
-                    tail,
-                )
-                .unwrap();
+            let step = LineageStep {
+                replid: replid(digit),
+                from: tail,
+                epoch,
+            };
+            s.lineage.push(step, tail).unwrap();
         });
     }
 
@@ -445,7 +441,7 @@ impl Journal for Service {
         let (node, sent) = (self.node.clone(), self.sent.clone());
         let v1::TailRequest { from, follow, .. } = request.into_inner();
         tokio::spawn(async move { node.tail(from, follow, &sent, &out).await });
-        Ok(Response::new(Box::pin(ReceiverStream::new(events).map(|e| e))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(events))))
     }
 
     async fn report_replicas(

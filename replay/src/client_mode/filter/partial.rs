@@ -23,8 +23,8 @@ pub(crate) enum Narrowed<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DependsOnExcludedKey;
 
-/// Reduces the command `args`, which names `keys`, to the keys that `is_included` includes. It relies on the command having succeeded on the
-/// master, as every effect in the stream has.
+/// Reduces the command `args`, which names `keys`, to the keys that `is_included` includes. It relies on the command having succeeded on
+/// the master, as every effect in the stream has.
 ///
 /// # Errors
 /// When an included key's new value depends on an excluded key.

@@ -20,18 +20,9 @@ fn value(words: &mut std::str::SplitWhitespace<'_>) -> Vec<Value> {
 }
 
 fn specification(flags: &str, begin: &str, find: &str) -> String {
-    let (begin_kind, find_kind) = (
-        if begin.starts_with("index") {
-            "index"
-        } else {
-            "keyword"
-        },
-        if find.starts_with("lastkey") {
-            "range"
-        } else {
-            "keynum"
-        },
-    );
+    let (is_index, is_range) = (begin.starts_with("index"), find.starts_with("lastkey"));
+    let begin_kind = if is_index { "index" } else { "keyword" };
+    let find_kind = if is_range { "range" } else { "keynum" };
     format!(
         "[ flags [ {flags} ] begin_search [ type {begin_kind} spec [ {begin} ] ] \
          find_keys [ type {find_kind} spec [ {find} ] ] ]"
@@ -48,20 +39,13 @@ pub(crate) fn keys() -> KeySpecs {
     };
     let first = |flags: &str| specification(flags, "index 1", ONE);
     let second = |flags: &str| specification(flags, "index 2", ONE);
+    let overwritten = |find: &str| specification("OW update", "index 1", find);
     let xgroup_create = command("xgroup|create", &[second("RW insert")], "");
     let from = |index: &str, find: &str| specification("RO access", index, find);
     let all = [
         command("set", &[first("RW access update variable_flags")], ""),
         command("del", &[specification("RM delete", "index 1", REST)], ""),
-        command(
-            "mset",
-            &[specification(
-                "OW update",
-                "index 1",
-                "lastkey -1 keystep 2 limit 0",
-            )],
-            "",
-        ),
+        command("mset", &[overwritten("lastkey -1 keystep 2 limit 0")], ""),
         command("flushall", &[], ""),
         command("spublish", &[first("not_key")], ""),
         command("rename", &[first("RW access delete"), second("OW update")], ""),
@@ -90,15 +74,7 @@ pub(crate) fn keys() -> KeySpecs {
             &[specification("RW incomplete", "keyword KEYS startfrom -2", REST)],
             "",
         ),
-        command(
-            "msetex",
-            &[specification(
-                "OW update",
-                "index 1",
-                "keynumidx 0 firstkey 1 keystep 2",
-            )],
-            "",
-        ),
+        command("msetex", &[overwritten("keynumidx 0 firstkey 1 keystep 2")], ""),
         command("xgroup", &[], &xgroup_create),
     ];
     KeySpecs::from_command_reply(&Value::Array(value(&mut all.join(" ").split_whitespace())))
@@ -148,11 +124,7 @@ fn key_specifications_locate_the_keys() {
 
 #[test]
 fn keys_are_unknown_without_key_specifications() {
-    let old = Value::Array(vec![Value::Array(value(
-        &mut "set -3 [ write ] 1 1 1".split_whitespace(),
-    ))]);
-    assert_eq!(
-        KeySpecs::from_command_reply(&old).keys_of(&[b"SET", b"a", b"b"]),
-        None
-    );
+    let old = value(&mut "[ set -3 [ write ] 1 1 1 ]".split_whitespace());
+    let keys = KeySpecs::from_command_reply(&Value::Array(old));
+    assert_eq!(keys.keys_of(&[b"SET", b"a", b"b"]), None);
 }

@@ -1,4 +1,4 @@
-//! The gRPC codec for messages.
+//! Encodes and decodes gRPC messages.
 
 use prost::Message;
 use std::marker::PhantomData;

@@ -28,14 +28,14 @@ impl Contents {
     ///
     /// # Errors
     /// When the archive is empty or can't be read.
-    pub async fn list(journal_archive: &JournalArchive) -> Result<Self, ArchiveError> {
-        let spans = journal_archive.spans(None).await?;
+    pub async fn list(archive: &JournalArchive) -> Result<Self, ArchiveError> {
+        let spans = archive.spans(None).await?;
         let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
-            return Err(journal_archive.empty_error());
+            return Err(archive.empty_error());
         };
-        let beginning = journal_archive.span(*first).await?.start;
-        let last = journal_archive.span(*last).await?;
-        let bases = bases(journal_archive, &beginning, &last, &[]).await?;
+        let beginning = archive.span(*first).await?.start;
+        let last = archive.span(*last).await?;
+        let bases = bases(archive, &beginning, &last, &[]).await?;
         Ok(Contents {
             spans,
             beginning,
@@ -47,18 +47,18 @@ impl Contents {
     /// Lists the archive now, and returns a task that keeps the list up to date until it is dropped.
     pub(crate) async fn follow(
         env: &Env,
-        journal_archive: &JournalArchive,
+        archive: &JournalArchive,
     ) -> Result<(watch::Receiver<Arc<Contents>>, Task<()>), ArchiveError> {
-        let first = Contents::list(journal_archive).await?;
+        let first = Contents::list(archive).await?;
         let (sender, contents) = watch::channel(Arc::new(first));
-        let (inner, journal_archive) = (env.clone(), journal_archive.clone());
+        let (inner, archive) = (env.clone(), archive.clone());
         let refresh_task = env.spawn(async move {
             loop {
                 inner.sleep(LIST_EVERY).await;
                 let current = sender.borrow().clone();
-                match current.with_new_objects(&journal_archive).await {
+                match current.with_new_objects(&archive).await {
                     Ok(None) => {}
-                    Ok(Some(with_new_objects)) => drop(sender.send_replace(Arc::new(with_new_objects))),
+                    Ok(Some(newer)) => drop(sender.send_replace(Arc::new(newer))),
                     // The previous list is still valid for the objects that it names.
                     Err(e) => tracing::warn!("can't look for what was archived meanwhile: {e}"),
                 }
@@ -68,13 +68,13 @@ impl Contents {
     }
 
     /// Returns the contents with the objects archived since the last listing, or `None` if there are no new objects.
-    async fn with_new_objects(&self, journal_archive: &JournalArchive) -> Result<Option<Self>, ArchiveError> {
-        let newer = journal_archive.spans(self.spans.last().copied()).await?;
+    async fn with_new_objects(&self, archive: &JournalArchive) -> Result<Option<Self>, ArchiveError> {
+        let newer = archive.spans(self.spans.last().copied()).await?;
         let Some(last) = newer.last() else {
             return Ok(None);
         };
-        let last = journal_archive.span(*last).await?;
-        let bases = bases(journal_archive, &self.beginning, &last, &self.bases).await?;
+        let last = archive.span(*last).await?;
+        let bases = bases(archive, &self.beginning, &last, &self.bases).await?;
         Ok(Some(Contents {
             spans: self.spans.union(&newer).copied().collect(),
             beginning: self.beginning,
@@ -91,20 +91,20 @@ impl Contents {
 
 /// Returns the bases from which the archived stream continues. `cached` holds manifests that were read earlier, and are not read again.
 async fn bases(
-    journal_archive: &JournalArchive,
+    archive: &JournalArchive,
     beginning: &Place,
     last: &Span,
     cached: &[Base],
 ) -> Result<Vec<Base>, ArchiveError> {
     let mut bases = Vec::new();
-    for name in journal_archive.base_names().await?.0 {
+    for name in archive.base_names().await?.0 {
         let is_outside_gaps = !last.gaps.iter().any(|gap| gap.holds(name.at));
         if name.at < beginning.at || name.at > last.end.at || !is_outside_gaps {
             continue;
         }
         match cached.iter().find(|base| base.name == name) {
             Some(base) => bases.push(base.clone()),
-            None => bases.push(journal_archive.base(&name).await?),
+            None => bases.push(archive.base(&name).await?),
         }
     }
     Ok(bases)

@@ -74,10 +74,8 @@ pub(crate) fn span(s: &Span) -> v1::ArchivedSpan {
 pub(crate) fn span_from(s: &v1::ArchivedSpan) -> Result<Span, InvalidField> {
     let journal =
         JournalName::parse(&s.journal).map_err(|e| InvalidField::new("span.journal", e.to_string()))?;
-    let (start, end) = (
-        place_from("span.start", s.start.as_ref())?,
-        place_from("span.end", s.end.as_ref())?,
-    );
+    let start = place_from("span.start", s.start.as_ref())?;
+    let end = place_from("span.end", s.end.as_ref())?;
     if end.at <= start.at {
         let why = format!("{} does not lie behind the start, {}", end.at, start.at);
         return Err(InvalidField::new("span.end", why));

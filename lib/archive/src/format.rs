@@ -120,11 +120,8 @@ pub(crate) fn put_entry(entry: &v1::TailEntry, entries: &mut BytesMut) {
 
 /// Encodes an object with the header `span`, and returns it in parts. `entries` is empty if the span is in pieces.
 pub(crate) fn seal_span(span: &Span, entries: Bytes) -> [Bytes; 3] {
-    let version = if span.pieces.is_empty() {
-        VERSION
-    } else {
-        VERSION_IN_PIECES
-    };
+    let is_whole = span.pieces.is_empty();
+    let version = if is_whole { VERSION } else { VERSION_IN_PIECES };
     seal(ObjectKind::Span, version, &convert::span(span), entries)
 }
 
@@ -135,12 +132,8 @@ pub(crate) fn seal_piece(piece: &Piece, entries: Bytes) -> [Bytes; 3] {
 
 /// Encodes the object that holds a base's manifest.
 pub(crate) fn seal_base(base: &Base) -> [Bytes; 3] {
-    seal(
-        ObjectKind::Base,
-        VERSION,
-        &redoubt_proto::base(base),
-        Bytes::new(),
-    )
+    let manifest = redoubt_proto::base(base);
+    seal(ObjectKind::Base, VERSION, &manifest, Bytes::new())
 }
 
 fn seal(kind: ObjectKind, version: u32, header: &impl Message, entries: Bytes) -> [Bytes; 3] {
@@ -187,12 +180,9 @@ pub(crate) fn open_span(object: &Bytes) -> Result<StreamChunk, FormatError> {
 pub(crate) fn open_piece(object: &Bytes, piece: &Piece) -> Result<Vec<v1::TailEntry>, FormatError> {
     let (message, rest) = open(ObjectKind::Piece, object)?;
     let entries = entries(rest)?;
-    let first_start = entries
-        .first()
-        .and_then(|first| first.entry.as_ref())
-        .map(|e| e.start);
-    if v1::ArchivedPiece::decode(message)? != convert::piece(piece) || first_start != Some(piece.start.get())
-    {
+    let first = entries.first().and_then(|first| first.entry.as_ref());
+    let starts_right = first.is_some_and(|e| e.start == piece.start.get());
+    if v1::ArchivedPiece::decode(message)? != convert::piece(piece) || !starts_right {
         return Err(FormatError::Invalid("it is another piece".to_owned()));
     }
     Ok(entries)

@@ -1,4 +1,4 @@
-//! The archive's limits, with their units and reasons.
+//! Defines the archive's limits, with their units and reasons.
 
 use std::time::Duration;
 

@@ -30,7 +30,7 @@ struct ArchiveView {
     contents: watch::Receiver<Arc<Contents>>,
     fetcher: Fetcher,
     open: OpenObjects<StreamChunk>,
-    journal_archive: JournalArchive,
+    archive: JournalArchive,
 }
 
 impl ArchiveView {
@@ -43,18 +43,18 @@ impl ArchiveView {
 ///
 /// # Errors
 /// When the archive is empty or can't be read.
-pub fn serve(env: &Env, journal_archive: JournalArchive) -> BoxFuture<'_, Result<Env, ArchiveError>> {
-    Box::pin(serve_archive(env, journal_archive))
+pub fn serve(env: &Env, archive: JournalArchive) -> BoxFuture<'_, Result<Env, ArchiveError>> {
+    Box::pin(serve_archive(env, archive))
 }
 
-async fn serve_archive(env: &Env, journal_archive: JournalArchive) -> Result<Env, ArchiveError> {
-    let (contents, refresh_task) = Contents::follow(env, &journal_archive).await?;
+async fn serve_archive(env: &Env, archive: JournalArchive) -> Result<Env, ArchiveError> {
+    let (contents, refresh_task) = Contents::follow(env, &archive).await?;
     let view = ArchiveView {
         env: env.clone(),
         contents,
-        fetcher: Fetcher::new(env.clone(), journal_archive.clone()),
+        fetcher: Fetcher::new(env.clone(), archive.clone()),
         open: OpenObjects::new(),
-        journal_archive,
+        archive,
     };
     let pipe = Pipe::open(env, service::ArchiveService::new(view), refresh_task);
     Ok(env.clone().with_net(Arc::new(pipe)))

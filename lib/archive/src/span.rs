@@ -1,4 +1,4 @@
-//! The headers of archive objects. A header describes a *span*: the part of the stream that its object holds.
+//! Defines the headers of archive objects. A header describes a *span*: the part of the stream that its object holds.
 
 use redoubt_client::Session;
 use redoubt_types::{Base, Chain, ClusterId, Db, JournalName, Lineage, Offset, WallTime};

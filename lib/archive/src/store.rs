@@ -77,6 +77,15 @@ fn store_error(doing: String) -> impl FnOnce(object_store::Error) -> ArchiveErro
     }
 }
 
+fn list_error(dir: &impl std::fmt::Display) -> impl FnOnce(object_store::Error) -> ArchiveError {
+    store_error(format!("list {dir}"))
+}
+
+fn format_error(path: &Path, source: FormatError) -> ArchiveError {
+    let object = path.to_string();
+    ArchiveError::Object { object, source }
+}
+
 /// A place for archives: a directory, or a bucket. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Archive {
@@ -176,18 +185,14 @@ impl JournalArchive {
 
     /// Lists the names of the stream's objects. With `after`, it lists only later names.
     pub(crate) async fn spans(&self, after: Option<Offset>) -> Result<BTreeSet<Offset>, ArchiveError> {
+        let dir = Some(&self.spans);
         let listed = match after {
-            None => self.store.list(Some(&self.spans)),
-            Some(after) => self
-                .store
-                .list_with_offset(Some(&self.spans), &self.span_path(after)),
+            None => self.store.list(dir),
+            Some(after) => self.store.list_with_offset(dir, &self.span_path(after)),
         };
         let named = |path: &Path| path.filename()?.parse().ok().map(Offset::new);
         let names = listed.try_filter_map(|object| std::future::ready(Ok(named(&object.location))));
-        names
-            .try_collect()
-            .await
-            .map_err(store_error(format!("list {}", self.spans)))
+        names.try_collect().await.map_err(list_error(&self.spans))
     }
 
     /// Reads the header of an object.
@@ -202,7 +207,7 @@ impl JournalArchive {
                 Err(FormatError::Short { wanted: more, .. }) if bytes.len() as u64 == wanted => {
                     wanted = more as u64;
                 }
-                read => return read.map_err(|source| self.format_error(&path, source)),
+                read => return read.map_err(|e| format_error(&path, e)),
             }
         }
     }
@@ -210,18 +215,14 @@ impl JournalArchive {
     /// Reads a whole object. If it is in pieces, reads its header and the piece that holds the byte after `at`.
     pub(crate) async fn read_chunk(&self, name: Offset, at: Offset) -> Result<StreamChunk, ArchiveError> {
         let path = self.span_path(name);
-        let chunk = format::open_span(&self.read_object(&path).await?)
-            .map_err(|source| self.format_error(&path, source))?;
+        let chunk = format::open_span(&self.read_object(&path).await?).map_err(|e| format_error(&path, e))?;
         let Some(piece) = chunk.span.piece(at) else {
             return Ok(chunk);
         };
         let path = self.pieces.clone().join(piece.name.as_str());
-        let entries = format::open_piece(&self.read_object(&path).await?, piece)
-            .map_err(|source| self.format_error(&path, source))?;
-        Ok(StreamChunk {
-            span: chunk.span,
-            entries,
-        })
+        let entries =
+            format::open_piece(&self.read_object(&path).await?, piece).map_err(|e| format_error(&path, e))?;
+        Ok(StreamChunk { entries, ..chunk })
     }
 
     async fn read_object(&self, path: &Path) -> Result<Bytes, ArchiveError> {
@@ -265,13 +266,6 @@ impl JournalArchive {
         requests.try_flatten().boxed()
     }
 
-    fn format_error(&self, path: &Path, source: FormatError) -> ArchiveError {
-        ArchiveError::Object {
-            object: path.to_string(),
-            source,
-        }
-    }
-
     /// Writes an object. With [`PutPolicy::CreateOnly`], it returns `false` and changes nothing if the object exists.
     pub(crate) async fn put_span(
         &self,
@@ -300,18 +294,12 @@ impl JournalArchive {
         let object = [Bytes::from_static(
             b"Whoever archives here makes sure that this can't be written twice.\n",
         )];
-        if self
-            .put(&self.probe, &object, PutPolicy::CreateOnly)
-            .await
-            .is_err()
-        {
+        let put = |policy| self.put(&self.probe, &object, policy);
+        if put(PutPolicy::CreateOnly).await.is_err() {
             // Some stores refuse conditional writes but accept all others.
-            return self
-                .put(&self.probe, &object, PutPolicy::Overwrite)
-                .await
-                .map(|_| false);
+            return put(PutPolicy::Overwrite).await.map(|_| false);
         }
-        Ok(!self.put(&self.probe, &object, PutPolicy::CreateOnly).await?)
+        Ok(!put(PutPolicy::CreateOnly).await?)
     }
 
     /// Writes a piece of the span `name`, whose first entry begins at `start`. `writer` is unique to this attempt to write the span.
@@ -338,23 +326,13 @@ impl JournalArchive {
     ) -> Result<BTreeMap<Offset, BTreeSet<String>>, ArchiveError> {
         // A piece's name is longer than this prefix, so the listing includes all pieces of `first`.
         let before = self.pieces.clone().join(format!("{:020}", first.get()));
-        let listed: Vec<_> = self
-            .store
-            .list_with_offset(Some(&self.pieces), &before)
-            .try_collect()
-            .await
-            .map_err(store_error(format!("list {}", self.pieces)))?;
+        let listed = self.store.list_with_offset(Some(&self.pieces), &before);
+        let listed: Vec<_> = listed.try_collect().await.map_err(list_error(&self.pieces))?;
         let mut pieces = BTreeMap::<_, BTreeSet<_>>::new();
         for name in listed.iter().filter_map(|object| object.location.filename()) {
-            if let Some(span_name) = name
-                .split('-')
-                .next()
-                .and_then(|span_name| span_name.parse().ok())
-            {
-                pieces
-                    .entry(Offset::new(span_name))
-                    .or_default()
-                    .insert(name.to_owned());
+            if let Some(span) = name.split('-').next().and_then(|span| span.parse().ok()) {
+                let of_span = pieces.entry(Offset::new(span)).or_default();
+                of_span.insert(name.to_owned());
             }
         }
         Ok(pieces)
@@ -380,17 +358,11 @@ impl JournalArchive {
 
     /// Returns two sets: the complete bases, and the RDBs that have no manifest because their upload is running or has failed.
     pub(crate) async fn base_names(&self) -> Result<(BTreeSet<BaseName>, BTreeSet<BaseName>), ArchiveError> {
-        let listed: Vec<_> = self
-            .store
-            .list(Some(&self.bases))
-            .try_collect()
-            .await
-            .map_err(store_error(format!("list {}", self.bases)))?;
+        let listed = self.store.list(Some(&self.bases));
+        let listed: Vec<_> = listed.try_collect().await.map_err(list_error(&self.bases))?;
         let names = |suffix: &str| -> BTreeSet<BaseName> {
             let names = listed.iter().filter_map(|object| object.location.filename());
-            names
-                .filter_map(|name| base_name(name.strip_suffix(suffix)?))
-                .collect()
+            BTreeSet::from_iter(names.filter_map(|name| base_name(name.strip_suffix(suffix)?)))
         };
         let complete = names(MANIFEST);
         let without_manifest = names(RDB).difference(&complete).copied().collect();
@@ -400,11 +372,10 @@ impl JournalArchive {
     /// Reads a base's manifest.
     pub(crate) async fn base(&self, name: &BaseName) -> Result<Base, ArchiveError> {
         let path = self.base_path(name, MANIFEST);
-        let base = format::open_base(&self.read_object(&path).await?)
-            .map_err(|source| self.format_error(&path, source))?;
+        let base = format::open_base(&self.read_object(&path).await?).map_err(|e| format_error(&path, e))?;
         if base.name != *name {
             let error = FormatError::Invalid(format!("it is the manifest of {}", base.name));
-            return Err(self.format_error(&path, error));
+            return Err(format_error(&path, error));
         }
         Ok(base)
     }

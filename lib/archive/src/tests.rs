@@ -16,7 +16,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
 use redoubt_client::{Client, ClientConfig, TailError, TailEvent, TailedEntry};
-use redoubt_env::Env;
+use redoubt_env::{Env, Task};
 use redoubt_rdb::{RdbReader, empty_rdb};
 use redoubt_types::{
     Base, BaseChecksum, BaseName, Chain, ClusterId, Db, Epoch, HolderId, JournalName, Lineage, Offset,
@@ -94,13 +94,8 @@ pub(crate) fn entries(seed: &[(u8, u16)]) -> Vec<TailedEntry> {
         let value = vec![*kind; usize::from(*len)];
         let mut transaction = command(&[b"SET", format!("key:{i}").as_bytes(), &value]);
         if kind % 3 == 0 {
-            transaction = [
-                command(&[b"MULTI"]),
-                command(&[b"SELECT", format!("{}", kind % 16).as_bytes()]),
-                transaction,
-                command(&[b"EXEC"]),
-            ]
-            .concat();
+            let select = command(&[b"SELECT", (kind % 16).to_string().as_bytes()]);
+            transaction = [command(&[b"MULTI"]), select, transaction, command(&[b"EXEC"])].concat();
         }
         match kind % 5 {
             0 => payloads.extend(transaction.chunks(100).map(<[u8]>::to_vec)),
@@ -139,6 +134,10 @@ pub(crate) fn gathered(entries: &[TailedEntry]) -> (Span, Bytes) {
     for entry in entries {
         builder.push(entry).unwrap();
     }
+    finish(builder)
+}
+
+fn finish(builder: SpanBuilder) -> (Span, Bytes) {
     let gathered = builder.finish();
     let span = Span {
         start: gathered.start,
@@ -151,28 +150,43 @@ pub(crate) fn gathered(entries: &[TailedEntry]) -> (Span, Bytes) {
 
 /// Creates an archive in a temporary directory, with the stream of `seed` in one object.
 async fn source(seed: &[(u8, u16)]) -> (tempfile::TempDir, JournalArchive) {
-    let (dir, journal_archive) = empty();
-    let (span, entries) = gathered(&entries(seed));
-    assert!(
-        journal_archive
-            .put_span(
-                Offset::ZERO,
-                &format::seal_span(&span, entries),
-                PutPolicy::CreateOnly
-            )
-            .await
-            .unwrap()
-    );
-    (dir, journal_archive)
+    let (dir, archive) = empty();
+    put(&archive, Offset::ZERO, gathered(&entries(seed))).await;
+    (dir, archive)
+}
+
+/// Writes an object under `name`, which must be free.
+async fn put(archive: &JournalArchive, name: Offset, (span, entries): (Span, Bytes)) {
+    let object = format::seal_span(&span, entries);
+    let created = archive.put_span(name, &object, PutPolicy::CreateOnly).await;
+    assert!(created.unwrap());
+}
+
+async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(DEADLINE, future).await.unwrap()
+}
+
+/// Starts a writer that copies the journal of `env` into `dir`.
+fn start_writer(env: &Env, dir: &tempfile::TempDir, name: &str, bytes_max: usize) -> Task<Infallible> {
+    let config = ArchiveConfig {
+        endpoints: vec![ENDPOINT.to_owned()],
+        journal: JournalName::default(),
+        name: name.to_owned(),
+        bytes_max,
+        age_max: Duration::from_millis(20),
+        keep: None,
+        verify_every: None,
+    };
+    env.spawn(write(env.clone(), client(env), archive_in(dir), config))
 }
 
 fn empty() -> (tempfile::TempDir, JournalArchive) {
     let dir = tempfile::tempdir().unwrap();
-    let journal_archive = archive(&dir).journal_archive(cluster(), &JournalName::default());
-    (dir, journal_archive)
+    let archive = archive_in(&dir).journal_archive(cluster(), &JournalName::default());
+    (dir, archive)
 }
 
-fn archive(dir: &tempfile::TempDir) -> Archive {
+fn archive_in(dir: &tempfile::TempDir) -> Archive {
     Archive::at(&dir.path().to_string_lossy()).unwrap()
 }
 
@@ -203,8 +217,12 @@ fn seed(transactions: usize) -> Vec<(u8, u16)> {
         .collect()
 }
 
-async fn verify_intact(journal_archive: &JournalArchive) -> Verified {
-    let found = verify(&Env::real(), journal_archive, None, |_| ()).await.unwrap();
+async fn verified(archive: &JournalArchive) -> Verified {
+    verify(&Env::real(), archive, None, |_| ()).await.unwrap()
+}
+
+async fn verify_intact(archive: &JournalArchive) -> Verified {
+    let found = verified(archive).await;
     assert!(found.damage.is_empty(), "{found:?}");
     found
 }
@@ -212,9 +230,9 @@ async fn verify_intact(journal_archive: &JournalArchive) -> Verified {
 #[tokio::test]
 async fn an_archive_can_be_read_as_a_journal_from_any_offset() {
     let seed = seed(200);
-    let (_dir, journal_archive) = source(&seed).await;
+    let (_dir, archive) = source(&seed).await;
     let stream: Vec<u8> = entries(&seed).iter().flat_map(|e| e.bytes.to_vec()).collect();
-    let env = serve(&Env::real(), journal_archive).await.unwrap();
+    let env = serve(&Env::real(), archive).await.unwrap();
     let client = client(&env);
     let journal = client.describe(DEADLINE).await.unwrap();
     assert_eq!(
@@ -224,14 +242,10 @@ async fn an_archive_can_be_read_as_a_journal_from_any_offset() {
     assert_eq!(journal.position.groups, 200);
     assert_eq!(client.bases().await.unwrap(), (vec![], Offset::ZERO));
     for from in [0, 1, 5_000, stream.len()] {
-        let bytes = tokio::time::timeout(DEADLINE, read(&client, Offset::new(from as u64)))
-            .await
-            .unwrap();
+        let bytes = in_time(read(&client, Offset::new(from as u64))).await;
         assert!(bytes.unwrap() == stream[from..], "from {from}");
     }
-    let beyond = tokio::time::timeout(DEADLINE, read(&client, Offset::new(99_999_999)))
-        .await
-        .unwrap();
+    let beyond = in_time(read(&client, Offset::new(99_999_999))).await;
     assert!(matches!(beyond, Err(TailError::BeyondEnd { .. })), "{beyond:?}");
     let claim = client
         .acquire(HolderId::new(1).unwrap(), "x", Duration::from_secs(1), DEADLINE)
@@ -255,35 +269,23 @@ async fn an_oversized_transaction_is_written_in_pieces() {
 /// Runs three writers on one archive with objects of about `bytes_max`, and compares the archive with their source.
 async fn race(bytes_max: usize) -> Verified {
     let seed = seed(400);
-    let (_dir, journal_archive) = source(&seed).await;
-    let env = serve(&Env::real(), journal_archive).await.unwrap();
+    let (_dir, archive) = source(&seed).await;
+    let env = serve(&Env::real(), archive).await.unwrap();
     let journal = client(&env).describe(DEADLINE).await.unwrap();
     let (dir, copy) = empty();
     // A piece left by a writer that was killed.
     let orphan = (Offset::ZERO, Bytes::from_static(b"x"));
     copy.put_piece(Offset::ZERO, 7, orphan).await.unwrap();
-    let config = |name: &str| ArchiveConfig {
-        endpoints: vec![ENDPOINT.to_owned()],
-        journal: JournalName::default(),
-        name: name.to_owned(),
-        bytes_max,
-        age_max: Duration::from_millis(20),
-        keep: None,
-        verify_every: None,
-    };
-    let writers =
-        ["a", "b", "c"].map(|name| env.spawn(write(env.clone(), client(&env), archive(&dir), config(name))));
+    let writers = ["a", "b", "c"].map(|name| start_writer(&env, &dir, name, bytes_max));
     let done = async {
-        while copy.spans(None).await.unwrap().is_empty()
-            || verify(&env, &copy, None, |_| ()).await.unwrap().end < journal.position.tail
+        while copy.spans(None).await.unwrap().is_empty() || verified(&copy).await.end < journal.position.tail
         {
             env.sleep(Duration::from_millis(50)).await;
         }
     };
     // Hundreds of objects take seconds of CPU time, and other tests share the cores.
-    tokio::time::timeout(redoubt_env::planted::patience(DEADLINE), done)
-        .await
-        .unwrap();
+    let deadline = redoubt_env::planted::patience(DEADLINE);
+    tokio::time::timeout(deadline, done).await.unwrap();
     drop(writers);
     let found = verify_intact(&copy).await;
     assert_eq!(
@@ -291,36 +293,20 @@ async fn race(bytes_max: usize) -> Verified {
         (Offset::ZERO, journal.position.tail)
     );
     // A new writer removes the orphaned pieces.
-    let _writer = env.spawn(write(env.clone(), client(&env), archive(&dir), config("d")));
-    let mut referenced_pieces = Vec::new();
+    let _writer = start_writer(&env, &dir, "d", bytes_max);
+    let mut referenced = Vec::new();
     for name in copy.spans(None).await.unwrap() {
-        referenced_pieces.extend(
-            copy.span(name)
-                .await
-                .unwrap()
-                .pieces
-                .into_iter()
-                .map(|piece| piece.name),
-        );
+        let pieces = copy.span(name).await.unwrap().pieces;
+        referenced.extend(pieces.into_iter().map(|piece| piece.name));
     }
-    assert_eq!(
-        referenced_pieces.is_empty(),
-        bytes_max > 1000,
-        "{referenced_pieces:?}"
-    );
+    assert_eq!(referenced.is_empty(), bytes_max > 1000, "{referenced:?}");
+    let stored = async || copy.pieces(Offset::ZERO).await.unwrap().into_values().flatten();
     let swept = async {
-        while copy
-            .pieces(Offset::ZERO)
-            .await
-            .unwrap()
-            .into_values()
-            .flatten()
-            .ne(referenced_pieces.iter().cloned())
-        {
+        while stored().await.ne(referenced.iter().cloned()) {
             env.sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, swept).await.unwrap();
+    in_time(swept).await;
     // The copy has the same end as the source, and returns the same bytes from any offset.
     let again = serve(&Env::real(), copy).await.unwrap();
     let position = client(&again).describe(DEADLINE).await.unwrap().position;
@@ -345,15 +331,9 @@ fn objects(entries: &[TailedEntry]) -> Vec<(Span, Bytes)> {
     for entry in entries {
         builder.push(entry).unwrap();
         if builder.bytes() > 3000 && builder.ends_at_boundary() {
-            let (end, captured) = (builder.end(), entry.captured);
-            let done = std::mem::replace(&mut builder, SpanBuilder::new(end, captured)).finish();
-            let span = Span {
-                start: done.start,
-                end: done.end,
-                captured: done.captured,
-                ..span(0, 1)
-            };
-            objects.push((span, done.entries));
+            let (span, sealed) = finish(builder);
+            builder = SpanBuilder::new(span.end, entry.captured);
+            objects.push((span, sealed));
         }
     }
     objects
@@ -385,48 +365,28 @@ fn base_at(place: &Place) -> (Base, Bytes) {
 async fn bytes_trimmed_before_archiving_are_reported_as_a_gap() {
     let objects = objects(&entries(&seed(100)));
     let (first, second, third) = (&objects[0], &objects[1], &objects[2]);
-    let config = ArchiveConfig {
-        endpoints: vec![ENDPOINT.to_owned()],
-        journal: JournalName::default(),
-        name: "a".to_owned(),
-        bytes_max: 3000,
-        age_max: Duration::from_millis(20),
-        keep: None,
-        verify_every: None,
-    };
     let (copied_to, copy) = empty();
     let base = base_at(&third.0.start);
     // The first round archives the journal's first object. In the second round archiving resumes, but the second object has been trimmed.
     for (object, base) in [(first, None), (third, Some(base))] {
-        let (_dir, journal_archive) = empty();
-        let sealed = format::seal_span(&object.0, object.1.clone());
-        assert!(
-            journal_archive
-                .put_span(Offset::ZERO, &sealed, PutPolicy::CreateOnly)
-                .await
-                .unwrap()
-        );
+        let (_dir, archive) = empty();
+        put(&archive, Offset::ZERO, object.clone()).await;
         if let Some((base, rdb)) = base {
-            journal_archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
+            archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
         }
-        let bases = journal_archive.base_names().await.unwrap().0.len();
-        let env = serve(&Env::real(), journal_archive).await.unwrap();
-        let _writer = env.spawn(write(
-            env.clone(),
-            client(&env),
-            archive(&copied_to),
-            config.clone(),
-        ));
+        let bases = archive.base_names().await.unwrap().0.len();
+        let env = serve(&Env::real(), archive).await.unwrap();
+        let _writer = start_writer(&env, &copied_to, "a", 3000);
         let done = async {
             loop {
-                let found = verify(&env, &copy, None, |_| ()).await.unwrap();
+                let found = verified(&copy).await;
                 if (found.end, found.bases) == (object.0.end.at, bases as u64) {
                     return;
                 }
                 env.sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(DEADLINE, done).await.unwrap();
+        in_time(done).await;
     }
     let gap = Gap {
         from: second.0.start.at,
@@ -435,7 +395,7 @@ async fn bytes_trimmed_before_archiving_are_reported_as_a_gap() {
     assert_eq!(verify_intact(&copy).await.gaps, [gap]);
     let env = serve(&Env::real(), copy).await.unwrap();
     let client = client(&env);
-    let read = async |from| tokio::time::timeout(DEADLINE, read(&client, from)).await.unwrap();
+    let read = async |from| in_time(read(&client, from)).await;
     let after_gap = read(gap.to).await.unwrap();
     assert_eq!(after_gap.len() as u64, third.0.end.at.get() - gap.to.get());
     let across = read(Offset::ZERO).await.unwrap_err().to_string();
@@ -448,8 +408,8 @@ async fn bytes_trimmed_before_archiving_are_reported_as_a_gap() {
 #[tokio::test]
 async fn verify_finds_damaged_missing_and_inconsistent_objects() {
     let seed = seed(50);
-    let (dir, journal_archive) = source(&seed).await;
-    let found = verify_intact(&journal_archive).await;
+    let (dir, archive) = source(&seed).await;
+    let found = verify_intact(&archive).await;
     assert_eq!((found.spans, found.bases), (1, 0));
     // A base whose RDB is invalid and whose place disagrees with the stream.
     let wrong_base = Base {
@@ -460,41 +420,27 @@ async fn verify_finds_damaged_missing_and_inconsistent_objects() {
         ..base(0)
     };
     let rdb = rdb_stream(Bytes::from_static(b"no RDB"));
-    journal_archive.put_base(&wrong_base, rdb).await.unwrap();
-    let found = verify(&Env::real(), &journal_archive, None, |_| ())
-        .await
-        .unwrap();
+    archive.put_base(&wrong_base, rdb).await.unwrap();
+    let found = verified(&archive).await;
     assert_eq!(found.damage.len(), 2, "{found:?}");
-    journal_archive.remove_base(&wrong_base.name).await.unwrap();
-    verify_intact(&journal_archive).await;
+    archive.remove_base(&wrong_base.name).await.unwrap();
+    verify_intact(&archive).await;
     // An object whose predecessor is missing.
-    let (span, entries) = gathered(&entries(&seed));
     let far = Offset::new(found.end.get() + 1000);
-    assert!(
-        journal_archive
-            .put_span(far, &format::seal_span(&span, entries), PutPolicy::CreateOnly)
-            .await
-            .unwrap()
-    );
-    let found = verify(&Env::real(), &journal_archive, None, |_| ())
-        .await
-        .unwrap();
+    put(&archive, far, gathered(&entries(&seed))).await;
+    let found = verified(&archive).await;
     assert!(found.damage[0].contains("goes on only at"), "{found:?}");
-    journal_archive.remove_span(far).await.unwrap();
+    archive.remove_span(far).await.unwrap();
     // A single flipped bit.
     let object = walk(dir.path()).pop().unwrap();
     let mut bytes = std::fs::read(&object).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;
     std::fs::write(&object, bytes).unwrap();
-    let found = verify(&Env::real(), &journal_archive, None, |_| ())
-        .await
-        .unwrap();
+    let found = verified(&archive).await;
     assert!(found.damage[0].contains("damaged"), "{found:?}");
-    let env = serve(&Env::real(), journal_archive).await.unwrap();
-    let read = tokio::time::timeout(DEADLINE, read(&client(&env), Offset::ZERO))
-        .await
-        .unwrap();
+    let env = serve(&Env::real(), archive).await.unwrap();
+    let read = in_time(read(&client(&env), Offset::ZERO)).await;
     assert!(matches!(read, Err(TailError::DamagedEverywhere(_))), "{read:?}");
 }
 

@@ -31,13 +31,10 @@ impl HttpConnector for TimeoutConnector {
         let connector = ReqwestConnector::default();
         // The HTTP client's read timeout also runs while a request is being sent, so it would abort a long upload. Use it only for requests
         // with a small body.
-        let mut small_request_options = options.clone();
-        if small_request_options
-            .get_config_value(&ClientConfigKey::ReadTimeout)
-            .is_none()
-        {
-            small_request_options = small_request_options.with_read_timeout(self.silence_max);
-        }
+        let small_request_options = match options.get_config_value(&ClientConfigKey::ReadTimeout) {
+            Some(_) => options.clone(),
+            None => options.clone().with_read_timeout(self.silence_max),
+        };
         Ok(HttpClient::new(TimeoutService {
             small_requests: connector.connect(&small_request_options)?,
             uploads: connector.connect(options)?,

@@ -17,7 +17,7 @@ const VARIABLE_PREFIXES: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
 /// Builds a cloud store for a URL, configured by the same variables as the vendor's tools. A request has no overall timeout unless a
 /// variable sets one.
 macro_rules! store {
-    ($builder:ty, $url:expr, $variables:expr, $patient:expr) => {{
+    ($builder:ty, $url:expr, $variables:expr, $connector:expr) => {{
         let retry = RetryConfig {
             retry_timeout: RETRY_MAX,
             ..RetryConfig::default()
@@ -26,7 +26,7 @@ macro_rules! store {
             .with_url($url.as_str())
             .with_client_options(ClientOptions::new().with_timeout_disabled())
             .with_retry(retry)
-            .with_http_connector($patient);
+            .with_http_connector($connector);
         let builder = $variables.into_iter().fold(builder, |builder, (name, value)| {
             match name.to_ascii_lowercase().parse() {
                 Ok(key) => builder.with_config(key, value),

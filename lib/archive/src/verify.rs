@@ -43,17 +43,15 @@ pub struct Verified {
 /// When the store fails. It is then unknown whether the archive is intact.
 pub async fn verify(
     env: &Env,
-    journal_archive: &JournalArchive,
+    archive: &JournalArchive,
     rate: Option<NonZeroU64>,
     on_progress: impl FnMut(u64) + Send,
 ) -> Result<Verified, ArchiveError> {
     let mut verifier = Verifier {
-        throttle: Throttle {
-            env: env.clone(),
-            limit: RateLimit::new(rate, env.now()),
-            on_progress,
-        },
-        journal_archive: journal_archive.clone(),
+        env,
+        limit: RateLimit::new(rate, env.now()),
+        on_progress,
+        archive,
         found: Verified::default(),
         bases: BTreeMap::new(),
     };
@@ -63,15 +61,26 @@ pub async fn verify(
     Ok(verifier.found)
 }
 
-struct Verifier<F> {
-    throttle: Throttle<F>,
-    journal_archive: JournalArchive,
+struct Verifier<'a, F> {
+    env: &'a Env,
+    limit: RateLimit,
+    on_progress: F,
+    archive: &'a JournalArchive,
     found: Verified,
     /// The bases with readable manifests, by offset.
     bases: BTreeMap<Offset, Vec<Base>>,
 }
 
-impl<F: FnMut(u64) + Send> Verifier<F> {
+impl<F: FnMut(u64) + Send> Verifier<'_, F> {
+    /// Reports the total of bytes read, and waits until the rate allows that total.
+    async fn report_and_wait(&mut self) {
+        (self.on_progress)(self.found.bytes);
+        let delay = self.limit.delay_for_total(self.found.bytes, self.env.now());
+        if !delay.is_zero() {
+            self.env.sleep(delay).await;
+        }
+    }
+
     /// Records `error` if it means damage. Otherwise the store has failed, and the error is returned.
     fn record_damage(&mut self, error: ArchiveError) -> Result<(), ArchiveError> {
         if !error.is_damage() {
@@ -82,8 +91,8 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
     }
 
     async fn load_manifests(&mut self) -> Result<(), ArchiveError> {
-        for name in self.journal_archive.base_names().await?.0 {
-            match self.journal_archive.base(&name).await {
+        for name in self.archive.base_names().await?.0 {
+            match self.archive.base(&name).await {
                 Ok(base) => self.bases.entry(base.at()).or_default().push(base),
                 Err(e) => self.record_damage(e)?,
             }
@@ -92,7 +101,7 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
     }
 
     async fn check_stream(&mut self) -> Result<(), ArchiveError> {
-        let names: Vec<Offset> = self.journal_archive.spans(None).await?.into_iter().collect();
+        let names: Vec<Offset> = self.archive.spans(None).await?.into_iter().collect();
         // The end of the previous object, if it could be read.
         let mut position: Option<Place> = None;
         for (i, name) in names.iter().enumerate() {
@@ -100,8 +109,8 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
                 let problem = format!("the stream ends at {}, and goes on only at {name}", position.at);
                 self.found.damage.push(problem);
             }
-            let stream_chunk = match self.journal_archive.read_chunk(*name, *name).await {
-                Ok(stream_chunk) => stream_chunk,
+            let chunk = match self.archive.read_chunk(*name, *name).await {
+                Ok(chunk) => chunk,
                 // A writer may have removed an expired object since the listing.
                 Err(e) if e.is_not_found() && self.has_expired(*name).await? => continue,
                 Err(e) => {
@@ -111,22 +120,22 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
                 }
             };
             if self.found.spans == 0 {
-                self.found.beginning = stream_chunk.span.start.at;
+                self.found.beginning = chunk.span.start.at;
             }
             self.found.spans += 1;
-            let start = stream_chunk.span.start;
+            let start = chunk.span.start;
             let gap = Gap {
                 from: *name,
                 to: start.at,
             };
             let is_contiguous =
                 position.is_none_or(|position| position == start) && (i == 0 || start.at == *name);
-            if !is_contiguous && !stream_chunk.span.gaps.contains(&gap) {
+            if !is_contiguous && !chunk.span.gaps.contains(&gap) {
                 let problem = format!("the object {name} does not begin where the one before it ends");
                 self.found.damage.push(problem);
             }
-            let span = stream_chunk.span.clone();
-            if let Some(problem) = self.check_span(*name, stream_chunk).await? {
+            let span = chunk.span.clone();
+            if let Some(problem) = self.check_span(*name, chunk).await? {
                 self.found.damage.push(format!("the object {name}: {problem}"));
             }
             position = Some(span.end);
@@ -139,33 +148,29 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
 
     /// Whether an object was removed because it expired. In that case no older object remains.
     async fn has_expired(&self, name: Offset) -> Result<bool, ArchiveError> {
-        Ok(self
-            .journal_archive
-            .spans(None)
-            .await?
-            .first()
-            .is_some_and(|first| *first > name))
+        let names = self.archive.spans(None).await?;
+        Ok(names.first().is_some_and(|first| *first > name))
     }
 
     /// Checks an object and its pieces, one piece at a time, and returns the problem if there is one. `first` is the part already read.
     async fn check_span(&mut self, name: Offset, first: StreamChunk) -> Result<Option<String>, ArchiveError> {
         let (start, end, is_in_pieces) = (first.span.start, first.span.end, !first.span.pieces.is_empty());
-        self.compare_bases(&start);
-        let (mut position, mut scanner, mut stream_chunk) = (start, StreamScanner::with_db(start.db), first);
+        compare_bases(&self.bases, &mut self.found.damage, &start);
+        let (mut position, mut scanner, mut chunk) = (start, StreamScanner::with_db(start.db), first);
         loop {
             let from = position.at;
-            if let Err(problem) = self.check_entries(&stream_chunk, &mut position, &mut scanner) {
+            if let Err(problem) = self.check_entries(&chunk, &mut position, &mut scanner) {
                 return Ok(Some(problem));
             }
             // Free the memory before waiting.
-            drop(stream_chunk);
+            drop(chunk);
             self.found.bytes += position.at.since(from).unwrap_or(0);
-            self.throttle.report_and_wait(self.found.bytes).await;
+            self.report_and_wait().await;
             if !is_in_pieces || position.at >= end.at {
                 break;
             }
-            stream_chunk = match self.journal_archive.read_chunk(name, position.at).await {
-                Ok(stream_chunk) => stream_chunk,
+            chunk = match self.archive.read_chunk(name, position.at).await {
+                Ok(chunk) => chunk,
                 Err(e) if e.is_not_found() && self.has_expired(name).await? => return Ok(None),
                 Err(e) if e.is_damage() => return Ok(Some(e.to_string())),
                 Err(e) => return Err(e),
@@ -178,11 +183,11 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
     /// Advances `position` through the entries of an object, and compares each base on the way with the stream.
     fn check_entries(
         &mut self,
-        stream_chunk: &StreamChunk,
+        chunk: &StreamChunk,
         position: &mut Place,
         scanner: &mut StreamScanner,
     ) -> Result<(), String> {
-        for entry in &stream_chunk.entries {
+        for entry in &chunk.entries {
             let bytes = &check_continuity(entry, position, scanner)?.payload;
             let (at, mut chain, mut from, mut transactions) =
                 (position.at, position.chain, 0, position.groups);
@@ -212,19 +217,13 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
         Ok(())
     }
 
-    fn compare_bases(&mut self, place: &Place) {
-        compare_bases(&self.bases, &mut self.found.damage, place);
-    }
-
     async fn check_rdbs(&mut self) -> Result<(), ArchiveError> {
         for base in std::mem::take(&mut self.bases).into_values().flatten() {
             self.found.bases += 1;
             match self.check_rdb(&base).await {
                 Ok(None) => {}
                 Ok(Some(problem)) => self.found.damage.push(format!("base {}: {problem}", base.name)),
-                Err(e)
-                    if e.is_not_found()
-                        && !self.journal_archive.base_names().await?.0.contains(&base.name) => {}
+                Err(e) if e.is_not_found() && !self.archive.base_names().await?.0.contains(&base.name) => {}
                 Err(e) => self.record_damage(e)?,
             }
         }
@@ -233,7 +232,7 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
 
     /// Checks a base's RDB, and returns the problem if there is one.
     async fn check_rdb(&mut self, base: &Base) -> Result<Option<String>, ArchiveError> {
-        let mut chunks = self.journal_archive.rdb(&base.name, 0).await?;
+        let mut chunks = self.archive.rdb(&base.name, 0).await?;
         let (mut reader, mut checksum) = (RdbReader::new(), BaseChecksum::default());
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk?;
@@ -242,7 +241,7 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
             if let Err(e) = reader.feed(&chunk) {
                 return Ok(Some(format!("its RDB can't be read: {e}")));
             }
-            self.throttle.report_and_wait(self.found.bytes).await;
+            self.report_and_wait().await;
         }
         if checksum.get() != base.name.checksum {
             return Ok(Some(format!("its RDB has checksum {:016x}", checksum.get())));
@@ -251,14 +250,9 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
             Ok(summary) => summary,
             Err(e) => return Ok(Some(format!("its RDB can't be read: {e}"))),
         };
-        let (actual, claimed) = (
-            (
-                summary.bytes,
-                summary.keys,
-                u128::from_be_bytes(summary.digest.to_bytes()),
-            ),
-            (base.bytes, base.keys, base.digest),
-        );
+        let digest = u128::from_be_bytes(summary.digest.to_bytes());
+        let actual = (summary.bytes, summary.keys, digest);
+        let claimed = (base.bytes, base.keys, base.digest);
         Ok((actual != claimed)
             .then(|| format!("its RDB has {actual:?} (bytes, keys, digest), and it says {claimed:?}")))
     }
@@ -267,12 +261,10 @@ impl<F: FnMut(u64) + Send> Verifier<F> {
 /// Records damage for each base at this offset that disagrees with the stream's `place`.
 fn compare_bases(bases: &BTreeMap<Offset, Vec<Base>>, damage: &mut Vec<String>, place: &Place) {
     for base in bases.get(&place.at).into_iter().flatten() {
-        let claimed = Place::at_base(base);
+        let (name, claimed) = (base.name, Place::at_base(base));
         if claimed != *place {
-            damage.push(format!(
-                "base {} says {claimed:?} of its place, and the stream {place:?}",
-                base.name
-            ));
+            let problem = format!("base {name} says {claimed:?} of its place, and the stream {place:?}");
+            damage.push(problem);
         }
     }
 }
@@ -307,22 +299,4 @@ fn check_continuity<'a>(
         return Err(format!("the entry at {} has a wrong checksum", actual.start));
     }
     Ok(actual)
-}
-
-/// Limits the read rate and reports progress.
-struct Throttle<F> {
-    env: Env,
-    limit: RateLimit,
-    on_progress: F,
-}
-
-impl<F: FnMut(u64)> Throttle<F> {
-    /// Reports `bytes` as the total read, and waits until the rate allows that total.
-    async fn report_and_wait(&mut self, bytes: u64) {
-        (self.on_progress)(bytes);
-        let delay = self.limit.delay_for_total(bytes, self.env.now());
-        if !delay.is_zero() {
-            self.env.sleep(delay).await;
-        }
-    }
 }

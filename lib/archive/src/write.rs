@@ -100,31 +100,27 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
         }
         env.sleep(RETRY_PAUSE).await;
     };
-    let journal_archive = archive.journal_archive(cluster, &config.journal);
-    tracing::info!(url = archive.url(), %cluster, "archiving the journal");
+    let url = archive.url().to_owned();
+    let archive = archive.journal_archive(cluster, &config.journal);
+    tracing::info!(url = url.as_str(), %cluster, "archiving the journal");
     let state = watch::Sender::new(WriterProgress::default());
     let _bases = env.spawn(bases::archive_bases(
         env.clone(),
         client.clone(),
-        journal_archive.clone(),
+        archive.clone(),
         config.keep,
         state.subscribe(),
     ));
     let _verifying = config
         .verify_every
-        .map(|every| env.spawn(verify_periodically(env.clone(), journal_archive.clone(), every)));
-    let _reporting = env.spawn(report(
-        env.clone(),
-        client.clone(),
-        config.name.clone(),
-        archive.url().to_owned(),
-        state.subscribe(),
-    ));
+        .map(|every| env.spawn(verify_periodically(env.clone(), archive.clone(), every)));
+    let (name, progress) = (config.name.clone(), state.subscribe());
+    let _reporting = env.spawn(report(env.clone(), client.clone(), name, url.clone(), progress));
     let writer = ArchiveWriter {
         env,
         client,
-        journal_archive,
-        url: archive.url().to_owned(),
+        archive,
+        url,
         cluster,
         config,
         state,
@@ -140,7 +136,7 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
 struct ArchiveWriter {
     env: Env,
     client: Client,
-    journal_archive: JournalArchive,
+    archive: JournalArchive,
     url: String,
     cluster: ClusterId,
     config: ArchiveConfig,
@@ -187,7 +183,7 @@ impl ArchiveWriter {
         if let Some(put) = self.put {
             return Ok(put);
         }
-        let put = if self.journal_archive.can_put_once().await? {
+        let put = if self.archive.can_put_once().await? {
             PutPolicy::CreateOnly
         } else {
             tracing::warn!(
@@ -211,10 +207,7 @@ impl ArchiveWriter {
             // arrive.
             self.env.sleep(STANDBY_PAUSE).await;
             let responses = self.client.status().await;
-            let statuses: Vec<_> = responses
-                .iter()
-                .filter_map(|(_, node)| node.as_ref().ok())
-                .collect();
+            let statuses = Vec::from_iter(responses.iter().filter_map(|(_, node)| node.as_ref().ok()));
             if 2 * statuses.len() <= responses.len() {
                 continue;
             }
@@ -238,17 +231,17 @@ impl ArchiveWriter {
     /// Removes orphaned pieces, left by a writer that was killed or lost a race. Keeps the pieces from `end` on, because their span may
     /// still be written.
     async fn remove_orphaned_pieces(&mut self, end: Offset) -> Result<(), WriteError> {
-        for (name, mut pieces) in self.journal_archive.pieces(self.swept_to).await? {
+        for (name, mut pieces) in self.archive.pieces(self.swept_to).await? {
             if name >= end {
                 break;
             }
-            match self.journal_archive.span(name).await {
+            match self.archive.span(name).await {
                 Ok(span) => pieces.retain(|name| span.pieces.iter().all(|piece| piece.name != *name)),
                 Err(e) if e.is_not_found() => {}
                 Err(e) => return Err(e.into()),
             }
             for name in pieces {
-                self.journal_archive.remove_piece(&name).await?;
+                self.archive.remove_piece(&name).await?;
             }
         }
         self.swept_to = self.swept_to.max(end);
@@ -257,8 +250,8 @@ impl ArchiveWriter {
 
     /// Finds where the archive continues.
     async fn find_next_span(&mut self) -> Result<NextSpan, WriteError> {
-        if let Some(newest) = self.journal_archive.spans(self.newest).await?.last() {
-            let last = self.journal_archive.span(*newest).await?;
+        if let Some(newest) = self.archive.spans(self.newest).await?.last() {
+            let last = self.archive.span(*newest).await?;
             self.newest = Some(*newest);
             self.state.send_modify(|state| state.last = Some(last));
         }
@@ -305,7 +298,7 @@ impl ArchiveWriter {
                 return Ok(());
             };
             // Check first whether another writer has won, to avoid uploading a whole object in vain.
-            if !self.journal_archive.spans(self.newest).await?.is_empty()
+            if !self.archive.spans(self.newest).await?.is_empty()
                 || (put == PutPolicy::Overwrite && self.is_overwritten().await?)
             {
                 self.lost_last_race = true;
@@ -348,7 +341,7 @@ impl ArchiveWriter {
         let Some((newest, last)) = self.newest.zip(last) else {
             return Ok(false);
         };
-        let is_overwritten = self.journal_archive.span(newest).await? != last;
+        let is_overwritten = self.archive.span(newest).await? != last;
         if is_overwritten {
             self.newest = None;
         }
@@ -363,7 +356,7 @@ impl ArchiveWriter {
         put: PutPolicy,
     ) -> Result<bool, WriteError> {
         loop {
-            match self.journal_archive.put_span(name, object, put).await {
+            match self.archive.put_span(name, object, put).await {
                 // The failed write may still arrive later and replace the object. So the retry must write the same bytes.
                 Err(e) if put == PutPolicy::Overwrite => {
                     tracing::error!("the journal is not archived for now: {e}");
@@ -398,11 +391,8 @@ impl ArchiveWriter {
                     let remaining = BootTime::since(due, self.env.now());
                     if remaining.is_zero() || builder.bytes() >= bytes_max {
                         if !pieces.is_empty() {
-                            pieces.push(
-                                self.journal_archive
-                                    .put_piece(next.name, writer, builder.take_piece())
-                                    .await?,
-                            );
+                            let piece = builder.take_piece();
+                            pieces.push(self.archive.put_piece(next.name, writer, piece).await?);
                         }
                         return Ok(Some((builder.finish(), pieces)));
                     }
@@ -417,12 +407,9 @@ impl ArchiveWriter {
                 builder.push(&entry)?;
                 due.get_or_insert_with(|| self.env.now().plus(age_max));
                 if builder.overflows(piece_bytes) {
-                    pieces.push(
-                        self.journal_archive
-                            .put_piece(next.name, writer, builder.take_piece())
-                            .await?,
-                    );
-                    if !self.journal_archive.spans(self.newest).await?.is_empty() {
+                    let piece = builder.take_piece();
+                    pieces.push(self.archive.put_piece(next.name, writer, piece).await?);
+                    if !self.archive.spans(self.newest).await?.is_empty() {
                         return Ok(None);
                     }
                 }
@@ -432,18 +419,12 @@ impl ArchiveWriter {
 }
 
 /// Verifies the whole archive periodically and logs the result.
-async fn verify_periodically(env: Env, journal_archive: JournalArchive, every: Duration) {
+async fn verify_periodically(env: Env, archive: JournalArchive, every: Duration) {
     // Start early. Otherwise a replay that restarts every day would never verify.
     env.sleep(every / 24).await;
+    let rate = NonZeroU64::new(VERIFY_BYTES_PER_SECOND);
     loop {
-        match verify(
-            &env,
-            &journal_archive,
-            NonZeroU64::new(VERIFY_BYTES_PER_SECOND),
-            |_| (),
-        )
-        .await
-        {
+        match verify(&env, &archive, rate, |_| ()).await {
             Ok(found) if found.damage.is_empty() => tracing::info!(
                 bytes = found.bytes,
                 bases = found.bases,
@@ -465,12 +446,9 @@ async fn verify_periodically(env: Env, journal_archive: JournalArchive, every: D
 async fn report(env: Env, client: Client, name: String, url: String, state: watch::Receiver<WriterProgress>) {
     loop {
         env.sleep(REPORT_EVERY).await;
-        let WriterProgress {
-            last,
-            failing,
-            standby,
-        } = state.borrow().clone();
-        let (at, replid, gaps) = match last {
+        let progress = state.borrow().clone();
+        let (failing, standby) = (progress.failing, progress.standby);
+        let (at, replid, gaps) = match progress.last {
             Some(last) => (last.end.at, last.lineage.last().replid, last.gaps.len()),
             // The archive is still empty, and the status should show why.
             None if failing || standby => match client.describe(RPC_DEADLINE).await {

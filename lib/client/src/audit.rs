@@ -106,14 +106,14 @@ impl AuditReader {
                     response => response.map(|response| response.map(|list| Ok(Some(list)))),
                 }
             };
-            inner.nodes.await_response(RPC_DEADLINE, call).await?
+            inner.nodes.call(RPC_DEADLINE, call).await?
         };
         let response = match listing.await {
             Ok(Some(v1::ListActionsResponse {
                 refused: Some(refused),
                 ..
             })) => Err(Refusal::from_wire(&refused).into()),
-            response => response.map_err(|fault| ClientError::Unavailable(fault.0)),
+            response => response.map_err(ClientError::from),
         };
         (node, response)
     }

@@ -110,13 +110,9 @@ impl BaseReader {
                 name: Some(redoubt_proto::base_name(&self.base.name)),
                 from: self.at,
             };
-            let mut journal = inner
-                .nodes
-                .journal_for_tail(node, self.client.read_ahead.window_bytes)?;
-            let chunks = inner
-                .nodes
-                .await_response(timeout, journal.get_base(request))
-                .await?;
+            let window_bytes = self.client.read_ahead.window_bytes;
+            let mut journal = inner.nodes.journal_for_tail(node, window_bytes)?;
+            let chunks = inner.nodes.call(timeout, journal.get_base(request)).await?;
             self.download = Some((node, chunks));
         }
         let Some((_, chunks)) = &mut self.download else {
@@ -126,22 +122,19 @@ impl BaseReader {
         let event = event.map_err(|elapsed| NodeFault(elapsed.to_string()))??;
         match event.and_then(|e| e.event) {
             Some(get_base_response::Event::Chunk(chunk)) => {
-                let end = chunk.from.saturating_add(chunk.bytes.len() as u64);
-                if chunk.from != self.at || chunk.bytes.is_empty() || end > self.base.bytes {
-                    let (from, at) = (chunk.from, self.at);
-                    return Err(NodeFault(format!(
-                        "it gave bytes {from}..{end} of a base where {at} was next"
-                    )));
+                let (from, at) = (chunk.from, self.at);
+                let end = from.saturating_add(chunk.bytes.len() as u64);
+                if from != at || chunk.bytes.is_empty() || end > self.base.bytes {
+                    let why = format!("it gave bytes {from}..{end} of a base where {at} was next");
+                    return Err(NodeFault(why));
                 }
                 if payload_crc(&chunk.bytes) != chunk.crc {
-                    return Err(NodeFault(format!(
-                        "a chunk of a base at {} was damaged on its way",
-                        chunk.from
-                    )));
+                    let why = format!("a chunk of a base at {from} was damaged on its way");
+                    return Err(NodeFault(why));
                 }
                 Ok(NodeResponse::Done(chunk.bytes))
             }
-            Some(get_base_response::Event::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+            Some(get_base_response::Event::Refused(r)) => Ok(NodeResponse::refused(&r)),
             None => Err(NodeFault(format!("its base ended at byte {}", self.at))),
         }
     }
@@ -174,20 +167,13 @@ impl Client {
                 cluster_id: self.inner.cluster_id(),
                 journal: self.inner.journal.clone(),
             };
-            let listing = async {
-                let mut journal = nodes.journal(node)?;
-                let response = nodes
-                    .await_response(RPC_DEADLINE, journal.list_bases(request))
-                    .await?;
-                let bases = response.bases.iter().map(redoubt_proto::base_from);
-                let bases = bases.collect::<Result<Vec<_>, _>>();
-                let bases = bases.map_err(|e| NodeFault(e.to_string()))?;
-                Ok::<_, NodeFault>((bases, Offset::new(response.beginning), response.refused))
-            };
-            match listing.await {
-                Ok((bases, beginning, None)) => Ok((bases, beginning)),
-                Ok((_, _, Some(refused))) => Err(ClientError::from(Refusal::from_wire(&refused))),
-                Err(fault) => Err(ClientError::Unavailable(fault.0)),
+            let mut journal = nodes.journal(node)?;
+            let response = nodes.call(RPC_DEADLINE, journal.list_bases(request)).await?;
+            let bases: Result<Vec<_>, _> = response.bases.iter().map(redoubt_proto::base_from).collect();
+            let bases = bases.map_err(|e| NodeFault(e.to_string()))?;
+            match response.refused {
+                None => Ok((bases, Offset::new(response.beginning))),
+                Some(refused) => Err(ClientError::from(Refusal::from_wire(&refused))),
             }
         }))
         .await;
@@ -201,12 +187,9 @@ impl Client {
                 Err(e) => failed = Some(e),
             }
         }
-        match (lowest_beginning, failed) {
-            (Some(lowest_beginning), _) => Ok((all.into_values().collect(), lowest_beginning)),
-            (None, failed) => {
-                Err(failed.unwrap_or_else(|| ClientError::Unavailable("no endpoints".to_owned())))
-            }
-        }
+        let no_endpoints = || ClientError::Unavailable("no endpoints".to_owned());
+        let beginning = lowest_beginning.ok_or_else(|| failed.unwrap_or_else(no_endpoints))?;
+        Ok((all.into_values().collect(), beginning))
     }
 
     /// Uploads the missing part of `base`'s RDB to the node at `endpoint`. Calls `open` once, with the first byte that the node lacks. On
@@ -221,21 +204,17 @@ impl Client {
         base: &Base,
         open: impl FnOnce(u64) -> Chunks,
     ) -> Result<(), ClientError> {
-        self.put(endpoint, base, open)
+        self.put(self.node(endpoint)?, base, open)
             .await
             .unwrap_or_else(|fault| Err(ClientError::Unavailable(format!("{endpoint}: {}", fault.0))))
     }
 
     async fn put(
         &self,
-        endpoint: &str,
+        node: usize,
         base: &Base,
         open: impl FnOnce(u64) -> Chunks,
     ) -> Result<Result<(), ClientError>, NodeFault> {
-        let node = match self.node(endpoint) {
-            Ok(node) => node,
-            Err(e) => return Ok(Err(e)),
-        };
         let nodes = &self.inner.nodes;
         if let NodeResponse::Refused(refused) = self.ensure_cluster_known(node, BASE_SILENCE_MAX).await? {
             return Ok(Err(refused.into()));
@@ -254,7 +233,7 @@ impl Client {
         let is_start_queued = send(put_base_request::Part::Start(start)).await;
         debug_assert!(is_start_queued, "the channel has room for its first part");
         let request = journal.put_base(ReceiverStream::new(part_receiver));
-        let mut responses = nodes.await_response(BASE_SILENCE_MAX, request).await?;
+        let mut responses = nodes.call(BASE_SILENCE_MAX, request).await?;
         let mut open = Some(open);
         let mut chunks: Option<(u64, Chunks)> = None;
         loop {
@@ -357,7 +336,7 @@ impl Client {
         self.call_leader(deadline, send_request).await.map(drop)
     }
 
-    /// Tells the leader that `replay` can compact, or how its compaction is going. Returns whether it is this replay's turn to compact.
+    /// Reports to the leader that `replay` can compact, or how its compaction is going. Returns whether this replay may compact now.
     ///
     /// `load` is the number of replicas that the replay feeds. `differing` lists replicas of other replays that it found to differ from the
     /// journal; report each only once.
@@ -391,16 +370,10 @@ impl Client {
                 message: message.to_owned(),
                 differing: differing.to_vec(),
             };
-            let response = self
-                .inner
-                .nodes
-                .await_response(timeout, journal.offer_fold(request))
-                .await?;
-            match response.outcome {
+            let offer = journal.offer_fold(request);
+            match self.inner.nodes.call(timeout, offer).await?.outcome {
                 Some(offer_fold_response::Outcome::Yours(may_compact)) => Ok(NodeResponse::Done(may_compact)),
-                Some(offer_fold_response::Outcome::Refused(r)) => {
-                    Ok(NodeResponse::Refused(Refusal::from_wire(&r)))
-                }
+                Some(offer_fold_response::Outcome::Refused(r)) => Ok(NodeResponse::refused(&r)),
                 None => Err(NodeFault("its answer to OfferFold is empty".to_owned())),
             }
         };

@@ -47,11 +47,7 @@ enum BootstrapPlan {
 }
 
 fn refuse<T>(reason: Reason, message: String) -> Result<T, Refusal> {
-    Err(Refusal {
-        reason,
-        message: printable(&message),
-        ..Refusal::default()
-    })
+    Err(Refusal::new(reason, printable(&message)))
 }
 
 fn member_of(identity: &NodeIdentity) -> Member {
@@ -66,26 +62,20 @@ fn member_of(identity: &NodeIdentity) -> Member {
 fn plan(found: &[NodeReport], expected: Option<ClusterId>) -> Result<BootstrapPlan, Refusal> {
     let mut members: Vec<_> = found.iter().map(|f| member_of(&f.identity)).collect();
     members.sort_by_key(|m| m.node);
-    if let Some(duplicates) = members.windows(2).find(|w| w[0].node == w[1].node) {
-        let message = format!(
-            "two endpoints lead to the same node `{}` ({})",
-            duplicates[0].name, duplicates[0].node
-        );
+    if let Some([Member { name, node, .. }, _]) = members.windows(2).find(|w| w[0].node == w[1].node) {
+        let message = format!("two endpoints lead to the same node `{name}` ({node})");
         return refuse(Reason::Invalid, message);
     }
     let mut known = found
         .iter()
         .filter_map(|f| f.identity.cluster.map(|c| (c, &f.identity)));
     let Some((cluster, owner)) = known.next().filter(|_| !planted::on("h06_bootstrap_mints_again")) else {
-        return match expected {
-            Some(expected) => refuse(
-                Reason::WrongCluster,
-                format!(
-                    "every node is empty, though cluster {expected} is expected: were all of them wiped?"
-                ),
-            ),
-            None => Ok(BootstrapPlan::Create(members)),
+        let Some(expected) = expected else {
+            return Ok(BootstrapPlan::Create(members));
         };
+        let message =
+            format!("every node is empty, though cluster {expected} is expected: were all of them wiped?");
+        return refuse(Reason::WrongCluster, message);
     };
     if let Some((other, node)) = known.find(|(c, _)| *c != cluster) {
         let message = format!(
@@ -95,10 +85,8 @@ fn plan(found: &[NodeReport], expected: Option<ClusterId>) -> Result<BootstrapPl
         return refuse(Reason::WrongCluster, message);
     }
     if let Some(expected) = expected.filter(|e| *e != cluster) {
-        return refuse(
-            Reason::WrongCluster,
-            format!("the nodes are of cluster {cluster}, not {expected}"),
-        );
+        let message = format!("the nodes are of cluster {cluster}, not {expected}");
+        return refuse(Reason::WrongCluster, message);
     }
     let mut seeds = found.iter().filter_map(|f| f.seed.as_ref());
     let seed = seeds.next();
@@ -119,12 +107,11 @@ fn plan(found: &[NodeReport], expected: Option<ClusterId>) -> Result<BootstrapPl
             return refuse(Reason::NotBootstrapped, message);
         }
     }
-    Ok(seed.map_or(BootstrapPlan::AlreadyDone(cluster), |s| {
-        BootstrapPlan::Repeat(s.clone())
-    }))
+    let repeat = seed.cloned().map(BootstrapPlan::Repeat);
+    Ok(repeat.unwrap_or(BootstrapPlan::AlreadyDone(cluster)))
 }
 
-fn found(i: &v1::IdentifyResponse) -> Result<NodeReport, InvalidField> {
+fn node_report(i: &v1::IdentifyResponse) -> Result<NodeReport, InvalidField> {
     // Keep the names unescaped: they are sent back to the nodes, and each node looks for its own name.
     let identity = NodeIdentity {
         name: i.name.clone(),
@@ -165,16 +152,12 @@ impl Client {
                 }
                 BootstrapPlan::Repeat(seed) => (seed, false),
                 BootstrapPlan::Create(members) => {
-                    let cluster = ClusterId::new(self.inner.env.random_bytes());
-                    let replid = ReplId::from_random(self.inner.env.random_bytes());
-                    (
-                        Seed {
-                            cluster,
-                            replid,
-                            members,
-                        },
-                        true,
-                    )
+                    let seed = Seed {
+                        cluster: ClusterId::new(self.inner.env.random_bytes()),
+                        replid: ReplId::from_random(self.inner.env.random_bytes()),
+                        members,
+                    };
+                    (seed, true)
                 }
             };
             match self.send_seed(&seed, &found, until).await? {
@@ -209,15 +192,13 @@ impl Client {
             replid: seed.replid.to_string(),
             members: seed.members.iter().map(convert::member_to).collect(),
         };
+        let nodes = &self.inner.nodes;
         let index_of = |node: NodeId| found.iter().position(|f| f.identity.node == node);
         // A member that is not among the endpoints gets the seed only from another call. Members that joined later need no seed.
         for (accepted, node) in seed.members.iter().filter_map(|m| index_of(m.node)).enumerate() {
             let send = async |timeout| {
-                let mut cluster = self.inner.nodes.cluster(node)?;
-                self.inner
-                    .nodes
-                    .await_response(timeout, cluster.bootstrap(request.clone()))
-                    .await
+                let mut cluster = nodes.cluster(node)?;
+                nodes.call(timeout, cluster.bootstrap(request.clone())).await
             };
             if let Some(refusal) = self.retry_until_response(node, until, send).await?.refused {
                 return Ok(Err((accepted, Refusal::from_wire(&refusal))));
@@ -230,7 +211,7 @@ impl Client {
         let requests = (0..self.inner.nodes.len()).map(|node| async move {
             let send_request = |timeout| self.identify_at(node, timeout);
             let response = self.retry_until_response(node, until, send_request).await?;
-            Ok(found(&response)?)
+            Ok(node_report(&response)?)
         });
         join_all(requests).await.into_iter().collect()
     }
@@ -253,10 +234,8 @@ impl Client {
             }
             self.inner.env.sleep(ROUND_PAUSE_MAX.min(left)).await;
         }
-        Err(ClientError::Unavailable(format!(
-            "{}: {last_error}",
-            self.inner.nodes.endpoint(node)
-        )))
+        let endpoint = self.inner.nodes.endpoint(node);
+        Err(ClientError::Unavailable(format!("{endpoint}: {last_error}")))
     }
 }
 
@@ -305,34 +284,20 @@ mod tests {
         let BootstrapPlan::Create(members) = plan(&found, None).unwrap() else {
             panic!("nothing to repeat")
         };
-        assert_eq!(
-            members.iter().map(|m| m.node.get()).collect::<Vec<_>>(),
-            [1, 2, 3]
-        );
+        assert_eq!(Vec::from_iter(members.iter().map(|m| m.node.get())), [1, 2, 3]);
     }
 
     #[test]
     fn h06_an_interrupted_bootstrap_is_repeated_with_the_same_seed() {
         let seed = seed(7, &[1, 2, 3]);
         for seeded_nodes in [vec![2], vec![1, 3], vec![1, 2, 3]] {
-            let found: Vec<_> = (1..=3)
-                .map(|n| {
-                    if seeded_nodes.contains(&n) {
-                        seeded(n, &seed)
-                    } else {
-                        empty(n)
-                    }
-                })
-                .collect();
-            assert_eq!(
-                plan(&found, None),
-                Ok(BootstrapPlan::Repeat(seed.clone())),
-                "{seeded_nodes:?}"
-            );
-            assert_eq!(
-                plan(&found, Some(cluster(7))),
-                Ok(BootstrapPlan::Repeat(seed.clone()))
-            );
+            let found = [1, 2, 3].map(|n| match seeded_nodes.contains(&n) {
+                true => seeded(n, &seed),
+                false => empty(n),
+            });
+            let repeat = Ok(BootstrapPlan::Repeat(seed.clone()));
+            assert_eq!(plan(&found, None), repeat, "{seeded_nodes:?}");
+            assert_eq!(plan(&found, Some(cluster(7))), repeat);
         }
     }
 
@@ -342,28 +307,20 @@ mod tests {
         // Node 13 is n3 after a wipe: it has the same name and a new node id.
         let refused = refusal(&[seeded(1, &seed), seeded(2, &seed), empty(13)], None);
         assert_eq!(refused.reason, Reason::NotBootstrapped);
-        assert!(
-            refused.message.contains("`n3`") && refused.message.contains("new member"),
-            "{}",
-            refused.message
-        );
+        let why = refused.message;
+        assert!(why.contains("`n3`") && why.contains("new member"), "{why}");
     }
 
     #[test]
     fn h06_mixed_or_unexpected_clusters_are_refused() {
         let (a, b) = (seed(7, &[1, 2]), seed(8, &[1, 2]));
-        assert_eq!(
-            refusal(&[seeded(1, &a), seeded(2, &b)], None).reason,
-            Reason::WrongCluster
-        );
-        assert_eq!(
-            refusal(&[seeded(1, &a)], Some(cluster(8))).reason,
-            Reason::WrongCluster
-        );
-        assert_eq!(
-            refusal(&[empty(1), empty(2)], Some(cluster(8))).reason,
-            Reason::WrongCluster
-        );
+        for (found, expected) in [
+            (vec![seeded(1, &a), seeded(2, &b)], None),
+            (vec![seeded(1, &a)], Some(cluster(8))),
+            (vec![empty(1), empty(2)], Some(cluster(8))),
+        ] {
+            assert_eq!(refusal(&found, expected).reason, Reason::WrongCluster);
+        }
     }
 
     #[test]

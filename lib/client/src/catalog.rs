@@ -16,7 +16,6 @@ use list::NodeList;
 use redoubt_proto::v1;
 use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
 use redoubt_types::{JournalName, Quota};
-use std::future::Future;
 use std::time::Duration;
 use tonic::{Code, Response, Status};
 
@@ -71,21 +70,18 @@ impl Client {
         deadline: Duration,
     ) -> Result<bool, WriterError> {
         let client = &self.default_client();
-        let send_request = |node, cluster_id, timeout| async move {
+        let send = |node, cluster_id, timeout| async move {
             let request = v1::CreateJournalRequest {
                 cluster_id,
                 journal: journal.to_string(),
                 quota: Some(redoubt_proto::quota(quota)),
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
-            let response = client
-                .call_if_supported(timeout, catalog.create_journal(request))
-                .await?;
+            let rpc = catalog.create_journal(request);
+            let response = client.call_if_supported(timeout, rpc).await?;
             Ok(change_outcome(response.map(|a| (a.refused, a.existed))))
         };
-        client
-            .call_leader_within(RESPONSE_DEADLINE, deadline, send_request)
-            .await
+        client.call_leader_within(RESPONSE_DEADLINE, deadline, send).await
     }
 
     /// Deletes the journal with this name and [`ListedJournal::number`], and all its data.
@@ -100,21 +96,18 @@ impl Client {
         deadline: Duration,
     ) -> Result<(), WriterError> {
         let client = &self.default_client();
-        let send_request = |node, cluster_id, timeout| async move {
+        let send = |node, cluster_id, timeout| async move {
             let request = v1::DeleteJournalRequest {
                 cluster_id,
                 journal: journal.to_string(),
                 number,
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
-            let response = client
-                .call_if_supported(timeout, catalog.delete_journal(request))
-                .await?;
+            let rpc = catalog.delete_journal(request);
+            let response = client.call_if_supported(timeout, rpc).await?;
             Ok(change_outcome(response.map(|a| (a.refused, ()))))
         };
-        client
-            .call_leader_within(RESPONSE_DEADLINE, deadline, send_request)
-            .await
+        client.call_leader_within(RESPONSE_DEADLINE, deadline, send).await
     }
 
     /// Replaces both limits of a journal.
@@ -128,21 +121,18 @@ impl Client {
         deadline: Duration,
     ) -> Result<(), WriterError> {
         let client = &self.default_client();
-        let send_request = |node, cluster_id, timeout| async move {
+        let send = |node, cluster_id, timeout| async move {
             let request = v1::SetQuotaRequest {
                 cluster_id,
                 journal: journal.to_string(),
                 quota: Some(redoubt_proto::quota(quota)),
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
-            let response = client
-                .call_if_supported(timeout, catalog.set_quota(request))
-                .await?;
+            let rpc = catalog.set_quota(request);
+            let response = client.call_if_supported(timeout, rpc).await?;
             Ok(change_outcome(response.map(|a| (a.refused, ()))))
         };
-        client
-            .call_leader_within(RESPONSE_DEADLINE, deadline, send_request)
-            .await
+        client.call_leader_within(RESPONSE_DEADLINE, deadline, send).await
     }
 
     /// Lists the journals that the caller may read, merged from the responses of all members. It asks again until a quorum confirms the
@@ -153,10 +143,9 @@ impl Client {
     pub async fn journals(&self, deadline: Duration) -> Result<JournalList, ClientError> {
         let client = self.default_client();
         let until = self.inner.env.now().plus(deadline);
+        let timeout = deadline.clamp(RPC_DEADLINE, RESPONSE_DEADLINE);
         loop {
-            let listed = client
-                .list_once(deadline.clamp(RPC_DEADLINE, RESPONSE_DEADLINE))
-                .await;
+            let listed = client.list_once(timeout).await;
             let is_final = match &listed {
                 Ok(list) => list.confirmed,
                 Err(error) => !matches!(error, ClientError::Unavailable(_)),
@@ -208,30 +197,24 @@ impl Client {
             confirm: true,
         };
         let mut catalog = self.inner.nodes.catalog(node)?;
-        let list = match self
-            .call_if_supported(timeout, catalog.list_journals(request))
-            .await?
-        {
-            Some(v1::ListJournalsResponse {
-                refused: Some(refused),
-                ..
-            }) => {
-                return Ok(NodeResponse::Refused(Refusal::from_wire(&refused)));
-            }
-            Some(response) => NodeList::from_wire(&response)?,
+        let rpc = catalog.list_journals(request);
+        let list = match self.call_if_supported(timeout, rpc).await? {
+            Some(response) => match &response.refused {
+                Some(refused) => return Ok(NodeResponse::refused(refused)),
+                None => NodeList::from_wire(&response)?,
+            },
             None => {
                 let (_, status) = self.status_at(node).await;
                 NodeList::from_older_node(status.map_err(|e| NodeFault(e.to_string()))?)
             }
         };
         // Remember the cluster id, so that a later deletion goes to the cluster that was listed.
-        let learned = list
-            .cluster()
-            .map(|cluster| self.inner.learn_cluster(node, cluster, list.confirmed));
-        Ok(match learned {
-            Some(Ok(confirmed)) => NodeResponse::Done(list.with_confirmed(confirmed)),
-            Some(Err(refused)) => NodeResponse::Refused(refused),
-            None => NodeResponse::Done(list),
+        let Some(cluster) = list.cluster() else {
+            return Ok(NodeResponse::Done(list));
+        };
+        Ok(match self.inner.learn_cluster(node, cluster, list.confirmed) {
+            Ok(confirmed) => NodeResponse::Done(list.with_confirmed(confirmed)),
+            Err(refused) => NodeResponse::Refused(refused),
         })
     }
 
@@ -254,7 +237,7 @@ impl Client {
                 response => response.map(|response| response.map(Some)),
             }
         };
-        self.inner.nodes.await_response(timeout, response).await
+        self.inner.nodes.call(timeout, response).await
     }
 }
 
@@ -266,12 +249,9 @@ fn change_outcome<T>(response: Option<(Option<v1::Refusal>, T)>) -> NodeResponse
             is_from_catalog: true,
             ..Refusal::from_wire(&refused)
         }),
-        None => NodeResponse::Refused(Refusal {
-            reason: Reason::Invalid,
-            message:
-                "a journal node runs a version without named journals and quotas: upgrade all nodes first"
-                    .to_owned(),
-            ..Refusal::default()
-        }),
+        None => NodeResponse::Refused(Refusal::new(
+            Reason::Invalid,
+            "a journal node runs a version without named journals and quotas: upgrade all nodes first",
+        )),
     }
 }

@@ -1,4 +1,4 @@
-//! The client type. It knows the nodes, queries the journal's state and opens streams.
+//! Defines the client, which knows the nodes, queries the journal's state and opens streams.
 
 use crate::append::{AppendStart, Appender};
 use crate::convert;
@@ -53,7 +53,7 @@ pub(crate) struct ClientShared {
 }
 
 impl ClientShared {
-    /// Returns the first node for a new tail. The nodes take turns, so that a process spreads its tails over them.
+    /// Returns the first node for a new tail. The choice rotates, so that a process spreads its tails over the nodes.
     pub(crate) fn node_for_tail(&self) -> usize {
         self.tail_counter.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1)
     }
@@ -108,27 +108,23 @@ impl ClientShared {
             return Ok(());
         };
         let message = format!("the node belongs to cluster {cluster}, not to {expected}");
-        Err(Refusal {
-            reason: Reason::WrongCluster,
-            message,
-            ..Refusal::default()
-        })
+        Err(Refusal::new(Reason::WrongCluster, message))
     }
 }
 
 /// How long a node may stay silent during a check. A node sends nothing while it waits for a slow disk.
 const CHECK_SILENCE_MAX: Duration = Duration::from_secs(60);
 
-fn unavailable(fault: NodeFault) -> ClientError {
-    ClientError::Unavailable(fault.0)
-}
-
 /// One node's response to a request.
 pub(crate) enum NodeResponse<T> {
-    /// The result.
     Done(T),
-    /// A refusal.
     Refused(Refusal),
+}
+
+impl<T> NodeResponse<T> {
+    pub(crate) fn refused(refusal: &v1::Refusal) -> Self {
+        NodeResponse::Refused(Refusal::from_wire(refusal))
+    }
 }
 
 impl Client {
@@ -150,7 +146,7 @@ impl Client {
     ) -> Self {
         // Skip the empty item of a list that ends in a comma.
         config.endpoints.retain(|endpoint| !endpoint.is_empty());
-        let nodes = Nodes::new(env.clone(), config.endpoints).with_user_agent(user_agent);
+        let nodes = Nodes::new(env.clone(), config.endpoints, user_agent);
         let cluster = config.cluster.map_or_else(OnceLock::new, OnceLock::from);
         let journal = config.journal.as_str().to_owned();
         Client {
@@ -188,9 +184,7 @@ impl Client {
                     failures.record_transient(node, "its answer is not confirmed by a quorum".to_owned());
                 }
                 Ok(NodeResponse::Refused(refused)) => failures.record_refusal(nodes, node, refused),
-                Err(fault) => {
-                    failures.record_fault(nodes, node, fault);
-                }
+                Err(fault) => failures.record_fault(nodes, node, fault),
             }
             if let Some(refused) = failures.permanent_refusal() {
                 return Err(refused.into());
@@ -205,10 +199,9 @@ impl Client {
     /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Refused`] when it refuses.
     pub async fn describe_node(&self, endpoint: &str, confirm: bool) -> Result<Description, ClientError> {
         let node = self.node(endpoint)?;
-        match self.describe_at(node, confirm, RPC_DEADLINE).await {
-            Ok(NodeResponse::Done(found)) => Ok(found),
-            Ok(NodeResponse::Refused(refused)) => Err(refused.into()),
-            Err(fault) => Err(ClientError::Unavailable(fault.0)),
+        match self.describe_at(node, confirm, RPC_DEADLINE).await? {
+            NodeResponse::Done(found) => Ok(found),
+            NodeResponse::Refused(refused) => Err(refused.into()),
         }
     }
 
@@ -274,11 +267,9 @@ impl Client {
             }
         }
         // The client may reach a member at another address than the member advertises.
-        let index_of = |m: &Member| {
-            reached
-                .get(&m.node)
-                .copied()
-                .or_else(|| nodes.find_or_learn(&m.address))
+        let index_of = |m: &Member| match reached.get(&m.node) {
+            Some(node) => Some(*node),
+            None => nodes.find_or_learn(&m.address),
         };
         let found: Vec<usize> = newest.1.iter().filter_map(index_of).collect();
         match found.is_empty() {
@@ -292,14 +283,12 @@ impl Client {
         let request = v1::StatusRequest {
             journal: self.inner.journal.clone(),
         };
-        let asked = async {
+        let status = async {
             let mut cluster = nodes.cluster(node)?;
-            nodes.await_response(RPC_DEADLINE, cluster.status(request)).await
+            let status = nodes.call(RPC_DEADLINE, cluster.status(request)).await?;
+            Ok(convert::status(&status)?)
         };
-        let status = match asked.await {
-            Ok(status) => convert::status(&status).map_err(ClientError::from),
-            Err(fault) => Err(ClientError::Unavailable(fault.0)),
-        };
+        let status = status.await;
         (nodes.endpoint(node).to_owned(), status)
     }
 
@@ -315,20 +304,16 @@ impl Client {
     ) -> Result<(), ClientError> {
         use v1::check_response::Found;
         let nodes = &self.inner.nodes;
-        let mut cluster = nodes.cluster(self.node(endpoint)?).map_err(unavailable)?;
+        let mut cluster = nodes.cluster(self.node(endpoint)?)?;
         let request = v1::CheckRequest {
             journal: self.inner.journal.clone(),
             until: until.get(),
         };
-        let opened = nodes
-            .await_response(CHECK_SILENCE_MAX, cluster.check(request))
-            .await;
-        let mut events = opened.map_err(unavailable)?;
+        let mut events = nodes.call(CHECK_SILENCE_MAX, cluster.check(request)).await?;
         loop {
             let event = self.inner.env.timeout(CHECK_SILENCE_MAX, events.message()).await;
             let event = event.map_err(|e| ClientError::Unavailable(e.to_string()))?;
-            let event = event.map_err(|status| unavailable(status.into()))?;
-            match event.and_then(|e| e.found) {
+            match event.map_err(NodeFault::from)?.and_then(|e| e.found) {
                 Some(Found::Read(read)) => on_finding(CheckFound::Read {
                     bytes: read.bytes,
                     of: read.of,
@@ -347,11 +332,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Invalid`] when its response can't be read.
     pub async fn identify(&self, endpoint: &str) -> Result<NodeIdentity, ClientError> {
-        let node = self.node(endpoint)?;
-        let found = self
-            .identify_at(node, RPC_DEADLINE)
-            .await
-            .map_err(|f| ClientError::Unavailable(f.0))?;
+        let found = self.identify_at(self.node(endpoint)?, RPC_DEADLINE).await?;
         Ok(convert::identity(&found)?)
     }
 
@@ -381,10 +362,10 @@ impl Client {
         node: usize,
         timeout: Duration,
     ) -> Result<v1::IdentifyResponse, NodeFault> {
-        let mut cluster = self.inner.nodes.cluster(node)?;
-        self.inner
-            .nodes
-            .await_response(timeout, cluster.identify(v1::IdentifyRequest {}))
+        let nodes = &self.inner.nodes;
+        let mut cluster = nodes.cluster(node)?;
+        nodes
+            .call(timeout, cluster.identify(v1::IdentifyRequest {}))
             .await
     }
 
@@ -401,21 +382,15 @@ impl Client {
             confirm,
         };
         let mut journal = nodes.journal(node)?;
-        match nodes
-            .await_response(timeout, journal.describe(request))
-            .await?
-            .outcome
-        {
+        match nodes.call(timeout, journal.describe(request)).await?.outcome {
             Some(describe_response::Outcome::Description(d)) => {
                 let found = convert::description(&d)?;
-                Ok(
-                    match self.inner.learn_cluster(node, found.cluster, found.confirmed) {
-                        Ok(confirmed) => NodeResponse::Done(Description { confirmed, ..found }),
-                        Err(refused) => NodeResponse::Refused(refused),
-                    },
-                )
+                match self.inner.learn_cluster(node, found.cluster, found.confirmed) {
+                    Ok(confirmed) => Ok(NodeResponse::Done(Description { confirmed, ..found })),
+                    Err(refused) => Ok(NodeResponse::Refused(refused)),
+                }
             }
-            Some(describe_response::Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+            Some(describe_response::Outcome::Refused(r)) => Ok(NodeResponse::refused(&r)),
             None => Err(NodeFault("its answer to Describe is empty".to_owned())),
         }
     }

@@ -10,7 +10,7 @@ use redoubt_proto::{InvalidField, v1};
 use redoubt_types::{BootTime, Chain, Db, Epoch, HolderId, Offset, WallTime};
 use std::time::Duration;
 
-fn required<T>(field: &'static str, value: Option<T>) -> Result<T, InvalidField> {
+pub(crate) fn required<T>(field: &'static str, value: Option<T>) -> Result<T, InvalidField> {
     value.ok_or_else(|| InvalidField::new(field, "is missing"))
 }
 
@@ -178,10 +178,8 @@ pub(crate) fn grant(g: &v1::Grant, sent_at: BootTime) -> Result<Grant, InvalidFi
 }
 
 pub(crate) fn identity(i: &v1::IdentifyResponse) -> Result<NodeIdentity, InvalidField> {
-    let cluster = i
-        .cluster_id
-        .as_deref()
-        .map(|c| redoubt_proto::cluster_id("identity.cluster_id", c));
+    let cluster = i.cluster_id.as_deref();
+    let cluster = cluster.map(|c| redoubt_proto::cluster_id("identity.cluster_id", c));
     Ok(NodeIdentity {
         node: redoubt_proto::node_id("identity.node_id", i.node_id)?,
         name: printable(&i.name),
@@ -253,6 +251,11 @@ pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField>
         let seen = report(required("replica.report", r.report.as_ref())?)?;
         Ok((printable(&r.replay), seen, Duration::from_millis(r.age_ms)))
     });
+    let cells = s.cells.iter().map(|c| {
+        let reported = cell(required("status.cell", c.cell.as_ref())?)?;
+        Ok((reported, Duration::from_millis(c.age_ms)))
+    });
+    let standings = s.standings.iter().map(member_standing);
     Ok(NodeStatus {
         identity: identity(required("status.identity", s.identity.as_ref())?)?,
         role: printable(&s.role),
@@ -269,19 +272,8 @@ pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField>
             failures: f.failures,
             differing: f.differing.iter().map(|text| printable(text)).collect(),
         }),
-        standings: s
-            .standings
-            .iter()
-            .map(member_standing)
-            .collect::<Result<_, _>>()?,
-        cells: s
-            .cells
-            .iter()
-            .map(|c| {
-                let reported_cell = cell(required("status.cell", c.cell.as_ref())?)?;
-                Ok((reported_cell, Duration::from_millis(c.age_ms)))
-            })
-            .collect::<Result<_, InvalidField>>()?,
+        standings: standings.collect::<Result<_, _>>()?,
+        cells: cells.collect::<Result<_, InvalidField>>()?,
         is_open_to_all: s.is_open_to_all,
         replay_warnings: s.replay_warnings.iter().map(|text| printable(text)).collect(),
     })

@@ -1,4 +1,4 @@
-//! One small error type for each kind of operation. Each variant is final for the call that returned it.
+//! Defines one small error type for each kind of operation. Each variant is final for the call that returned it.
 
 use crate::reason::Reason;
 use crate::types::Position;

@@ -166,6 +166,7 @@ impl NodeSearch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use SearchTarget::{Any, Leader};
 
     fn at(ms: u64) -> BootTime {
         BootTime::new(Duration::from_millis(ms))
@@ -179,15 +180,16 @@ mod tests {
         nodes
     }
 
+    fn first_round(target: SearchTarget, nodes: usize, health: &Health, now: BootTime) -> Vec<usize> {
+        round(&mut NodeSearch::new(target, nodes), health, now)
+    }
+
     #[test]
     fn a_round_asks_each_node_once_starting_with_the_last_responder() {
         let mut health = Health::new(3, 1);
-        assert_eq!(
-            round(&mut NodeSearch::new(SearchTarget::Any, 3), &health, at(0)),
-            [1, 2, 0]
-        );
+        assert_eq!(first_round(Any, 3, &health, at(0)), [1, 2, 0]);
         health.record_response(2);
-        let mut search = NodeSearch::new(SearchTarget::Any, 3);
+        let mut search = NodeSearch::new(Any, 3);
         assert_eq!(round(&mut search, &health, at(0)), [2, 0, 1]);
         assert_eq!(round(&mut search, &health, at(0)), [2, 0, 1]);
     }
@@ -201,16 +203,10 @@ mod tests {
             let until = health.record_failure(0, now);
             backoffs.push(until.since(now).as_millis());
             assert!(health.is_backing_off(0, now));
-            assert_eq!(
-                round(&mut NodeSearch::new(SearchTarget::Any, 2), &health, now),
-                [1]
-            );
+            assert_eq!(first_round(Any, 2, &health, now), [1]);
             now = until;
-            assert_eq!(
-                round(&mut NodeSearch::new(SearchTarget::Any, 2), &health, now),
-                [0, 1],
-                "probed when the mask ends"
-            );
+            let asked = first_round(Any, 2, &health, now);
+            assert_eq!(asked, [0, 1], "probed when the mask ends");
         }
         assert_eq!(backoffs, [50, 100, 200, 400, 800, 1600, 2000, 2000]);
         health.record_response(0);
@@ -222,17 +218,14 @@ mod tests {
     fn the_leader_is_asked_first_and_a_new_hint_within_the_round_is_followed() {
         let mut health = Health::new(3, 0);
         health.set_leader(2);
-        let mut search = NodeSearch::new(SearchTarget::Leader, 3);
+        let mut search = NodeSearch::new(Leader, 3);
         assert_eq!(search.next(&health, at(0)), SearchStep::Node(2));
         health.record_not_leader(2);
         health.set_leader(1);
         assert_eq!(search.next(&health, at(0)), SearchStep::Node(1));
         health.set_leader(2);
-        assert_eq!(
-            search.next(&health, at(0)),
-            SearchStep::Node(0),
-            "no node is asked twice in a round"
-        );
+        let next = search.next(&health, at(0));
+        assert_eq!(next, SearchStep::Node(0), "no node is asked twice in a round");
     }
 
     #[test]
@@ -240,13 +233,10 @@ mod tests {
         let mut health = Health::new(3, 0);
         health.set_leader(2);
         health.record_failure(2, at(0));
-        assert_eq!(
-            round(&mut NodeSearch::new(SearchTarget::Leader, 3), &health, at(1)),
-            [0, 1]
-        );
+        assert_eq!(first_round(Leader, 3, &health, at(1)), [0, 1]);
         health.set_leader(2);
         assert_eq!(
-            NodeSearch::new(SearchTarget::Leader, 3).next(&health, at(1)),
+            NodeSearch::new(Leader, 3).next(&health, at(1)),
             SearchStep::Node(2)
         );
     }
@@ -255,17 +245,11 @@ mod tests {
     fn an_unconfigured_node_is_asked_last_until_it_leads() {
         let mut health = Health::new(2, 1);
         health.add_node();
-        assert_eq!(
-            round(&mut NodeSearch::new(SearchTarget::Leader, 2), &health, at(0)),
-            [1, 0, 2]
-        );
+        assert_eq!(first_round(Leader, 2, &health, at(0)), [1, 0, 2]);
         assert!(!health.was_reached(2));
         health.record_response(2);
         health.set_leader(2);
-        assert_eq!(
-            round(&mut NodeSearch::new(SearchTarget::Leader, 2), &health, at(0)),
-            [2, 0, 1]
-        );
+        assert_eq!(first_round(Leader, 2, &health, at(0)), [2, 0, 1]);
         health.record_failure(2, at(0));
         assert!(health.was_reached(2));
     }
@@ -275,7 +259,7 @@ mod tests {
         let mut health = Health::new(2, 0);
         health.record_failure(0, at(0));
         health.record_failure(1, at(0));
-        let mut search = NodeSearch::new(SearchTarget::Leader, 2);
+        let mut search = NodeSearch::new(Leader, 2);
         let pauses: Vec<_> = (0..6).map(|_| search.next(&health, at(1))).collect();
         let ms = |n| SearchStep::Pause(Duration::from_millis(n));
         assert_eq!(pauses, [ms(20), ms(40), ms(80), ms(160), ms(250), ms(250)]);

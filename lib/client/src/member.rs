@@ -77,12 +77,11 @@ impl Client {
         let nodes = &self.inner.nodes;
         let joining = async {
             let mut cluster = nodes.cluster(at)?;
-            nodes.await_response(RPC_DEADLINE, cluster.join(request)).await
+            nodes.call(RPC_DEADLINE, cluster.join(request)).await
         };
         match joining.await {
-            Ok(response) => response
-                .refused
-                .map_or(Ok(()), |r| Err(Refusal::from_wire(&r).into())),
+            Ok(v1::JoinResponse { refused: None }) => Ok(()),
+            Ok(v1::JoinResponse { refused: Some(r) }) => Err(Refusal::from_wire(&r).into()),
             Err(fault) => Err(ClientError::Unavailable(format!("{endpoint}: {}", fault.0))),
         }
     }
@@ -104,17 +103,11 @@ impl Client {
                 old: old.to_owned(),
                 new: Some(convert::member_to(new)),
             };
-            let response = self
-                .inner
-                .nodes
-                .await_response(STEP_DEADLINE, cluster.replace_member(request))
-                .await?;
-            match response.outcome {
-                Some(Outcome::GoesOn(progress)) => {
-                    Ok(NodeResponse::Done(Replacing::GoesOn(printable(&progress))))
-                }
+            let step = cluster.replace_member(request);
+            match self.inner.nodes.call(STEP_DEADLINE, step).await?.outcome {
+                Some(Outcome::GoesOn(text)) => Ok(NodeResponse::Done(Replacing::GoesOn(printable(&text)))),
                 Some(Outcome::Done(_)) => Ok(NodeResponse::Done(Replacing::Done)),
-                Some(Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+                Some(Outcome::Refused(r)) => Ok(NodeResponse::refused(&r)),
                 None => Err(NodeFault("its answer to ReplaceMember is empty".to_owned())),
             }
         };
@@ -137,17 +130,11 @@ impl Client {
                 cluster_id,
                 change: Some(change.to_wire()),
             };
-            let response = self
-                .inner
-                .nodes
-                .await_response(STEP_DEADLINE, cluster.change_member(request))
-                .await?;
-            match response.outcome {
-                Some(Outcome::GoesOn(progress)) => {
-                    Ok(NodeResponse::Done(Replacing::GoesOn(printable(&progress))))
-                }
+            let step = cluster.change_member(request);
+            match self.inner.nodes.call(STEP_DEADLINE, step).await?.outcome {
+                Some(Outcome::GoesOn(text)) => Ok(NodeResponse::Done(Replacing::GoesOn(printable(&text)))),
                 Some(Outcome::Done(_)) => Ok(NodeResponse::Done(Replacing::Done)),
-                Some(Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+                Some(Outcome::Refused(r)) => Ok(NodeResponse::refused(&r)),
                 None => Err(NodeFault("its answer to ChangeMember is empty".to_owned())),
             }
         };

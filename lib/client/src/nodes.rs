@@ -15,7 +15,6 @@ use redoubt_types::limits::{
     GRPC_STREAM_WINDOW_BYTES, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT,
 };
 use std::error::Error;
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -37,10 +36,8 @@ impl From<Status> for NodeFault {
         let mut text = printable(status.message());
         // tonic often says no more than "transport error"; the cause is at the end of the chain.
         let cause = std::iter::successors(status.source(), |e| (*e).source()).last();
-        if let Some(cause) = cause
-            .map(ToString::to_string)
-            .filter(|cause| !text.contains(cause))
-        {
+        let cause = cause.map(ToString::to_string);
+        if let Some(cause) = cause.filter(|cause| !text.contains(cause)) {
             text = format!("{text}: {cause}");
         }
         if status.code() == Code::PermissionDenied {
@@ -85,10 +82,8 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     /// Creates the set of nodes. It does no I/O before the first request.
-    pub(crate) fn new(env: Env, endpoints: Vec<String>) -> Self {
-        let channels = (0..endpoints.len() + LEARNED_MAX)
-            .map(|_| OnceLock::new())
-            .collect();
+    pub(crate) fn new(env: Env, endpoints: Vec<String>, user_agent: Option<&'static str>) -> Self {
+        let channels = vec![OnceLock::new(); endpoints.len() + LEARNED_MAX];
         // Clients start at different nodes, to spread tails and requests.
         let first = (env.random_nonzero() % endpoints.len().max(1) as u64) as usize;
         let health = Mutex::new(Health::new(endpoints.len(), first));
@@ -98,13 +93,9 @@ impl Nodes {
             learned: [const { OnceLock::new() }; LEARNED_MAX],
             channels,
             health,
-            user_agent: None,
+            user_agent,
             saw_tls_alert: Arc::default(),
         }
-    }
-
-    pub(crate) fn with_user_agent(self, user_agent: Option<&'static str>) -> Self {
-        Nodes { user_agent, ..self }
     }
 
     /// Returns the number of configured nodes.
@@ -175,11 +166,8 @@ impl Nodes {
 
     /// Records a failure, and backs off from the node.
     pub(crate) fn record_failure(&self, node: usize, fault: &NodeFault) {
-        tracing::debug!(
-            node = self.endpoint(node),
-            reason = fault.0,
-            "journal node failed"
-        );
+        let endpoint = self.endpoint(node);
+        tracing::debug!(node = endpoint, reason = fault.0, "journal node failed");
         let now = self.env.now();
         self.health().record_failure(node, now);
     }
@@ -240,7 +228,7 @@ impl Nodes {
     }
 
     /// Awaits the response of one RPC for at most `timeout`.
-    pub(crate) async fn await_response<T>(
+    pub(crate) async fn call<T>(
         &self,
         timeout: Duration,
         rpc: impl Future<Output = Result<Response<T>, Status>>,

@@ -1,4 +1,4 @@
-//! The reasons for a node's refusal, as a type of this crate.
+//! Defines the reasons for a node's refusal, as a type of this crate.
 
 use redoubt_proto::v1;
 use std::fmt;

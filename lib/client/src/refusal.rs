@@ -22,20 +22,18 @@ pub(crate) struct Refusal {
     pub(crate) is_from_catalog: bool,
 }
 
-impl Default for Refusal {
-    fn default() -> Self {
+impl Refusal {
+    pub(crate) fn new(reason: Reason, message: impl Into<String>) -> Self {
         Refusal {
-            reason: Reason::Unspecified,
-            message: String::new(),
+            reason,
+            message: message.into(),
             leader: None,
             position: None,
             retry_after: None,
             is_from_catalog: false,
         }
     }
-}
 
-impl Refusal {
     pub(crate) fn from_wire(r: &v1::Refusal) -> Self {
         Refusal {
             reason: Reason::from_wire(r.reason),
@@ -79,6 +77,12 @@ impl From<Refusal> for ClientError {
             reason: r.reason,
             message: r.message,
         }
+    }
+}
+
+impl From<NodeFault> for ClientError {
+    fn from(fault: NodeFault) -> Self {
+        ClientError::Unavailable(fault.0)
     }
 }
 
@@ -140,12 +144,7 @@ impl NodeFailures {
     /// Records that the node failed, and updates its health in `all`.
     pub(crate) fn record_fault(&mut self, all: &Nodes, node: usize, fault: NodeFault) {
         if let Some(why) = fault.0.strip_prefix(FORBIDDEN) {
-            let refused = Refusal {
-                reason: Reason::Forbidden,
-                message: why.to_owned(),
-                ..Refusal::default()
-            };
-            return self.record_refusal(all, node, refused);
+            return self.record_refusal(all, node, Refusal::new(Reason::Forbidden, why));
         }
         all.record_failure(node, &fault);
         self.set_failure(node, NodeFailure::Silent(fault.0));
@@ -197,7 +196,7 @@ impl NodeFailures {
 
     /// Returns a human-readable summary of each node's response.
     pub(crate) fn summary(&self, all: &Nodes) -> String {
-        let mut text = String::new();
+        let mut parts = Vec::new();
         for (node, failure) in self.nodes.iter().enumerate() {
             let why = match failure {
                 NodeFailure::NotAsked if node >= self.configured => continue,
@@ -205,13 +204,8 @@ impl NodeFailures {
                 NodeFailure::Silent(why) | NodeFailure::Transient(why) => why,
                 NodeFailure::Final(refused) => &refused.message,
             };
-            if !text.is_empty() {
-                text.push_str("; ");
-            }
-            text.push_str(all.endpoint(node));
-            text.push_str(": ");
-            text.push_str(why);
+            parts.push(format!("{}: {why}", all.endpoint(node)));
         }
-        text
+        parts.join("; ")
     }
 }

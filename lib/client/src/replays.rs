@@ -39,11 +39,8 @@ pub fn own_network(env: &Env) -> String {
     let boot = read_small(&**env.files(), Path::new("/proc/sys/kernel/random/boot_id"), 64);
     match (boot, std::fs::read_link("/proc/self/ns/net")) {
         (Ok(boot), Ok(namespace)) => {
-            format!(
-                "{} {}",
-                String::from_utf8_lossy(&boot).trim(),
-                namespace.display()
-            )
+            let boot = String::from_utf8_lossy(&boot);
+            format!("{} {}", boot.trim(), namespace.display())
         }
         _ => String::new(),
     }
@@ -57,9 +54,8 @@ impl Client {
         replicas: &[ReplicaReport],
         differing: &[String],
     ) -> Vec<String> {
-        self.report_replay(replay, replicas, differing, &[])
-            .await
-            .differing
+        let response = self.report_replay(replay, replicas, differing, &[]).await;
+        response.differing
     }
 
     /// Reports to every node the progress of a replay's replicas, the replicas that differ from the journal, and unsafe settings. Ignores
@@ -89,21 +85,17 @@ impl Client {
                 }
                 let sent = async {
                     let mut journal = nodes.journal(node)?;
-                    nodes
-                        .await_response(RPC_DEADLINE, journal.report_replicas(request))
-                        .await
+                    nodes.call(RPC_DEADLINE, journal.report_replicas(request)).await
                 };
-                sent.await
-                    .inspect_err(|fault| nodes.record_failure(node, fault))
-                    .ok()
+                let sent = sent.await;
+                sent.inspect_err(|fault| nodes.record_failure(node, fault)).ok()
             }
         });
         let mut merged = ReplayResponse::default();
         for response in join_all(reports).await.into_iter().flatten() {
             merged.differing.extend(response.differing);
-            merged
-                .upstreams
-                .extend(response.upstreams.into_iter().map(convert::upstream));
+            let upstreams = response.upstreams.into_iter().map(convert::upstream);
+            merged.upstreams.extend(upstreams);
         }
         merged
     }

@@ -1,4 +1,4 @@
-//! The types that describe the journal and its nodes. Callers of this crate see these, never the protobuf types.
+//! Defines the types that describe the journal and its nodes. Callers of this crate see these, never the protobuf types.
 
 use redoubt_types::limits::HEARTBEAT_INTERVAL;
 use redoubt_types::{

@@ -54,12 +54,12 @@ impl Client {
         follow: bool,
         mut on_event: impl FnMut(JournalEvent) -> bool,
     ) -> Result<(), ClientError> {
-        let inner = &self.inner;
-        let mut search = inner.nodes.new_search(SearchTarget::Any);
+        let (inner, nodes) = (&self.inner, &self.inner.nodes);
+        let mut search = nodes.new_search(SearchTarget::Any);
         let mut why = "no node was asked".to_owned();
         let (mut after, mut refusal) = (after, None);
         loop {
-            let node = match inner.nodes.next_step(&mut search) {
+            let node = match nodes.next_step(&mut search) {
                 SearchStep::Node(node) => node,
                 SearchStep::Pause(_) => return Err(refusal.unwrap_or(ClientError::Unavailable(why))),
             };
@@ -70,17 +70,14 @@ impl Client {
                 follow,
             };
             let opened = async {
-                let mut journal = inner.nodes.journal(node)?;
-                inner
-                    .nodes
-                    .await_response(RPC_DEADLINE, journal.watch_events(request))
-                    .await
+                let mut journal = nodes.journal(node)?;
+                nodes.call(RPC_DEADLINE, journal.watch_events(request)).await
             };
             let mut events: Streaming<_> = match opened.await {
                 Ok(events) => events,
                 Err(fault) => {
-                    why = format!("{}: {}", inner.nodes.endpoint(node), fault.0);
-                    inner.nodes.record_failure(node, &fault);
+                    why = format!("{}: {}", nodes.endpoint(node), fault.0);
+                    nodes.record_failure(node, &fault);
                     continue;
                 }
             };
@@ -89,7 +86,7 @@ impl Client {
                 let message = events.message().await.map_err(|status| NodeFault::from(status).0);
                 match message.map(|message| message.map(|m| m.event)) {
                     Ok(None) => {
-                        inner.nodes.health().record_response(node);
+                        nodes.health().record_response(node);
                         return Ok(());
                     }
                     Ok(Some(Some(Event::Happened(event)))) => {
@@ -172,11 +169,8 @@ impl WriterWatch {
                 Ok(Err(status)) => NodeFault::from(status).0,
                 Err(elapsed) => elapsed.to_string(),
             };
-            tracing::debug!(
-                node = self.client.inner.nodes.endpoint(node),
-                why,
-                "the writer is watched elsewhere"
-            );
+            let endpoint = self.client.inner.nodes.endpoint(node);
+            tracing::debug!(node = endpoint, why, "the writer is watched elsewhere");
             self.health.record_failure(node, self.client.inner.env.now());
             self.stream = None;
         }
@@ -206,11 +200,8 @@ impl WriterWatch {
         let Ok(mut journal) = inner.nodes.journal(node) else {
             return;
         };
-        match inner
-            .env
-            .timeout(RPC_DEADLINE, journal.watch_writer(request))
-            .await
-        {
+        let opening = journal.watch_writer(request);
+        match inner.env.timeout(RPC_DEADLINE, opening).await {
             Ok(Ok(stream)) => {
                 self.stream = Some((node, stream.into_inner()));
                 self.is_polling = false;

@@ -1,4 +1,4 @@
-//! The writer's requests to the leader: acquire, renew, release, and the two records of a promotion.
+//! Sends the writer's requests to the leader: acquire, renew, release, and the two records of a promotion.
 //!
 //! Every operation looks for the leader, and retries until it gets a response or its deadline passes. All are safe to repeat. Renewing,
 //! releasing and recording are idempotent. A second acquisition by the same holder grants a newer epoch, and the caller sees only that
@@ -12,10 +12,9 @@ use crate::nodes::NodeFault;
 use crate::reason::Reason;
 use crate::refusal::{NodeFailures, Refusal};
 use crate::types::{Grant, Renewed, Session};
-use redoubt_proto::v1::{self, acquire_writer_response};
+use redoubt_proto::v1::{self, acquire_writer_response::Outcome};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId, LineageStep, WallTime};
-use std::future::Future;
 use std::time::Duration;
 use tonic::{Response, Status};
 
@@ -46,7 +45,7 @@ impl Client {
         lease: Duration,
         deadline: Duration,
     ) -> Result<Grant, WriterError> {
-        let send_request = |node, cluster_id, timeout| async move {
+        let send = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::AcquireWriterRequest {
                 cluster_id,
@@ -59,22 +58,14 @@ impl Client {
             };
             // Read the clock before sending. Counting the lease from too early a time only makes it shorter, which is safe.
             let sent_at = self.inner.env.now();
-            let response = self
-                .inner
-                .nodes
-                .await_response(timeout, journal.acquire_writer(request))
-                .await?;
-            match response.outcome {
-                Some(acquire_writer_response::Outcome::Grant(g)) => {
-                    Ok(NodeResponse::Done(convert::grant(&g, sent_at)?))
-                }
-                Some(acquire_writer_response::Outcome::Refused(r)) => {
-                    Ok(NodeResponse::Refused(Refusal::from_wire(&r)))
-                }
+            let rpc = journal.acquire_writer(request);
+            match self.inner.nodes.call(timeout, rpc).await?.outcome {
+                Some(Outcome::Grant(g)) => Ok(NodeResponse::Done(convert::grant(&g, sent_at)?)),
+                Some(Outcome::Refused(r)) => Ok(NodeResponse::refused(&r)),
                 None => Err(NodeFault("its answer to AcquireWriter is empty".to_owned())),
             }
         };
-        self.call_leader(deadline, send_request).await
+        self.call_leader(deadline, send).await
     }
 
     /// Extends the lease of `epoch`. Only a successful attempt extends it, counted from when that attempt was sent.
@@ -127,7 +118,7 @@ impl Client {
         only_confirm: bool,
         (node_timeout, deadline): (Duration, Duration),
     ) -> Result<Renewed, WriterError> {
-        let send_request = |node, cluster_id, timeout| async move {
+        let send = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::RenewWriterRequest {
                 cluster_id,
@@ -140,9 +131,7 @@ impl Client {
             self.await_outcome(timeout, journal.renew_writer(request), |r| r.refused)
                 .await
         };
-        let sent_at = self
-            .call_leader_within(node_timeout, deadline, send_request)
-            .await?;
+        let sent_at = self.call_leader_within(node_timeout, deadline, send).await?;
         Ok(Renewed { sent_at })
     }
 
@@ -170,7 +159,7 @@ impl Client {
         ended: Option<WallTime>,
         deadline: Duration,
     ) -> Result<(), WriterError> {
-        let send_request = |node, cluster_id, timeout| async move {
+        let send = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::ReleaseWriterRequest {
                 cluster_id,
@@ -182,7 +171,7 @@ impl Client {
             self.await_outcome(timeout, journal.release_writer(request), |r| r.refused)
                 .await
         };
-        self.call_leader(deadline, send_request).await.map(drop)
+        self.call_leader(deadline, send).await.map(drop)
     }
 
     /// Records which server process an epoch is about to promote, and at which offset.
@@ -190,7 +179,7 @@ impl Client {
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn record_session(&self, session: &Session, deadline: Duration) -> Result<(), WriterError> {
-        let send_request = |node, cluster_id, timeout| async move {
+        let send = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::RecordSessionRequest {
                 cluster_id,
@@ -200,7 +189,7 @@ impl Client {
             self.await_outcome(timeout, journal.record_session(request), |r| r.refused)
                 .await
         };
-        self.call_leader(deadline, send_request).await.map(drop)
+        self.call_leader(deadline, send).await.map(drop)
     }
 
     /// Records the new replid of the promoted server.
@@ -208,7 +197,7 @@ impl Client {
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn record_lineage(&self, step: &LineageStep, deadline: Duration) -> Result<(), WriterError> {
-        let send_request = |node, cluster_id, timeout| async move {
+        let send = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::RecordLineageRequest {
                 cluster_id,
@@ -218,7 +207,7 @@ impl Client {
             self.await_outcome(timeout, journal.record_lineage(request), |r| r.refused)
                 .await
         };
-        self.call_leader(deadline, send_request).await.map(drop)
+        self.call_leader(deadline, send).await.map(drop)
     }
 
     /// Awaits a response that is only a success or a refusal. On success, returns when the request was sent.
@@ -230,10 +219,10 @@ impl Client {
     ) -> Result<NodeResponse<BootTime>, NodeFault> {
         // `rpc` is a lazy future that has sent nothing yet, so this time lies before the sending.
         let sent_at = self.inner.env.now();
-        let response = self.inner.nodes.await_response(timeout, rpc).await?;
+        let response = self.inner.nodes.call(timeout, rpc).await?;
         Ok(match refused(response) {
             None => NodeResponse::Done(sent_at),
-            Some(r) => NodeResponse::Refused(Refusal::from_wire(&r)),
+            Some(r) => NodeResponse::refused(&r),
         })
     }
 
@@ -241,13 +230,12 @@ impl Client {
     pub(crate) async fn call_leader<T, F>(
         &self,
         deadline: Duration,
-        send_request: impl Fn(usize, String, Duration) -> F,
+        send: impl Fn(usize, String, Duration) -> F,
     ) -> Result<T, WriterError>
     where
         F: Future<Output = Result<NodeResponse<T>, NodeFault>> + Send,
     {
-        self.call_leader_within(RPC_DEADLINE, deadline, send_request)
-            .await
+        self.call_leader_within(RPC_DEADLINE, deadline, send).await
     }
 
     /// Like `call_leader`, but tries the next node when a node has not responded within `node_timeout`.
@@ -255,7 +243,7 @@ impl Client {
         &self,
         node_timeout: Duration,
         deadline: Duration,
-        send_request: impl Fn(usize, String, Duration) -> F,
+        send: impl Fn(usize, String, Duration) -> F,
     ) -> Result<T, WriterError>
     where
         F: Future<Output = Result<NodeResponse<T>, NodeFault>> + Send,
@@ -270,7 +258,7 @@ impl Client {
                 if let NodeResponse::Refused(refused) = self.ensure_cluster_known(node, timeout).await? {
                     return Ok(NodeResponse::Refused(refused));
                 }
-                send_request(node, self.inner.cluster_id(), timeout).await
+                send(node, self.inner.cluster_id(), timeout).await
             };
             match attempt.await {
                 Ok(NodeResponse::Done(done)) => {
@@ -278,9 +266,7 @@ impl Client {
                     return Ok(done);
                 }
                 Ok(NodeResponse::Refused(refused)) => failures.record_refusal(nodes, node, refused),
-                Err(fault) => {
-                    failures.record_fault(nodes, node, fault);
-                }
+                Err(fault) => failures.record_fault(nodes, node, fault),
             }
             if let Some(refused) = failures.permanent_refusal() {
                 return Err(refused.into());
@@ -302,11 +288,8 @@ impl Client {
             NodeResponse::Done(found) if found.confirmed => NodeResponse::Done(()),
             NodeResponse::Done(found) => {
                 self.record_leader(node, &found);
-                NodeResponse::Refused(Refusal {
-                    reason: Reason::NotReady,
-                    message: "its answer is not confirmed by a quorum".to_owned(),
-                    ..Refusal::default()
-                })
+                let why = "its answer is not confirmed by a quorum";
+                NodeResponse::Refused(Refusal::new(Reason::NotReady, why))
             }
             NodeResponse::Refused(refused) => NodeResponse::Refused(refused),
         })

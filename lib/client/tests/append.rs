@@ -3,10 +3,10 @@
 use crate::fake;
 use crate::fake::{FakeCluster, start};
 use bytes::Bytes;
-use redoubt_client::{AppendError, Appended, Appender, Reason};
+use redoubt_client::{AppendError, Appended, Appender, Reason, TailError};
 use redoubt_proto::v1;
-use redoubt_types::WallTime;
 use redoubt_types::limits::{APPEND_SILENCE_MAX, APPEND_WINDOW_ENTRIES};
+use redoubt_types::{ClusterId, JournalName, Offset, WallTime};
 use std::time::Duration;
 
 fn payload(n: usize) -> Bytes {
@@ -32,6 +32,16 @@ async fn run(appender: &mut Appender, from: usize, to: usize) -> Vec<Appended> {
     responses
 }
 
+/// Whether `appender` returns nothing within `ms` milliseconds.
+async fn is_silent_for(appender: &mut Appender, ms: u64) -> bool {
+    let wait = Duration::from_millis(ms);
+    tokio::time::timeout(wait, appender.next()).await.is_err()
+}
+
+fn is_refused(response: &Result<Appended, AppendError>, expected: Reason) -> bool {
+    matches!(response, Err(AppendError::Refused { reason, .. }) if *reason == expected)
+}
+
 fn expected_bytes(to: usize) -> Vec<u8> {
     (0..to).flat_map(|n| payload(n).to_vec()).collect()
 }
@@ -42,17 +52,11 @@ async fn appends_are_answered_in_order() {
     let mut appender = fake.client().appender(start());
     let responses = run(&mut appender, 0, 500).await;
     assert!(responses.iter().all(|a| !a.duplicate && a.tail == a.end));
-    assert!(
-        responses
-            .windows(2)
-            .all(|w| w[0].end < w[1].end && w[0].sent_at <= w[1].sent_at)
-    );
+    assert!(responses.is_sorted_by(|a, b| a.end < b.end && a.sent_at <= b.sent_at));
     assert_eq!(fake.shared().bytes, expected_bytes(500));
-    assert_eq!(
-        fake.calls("append").len(),
-        if fake.calls("append")[0] == 0 { 1 } else { 2 },
-        "one stream, after a hint"
-    );
+    let calls = fake.calls("append");
+    let expected = if calls[0] == 0 { 1 } else { 2 };
+    assert_eq!(calls.len(), expected, "one stream, after a hint");
 }
 
 #[tokio::test]
@@ -130,12 +134,7 @@ async fn the_appender_finds_the_leader_without_hints_and_waits_until_it_is_ready
     fake.nodes[2].faults().refuse = Some(v1::Reason::NotReady);
     let mut appender = fake.client().appender(start());
     push(&mut appender, 0);
-    assert!(
-        fake.env
-            .timeout(Duration::from_millis(400), appender.next())
-            .await
-            .is_err()
-    );
+    assert!(is_silent_for(&mut appender, 400).await);
     fake.nodes[2].faults().refuse = None;
     assert!(!appender.next().await.unwrap().duplicate);
     assert_eq!(fake.shared().bytes, expected_bytes(1));
@@ -149,14 +148,8 @@ async fn a_silent_leader_is_left() {
     push(&mut appender, 0);
     fake.env.sleep(Duration::from_millis(300)).await;
     fake.change(|s| s.leader = Some(1));
-    let within = APPEND_SILENCE_MAX * 2;
-    let response = fake
-        .env
-        .timeout(within, appender.next())
-        .await
-        .expect("in time")
-        .unwrap();
-    assert!(!response.duplicate);
+    let response = fake.env.timeout(APPEND_SILENCE_MAX * 2, appender.next()).await;
+    assert!(!response.expect("in time").unwrap().duplicate);
     assert_eq!(fake.shared().bytes, expected_bytes(1));
 }
 
@@ -204,25 +197,12 @@ async fn h02_bytes_that_can_never_be_admitted_are_refused_once_a_quorum_says_so(
     for node in &fake.nodes {
         node.faults().unconfirmed = true;
     }
-    let soon = Duration::from_millis(700);
-    assert!(
-        fake.env.timeout(soon, appender.next()).await.is_err(),
-        "no quorum has said so"
-    );
+    assert!(is_silent_for(&mut appender, 700).await, "no quorum has said so");
     for node in &fake.nodes {
         node.faults().unconfirmed = false;
     }
     let refused = appender.next().await;
-    assert!(
-        matches!(
-            &refused,
-            Err(AppendError::Refused {
-                reason: Reason::Mismatch,
-                ..
-            })
-        ),
-        "{refused:?}"
-    );
+    assert!(is_refused(&refused, Reason::Mismatch), "{refused:?}");
     assert_eq!(appender.committed(), fake::offset(0));
 }
 
@@ -235,21 +215,12 @@ async fn a_stream_goes_on_after_an_outage_of_all_nodes() {
         node.kill().await;
     }
     push(&mut appender, 3);
-    assert!(
-        fake.env
-            .timeout(Duration::from_secs(1), appender.next())
-            .await
-            .is_err()
-    );
+    assert!(is_silent_for(&mut appender, 1000).await);
     for n in 0..3 {
         fake.start(n).await;
     }
-    let back = fake
-        .env
-        .timeout(Duration::from_secs(3), appender.next())
-        .await
-        .expect("masks end soon");
-    assert!(!back.unwrap().duplicate);
+    let back = fake.env.timeout(Duration::from_secs(3), appender.next()).await;
+    assert!(!back.expect("masks end soon").unwrap().duplicate);
     assert_eq!(fake.shared().bytes, expected_bytes(4));
 }
 
@@ -257,7 +228,7 @@ async fn a_stream_goes_on_after_an_outage_of_all_nodes() {
 async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
     let mut fake = FakeCluster::cluster(3).await;
     fake.change(|s| s.leader = Some(1));
-    let name = redoubt_types::JournalName::parse("orders").unwrap();
+    let name = JournalName::parse("orders").unwrap();
     let client = fake.client().of_journal(&name);
     let mut appender = client.appender(start());
     run(&mut appender, 0, 5).await;
@@ -268,11 +239,7 @@ async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
     assert_eq!(fake.shared().bytes, expected_bytes(10));
     // Each tail begins at a different node.
     for _ in 0..3 {
-        client
-            .tail(redoubt_types::Offset::ZERO, false)
-            .next()
-            .await
-            .unwrap();
+        client.tail(Offset::ZERO, false).next().await.unwrap();
     }
     // These nodes have no Catalog service, like those of an older version.
     let listed = client.journals(Duration::ZERO).await.unwrap().journals;
@@ -285,16 +252,7 @@ async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
     fake.nodes[0].kill().await;
     push(&mut appender, 10);
     let ended = appender.next().await;
-    assert!(
-        matches!(
-            ended,
-            Err(AppendError::Refused {
-                reason: Reason::UnknownJournal,
-                ..
-            })
-        ),
-        "{ended:?}"
-    );
+    assert!(is_refused(&ended, Reason::UnknownJournal), "{ended:?}");
 }
 
 #[tokio::test]
@@ -305,26 +263,15 @@ async fn h26_a_recreated_journal_ends_old_streams_while_a_node_is_down() {
     run(&mut appender, 0, 5).await;
     fake.nodes[0].kill().await;
     for node in &fake.nodes {
-        node.faults().foreign = Some(redoubt_types::ClusterId::new([0xee; 16]));
+        node.faults().foreign = Some(ClusterId::new([0xee; 16]));
     }
     push(&mut appender, 5);
-    let mut tail = client.tail(redoubt_types::Offset::ZERO, true);
+    let mut tail = client.tail(Offset::ZERO, true);
     let both = async { (appender.next().await, tail.next().await) };
-    let ended = fake.env.timeout(Duration::from_secs(20), both).await;
+    let (appended, tailed) = fake.env.timeout(Duration::from_secs(20), both).await.unwrap();
+    assert!(is_refused(&appended, Reason::WrongCluster), "{appended:?}");
     assert!(
-        matches!(
-            ended,
-            Ok((
-                Err(AppendError::Refused {
-                    reason: Reason::WrongCluster,
-                    ..
-                }),
-                Err(redoubt_client::TailError::Refused {
-                    reason: Reason::WrongCluster,
-                    ..
-                })
-            ))
-        ),
-        "{ended:?}"
+        matches!(tailed, Err(TailError::Refused { reason, .. }) if reason == Reason::WrongCluster),
+        "{tailed:?}"
     );
 }

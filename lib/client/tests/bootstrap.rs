@@ -13,10 +13,8 @@ async fn h06_all_nodes_persist_the_identical_membership_and_a_second_call_change
     let seeds = Vec::from_iter(fake.nodes.iter().map(|n| n.disk().seed.clone().unwrap()));
     assert!(seeds.iter().all(|s| *s == seeds[0]));
     assert_eq!(seeds[0].cluster_id, cluster.to_string());
-    assert_eq!(
-        seeds[0].members.iter().map(|m| m.node_id).collect::<Vec<_>>(),
-        [98, 99, 100]
-    );
+    let ids: Vec<_> = seeds[0].members.iter().map(|m| m.node_id).collect();
+    assert_eq!(ids, [98, 99, 100]);
     assert_eq!(fake.client().bootstrap(DEADLINE).await.unwrap(), cluster);
     assert_eq!(fake.nodes[1].disk().seed.as_ref(), Some(&seeds[0]));
 }
@@ -41,11 +39,8 @@ async fn h06_a_bootstrap_cut_midway_is_completed_by_the_next() {
     for node in &fake.nodes[..2] {
         node.disk().seed = None;
     }
-    assert_eq!(
-        fake.client().bootstrap(DEADLINE).await.unwrap(),
-        first,
-        "never a second cluster"
-    );
+    let second = fake.client().bootstrap(DEADLINE).await.unwrap();
+    assert_eq!(second, first, "never a second cluster");
     let seeds = Vec::from_iter(fake.nodes.iter().map(|n| n.disk().seed.clone().unwrap()));
     assert!(seeds.iter().all(|s| *s == seeds[0]));
 }
@@ -60,15 +55,11 @@ async fn h06_a_wiped_node_is_refused() {
         disk.node_id = 4711;
     }
     let refused = fake.client().bootstrap(DEADLINE).await;
-    match refused {
-        Err(ClientError::Refused {
-            reason: Reason::NotBootstrapped,
-            message,
-        }) => {
-            assert!(message.contains("`n1`"), "{message}");
-        }
-        other => panic!("{other:?}"),
-    }
+    let Err(ClientError::Refused { reason, message }) = refused else {
+        panic!("{refused:?}")
+    };
+    assert_eq!(reason, Reason::NotBootstrapped);
+    assert!(message.contains("`n1`"), "{message}");
     assert!(fake.nodes[1].disk().seed.is_none());
 }
 

@@ -27,12 +27,8 @@ async fn a_description_comes_from_a_node_that_has_a_quorum() {
     assert!(found.confirmed);
     assert_eq!((found.node_name.as_str(), found.cluster), ("n2", CLUSTER));
     assert_eq!(found.position.tail, Offset::new(3));
-    let unconfirmed = fake
-        .client()
-        .describe_node(&fake.nodes[0].address, true)
-        .await
-        .unwrap();
-    assert!(!unconfirmed.confirmed);
+    let found = fake.client().describe_node(&fake.nodes[0].address, true).await;
+    assert!(!found.unwrap().confirmed);
 }
 
 #[tokio::test]
@@ -69,14 +65,10 @@ async fn a_network_that_swallows_everything_does_not_hang_a_call() {
     };
     let client = Client::new(env.clone(), config);
     let began = env.now();
-    assert!(matches!(
-        client.describe(SHORT_DEADLINE).await,
-        Err(ClientError::Unavailable(_))
-    ));
-    assert!(matches!(
-        client.renew(Epoch::FIRST, holder(1), SHORT_DEADLINE).await,
-        Err(WriterError::Unavailable(_))
-    ));
+    let described = client.describe(SHORT_DEADLINE).await;
+    assert!(matches!(described, Err(ClientError::Unavailable(_))));
+    let renewed = client.renew(Epoch::FIRST, holder(1), SHORT_DEADLINE).await;
+    assert!(matches!(renewed, Err(WriterError::Unavailable(_))));
     let took = env.now().since(began);
     assert!(took < SHORT_DEADLINE * 4, "{took:?}");
 }
@@ -145,16 +137,11 @@ async fn permanent_refusals_are_returned_at_once() {
         from: Offset::new(9),
         epoch: Epoch::new(1),
     };
-    match client.record_lineage(&step, DEADLINE).await {
-        Err(WriterError::Refused {
-            reason: Reason::Lineage,
-            position: Some(p),
-            ..
-        }) => {
-            assert_eq!(p.tail, Offset::ZERO);
-        }
-        other => panic!("{other:?}"),
-    }
+    let refused = client.record_lineage(&step, DEADLINE).await;
+    let Err(WriterError::Refused { reason, position, .. }) = refused else {
+        panic!("{refused:?}")
+    };
+    assert_eq!((reason, position.unwrap().tail), (Reason::Lineage, Offset::ZERO));
 }
 
 #[tokio::test]
@@ -175,13 +162,7 @@ async fn foreign_nodes_are_skipped_unless_all_nodes_are_foreign() {
     }
     let wrong = client.describe(DEADLINE).await;
     assert!(
-        matches!(
-            wrong,
-            Err(ClientError::Refused {
-                reason: Reason::WrongCluster,
-                ..
-            })
-        ),
+        matches!(wrong, Err(ClientError::Refused { reason, .. }) if reason == Reason::WrongCluster),
         "{wrong:?}"
     );
 }
@@ -258,10 +239,8 @@ async fn h26_a_leader_hint_binds_a_client_only_to_the_cluster_of_a_configured_no
         };
         Client::new(fake.env.clone(), config)
     };
-    assert_eq!(
-        client_of_first_node().describe(DEADLINE).await.unwrap().node_name,
-        "n1"
-    );
+    let found = client_of_first_node().describe(DEADLINE).await.unwrap();
+    assert_eq!(found.node_name, "n1");
     // The address of this node's former leader now belongs to another cluster.
     fake.nodes[0].faults().foreign = Some(ClusterId::new([0xee; 16]));
     let acquired = client_of_first_node()

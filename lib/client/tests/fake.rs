@@ -1,11 +1,6 @@
 //! A fake journal for the client's tests. The nodes speak real gRPC, share one state behind a mutex, and fail on demand.
 //!
 //! Each node has its own thread and runtime, so killing it closes every connection, like the death of a process.
-#![allow(dead_code, reason = "each test file uses its own part of it")]
-#![allow(
-    clippy::unwrap_used,
-    reason = "test code; clippy knows only the tests themselves for such"
-)]
 
 mod cluster;
 mod service;
@@ -21,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use tonic::transport::server::TcpIncoming;
 
 /// The journal that all nodes share.
+#[derive(Default)]
 pub(crate) struct SharedJournal {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) leader: Option<usize>,
@@ -156,7 +152,6 @@ pub(crate) struct Disk {
 
 /// One fake node.
 pub(crate) struct Node {
-    pub(crate) index: usize,
     pub(crate) address: String,
     pub(crate) faults: Arc<Mutex<Faults>>,
     pub(crate) disk: Arc<Mutex<Disk>>,
@@ -205,21 +200,14 @@ impl FakeCluster {
             .with_env_filter("redoubt_client=debug")
             .try_init();
         let shared = SharedJournal {
-            cluster: None,
             leader: Some(0),
-            epoch: 0,
-            holder: 0,
-            entries: Vec::new(),
-            bytes: Vec::new(),
             lineage: vec![v1::LineageStep {
                 replid: replid(0).to_string(),
                 from: 0,
                 epoch: 0,
             }],
             boundaries: vec![(0, 0)],
-            addresses: Vec::new(),
-            calls: Vec::new(),
-            reports: Vec::new(),
+            ..SharedJournal::default()
         };
         let mut fake = FakeCluster {
             env: Env::real(),
@@ -234,7 +222,6 @@ impl FakeCluster {
                 seed: None,
             };
             fake.nodes.push(Node {
-                index,
                 address: redoubt_env::ports::free_address(),
                 faults: Arc::default(),
                 disk: Arc::new(Mutex::new(disk)),
@@ -251,11 +238,8 @@ impl FakeCluster {
     /// Starts a cluster. Node 0 leads, and epoch 1 is granted.
     pub(crate) async fn cluster(count: usize) -> Self {
         let fake = FakeCluster::empty(count).await;
-        {
-            let mut shared = fake.shared();
-            shared.cluster = Some(CLUSTER);
-            shared.epoch = 1;
-        }
+        fake.shared().cluster = Some(CLUSTER);
+        fake.shared().epoch = 1;
         fake
     }
 
@@ -323,8 +307,8 @@ impl FakeCluster {
 
     /// Returns the nodes that got calls of this kind, in order.
     pub(crate) fn calls(&self, kind: &str) -> Vec<usize> {
-        self.shared()
-            .calls
+        let calls = &self.shared().calls;
+        calls
             .iter()
             .filter(|(_, c)| *c == kind)
             .map(|(n, _)| *n)

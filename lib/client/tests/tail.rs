@@ -29,6 +29,12 @@ async fn read(tailer: &mut Tailer, from: usize, until: usize) -> Vec<u8> {
     bytes
 }
 
+/// Checks that `tailer` returns the first `count` entries.
+async fn assert_reads(tailer: &mut Tailer, count: usize) {
+    let expected = expected_bytes(count);
+    assert_eq!(read(tailer, 0, expected.len()).await, expected);
+}
+
 async fn failure(tailer: &mut Tailer) -> TailError {
     let failed = async {
         loop {
@@ -37,10 +43,8 @@ async fn failure(tailer: &mut Tailer) -> TailError {
             }
         }
     };
-    let error = redoubt_env::Env::real()
-        .timeout(Duration::from_secs(10), failed)
-        .await
-        .expect("a failure");
+    let error = tokio::time::timeout(Duration::from_secs(10), failed).await;
+    let error = error.expect("a failure");
     assert_eq!(tailer.next().await, Err(error.clone()), "it is final");
     error
 }
@@ -63,14 +67,8 @@ async fn a_tail_begins_inside_an_entry_and_follows() {
     assert_eq!(tailer.lineage().unwrap().last().replid, replid(0));
     read(&mut tailer, 8, expected_bytes(10).len()).await;
     let end = expected_bytes(10).len();
-    let whole = Chain::EMPTY.extend(&expected_bytes(10));
-    assert_eq!(
-        tailer.next().await,
-        Ok(TailEvent::Mark {
-            tail: offset(end),
-            chain: whole
-        })
-    );
+    let (tail, chain) = (offset(end), Chain::EMPTY.extend(&expected_bytes(10)));
+    assert_eq!(tailer.next().await, Ok(TailEvent::Mark { tail, chain }));
     fake.change(|s| s.write(b"entry 10;"));
     assert_eq!(read(&mut tailer, end, end + 9).await, b"entry 10;");
 }
@@ -103,8 +101,7 @@ async fn h07_a_rotten_record_is_read_from_another_node() {
     fake.nodes[2].faults().rot_at = Some(300);
     fake.nodes[2].faults().damaged_at = Some(350);
     let mut tailer = tail(&fake.client(), 0);
-    let bytes = read(&mut tailer, 0, expected_bytes(50).len()).await;
-    assert_eq!(bytes, expected_bytes(50));
+    assert_reads(&mut tailer, 50).await;
     assert!(fake.calls("tail").len() > 1, "it went on elsewhere");
 }
 
@@ -114,11 +111,8 @@ async fn h07_an_entry_that_is_corrupt_on_all_nodes_is_never_delivered() {
     fake.nodes[0].faults().rot_at = Some(100);
     fake.nodes[1].faults().damaged_at = Some(100);
     fake.nodes[2].faults().rot_at = Some(100);
-    let mut tailer = tail(&fake.client(), 0);
-    assert!(matches!(
-        failure(&mut tailer).await,
-        TailError::DamagedEverywhere(_)
-    ));
+    let error = failure(&mut tail(&fake.client(), 0)).await;
+    assert!(matches!(error, TailError::DamagedEverywhere(_)));
 }
 
 #[tokio::test]
@@ -160,13 +154,9 @@ async fn a_silent_node_is_left() {
         node.faults().mute_tail_after = Some(12);
     }
     let mut tailer = tail(&fake.client(), 0);
-    let whole = read(&mut tailer, 0, expected_bytes(20).len());
-    let bytes = fake
-        .env
-        .timeout(TAIL_SILENCE_MAX * 3, whole)
-        .await
-        .expect("in time");
-    assert_eq!(bytes, expected_bytes(20));
+    let whole = assert_reads(&mut tailer, 20);
+    let timeout = TAIL_SILENCE_MAX * 3;
+    fake.env.timeout(timeout, whole).await.expect("in time");
 }
 
 #[tokio::test]
@@ -176,12 +166,9 @@ async fn a_tail_leaves_a_node_that_is_unaware_of_being_cut_off() {
     fake.nodes[0].faults().cut_off_at = Some(80);
     fake.nodes[1].faults().cut_off_at = Some(80);
     let mut tailer = tail(&fake.client(), 0);
-    let whole = read(&mut tailer, 0, expected_bytes(20).len());
+    let whole = assert_reads(&mut tailer, 20);
     let timeout = (TAIL_STALL_CHECK_AFTER + TAIL_SILENCE_MAX) * 3;
-    assert_eq!(
-        fake.env.timeout(timeout, whole).await.expect("in time"),
-        expected_bytes(20)
-    );
+    fake.env.timeout(timeout, whole).await.expect("in time");
 }
 
 #[tokio::test]
@@ -238,10 +225,7 @@ async fn h15_each_lineage_step_is_delivered_once_across_nodes() {
             });
         }
     }
-    assert_eq!(
-        events,
-        ["efgh", "2 at 8", "3 at 8", "ijkl", "4 at 12", "mnop"][..].to_vec()
-    );
+    assert_eq!(events, ["efgh", "2 at 8", "3 at 8", "ijkl", "4 at 12", "mnop"]);
 }
 
 #[tokio::test]
@@ -266,20 +250,13 @@ async fn bytes_trimmed_on_some_nodes_are_read_from_another_node() {
         fake.nodes[trimmed].faults().beginning = end as u64;
     }
     for _ in 0..5 {
-        assert_eq!(
-            read(&mut tail(&fake.client(), 0), 0, end).await,
-            expected_bytes(2)
-        );
+        assert_reads(&mut tail(&fake.client(), 0), 2).await;
     }
     // The tail does not wait for a minority that is down.
     fake.nodes[2].kill().await;
     let error = failure(&mut tail(&fake.client(), 0)).await;
-    assert_eq!(
-        error,
-        TailError::BeforeBeginning {
-            beginning: offset(end)
-        }
-    );
+    let beginning = offset(end);
+    assert_eq!(error, TailError::BeforeBeginning { beginning });
 }
 
 #[tokio::test]
@@ -300,11 +277,7 @@ async fn a_tail_at_the_leader_asks_no_follower() {
     let client = fake.client();
     client.describe(Duration::from_secs(10)).await.unwrap();
     for _ in 0..3 {
-        let mut tailer = client.tail_at_leader(offset(0));
-        assert_eq!(
-            read(&mut tailer, 0, expected_bytes(10).len()).await,
-            expected_bytes(10)
-        );
+        assert_reads(&mut client.tail_at_leader(offset(0)), 10).await;
     }
     assert_eq!(fake.calls("tail"), [2, 2, 2]);
 }

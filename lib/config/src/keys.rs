@@ -91,14 +91,11 @@ impl Program {
 
     /// Returns the default name of a key's environment variable.
     fn variable(self, key: &str) -> String {
-        let program_prefix = if is_shared(key) {
-            String::new()
-        } else {
-            format!("{}-", self.table())
+        let name = match is_shared(key) {
+            true => format!("redoubt-{key}"),
+            false => format!("redoubt-{}-{key}", self.table()),
         };
-        format!("redoubt-{program_prefix}{key}")
-            .to_ascii_uppercase()
-            .replace('-', "_")
+        name.to_ascii_uppercase().replace('-', "_")
     }
 }
 
@@ -145,17 +142,9 @@ pub(crate) fn is_named(arg: &Arg, key: &str) -> bool {
 
 /// Treats empty variables as unset. Containers often have such variables.
 pub(crate) fn without_empty_variables(command: Command) -> Command {
-    let is_empty = |arg: &Arg| {
-        arg.get_env()
-            .and_then(std::env::var_os)
-            .is_some_and(|value| value.is_empty())
-    };
-    let command = command.mut_args(|arg| {
-        if is_empty(&arg) {
-            arg.env(Resettable::Reset)
-        } else {
-            arg
-        }
+    let command = command.mut_args(|arg| match arg.get_env().and_then(std::env::var_os) {
+        Some(value) if value.is_empty() => arg.env(Resettable::Reset),
+        _ => arg,
     });
     command.mut_subcommands(without_empty_variables)
 }
@@ -215,11 +204,7 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
 /// Reports an entry whose table has already set the same flag under another name.
 fn check_duplicate(file: &File, entry: &Entry, arg: &Arg) -> Option<String> {
     let is_same = |other: &&Entry| other.table == entry.table && is_named(arg, &other.key);
-    let first = file
-        .entries
-        .iter()
-        .find(is_same)
-        .filter(|first| *first != entry)?;
+    let first = file.entries.iter().find(is_same).filter(|e| *e != entry)?;
     Some(format!(
         "{:?} in line {} is another name for {:?} in line {}: keep one of them",
         entry.key, entry.line, first.key, first.line
@@ -242,8 +227,8 @@ fn unknown_table(table: &str, line: usize) -> String {
     match suggestion {
         Some(suggestion) => format!("{message}: did you mean [{suggestion}]?"),
         None => {
-            let key_flags = Program::ALL.map(|p| format!("[{}]", p.table()));
-            format!("{message}: there are {}", key_flags.join(", "))
+            let tables = Program::ALL.map(|p| format!("[{}]", p.table()));
+            format!("{message}: there are {}", tables.join(", "))
         }
     }
 }
@@ -260,9 +245,7 @@ fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
 
 /// Returns the reason that a key's value is invalid, if it is.
 fn check_entry(entry: &Entry, arg: &Arg) -> Option<String> {
-    let Entry {
-        key, line, values, ..
-    } = entry;
+    let (key, line, values) = (&entry.key, entry.line, &entry.values);
     let takes_one_value = !matches!(arg.get_action(), ArgAction::Append);
     if takes_one_value && values.len() > 1 {
         return Some(format!("{key:?} in line {line} takes one value, and no list"));
@@ -282,22 +265,17 @@ fn check_entry(entry: &Entry, arg: &Arg) -> Option<String> {
 /// Checks the form of an address. Otherwise the program would notice the mistake only when it binds or connects. The flag's value name
 /// lists the allowed forms, such as `HOST:PORT|none`.
 fn check_address(arg: &Arg, value: &str) -> Option<String> {
-    let forms = arg
-        .get_value_names()?
-        .first()
-        .filter(|name| name.starts_with("HOST:PORT"))?;
+    let forms = arg.get_value_names()?.first();
+    let forms = forms.filter(|name| name.starts_with("HOST:PORT"))?;
     let is_good = |address: &str| {
+        let port = address.rsplit_once(':').map(|(_, port)| port);
         address.is_empty()
-            || address
-                .rsplit_once(':')
-                .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+            || port.is_some_and(|port| port.parse::<u16>().is_ok())
             || (forms.ends_with("|none") && address == "none")
             || (forms.ends_with("|unix:PATH") && address.starts_with("unix:"))
     };
-    let mut addresses = value
-        .split(|c| Some(c) == arg.get_value_delimiter())
-        .map(str::trim);
-    (!addresses.all(is_good)).then(|| format!("write {}", forms.replace('|', " or ")))
+    let addresses = value.split(|c| Some(c) == arg.get_value_delimiter());
+    (!addresses.map(str::trim).all(is_good)).then(|| format!("write {}", forms.replace('|', " or ")))
 }
 
 /// Checks a value by passing clap a command line with only this flag.

@@ -32,7 +32,7 @@ pub(crate) struct ExplicitSettings {
 }
 
 impl ExplicitSettings {
-    /// Parses a command line and ignores missing or invalid arguments. The file may supply them, and [`ExplicitSettings::merge_file`] reports the
+    /// Parses a command line and ignores missing or invalid arguments. The file may supply them, and [`Self::merge_file`] reports the
     /// remaining errors.
     ///
     /// # Errors
@@ -60,10 +60,8 @@ impl ExplicitSettings {
 
     /// Returns the log level, if a flag or its variable sets one.
     pub(crate) fn log_level(&self) -> Option<Level> {
-        let arg = self
-            .command
-            .get_arguments()
-            .find(|arg| arg.get_id() == LOG_LEVEL)?;
+        let mut args = self.command.get_arguments();
+        let arg = args.find(|arg| arg.get_id() == LOG_LEVEL)?;
         if self.is_on_command_line(arg) {
             return self.matches.get_one(LOG_LEVEL).copied();
         }
@@ -112,14 +110,12 @@ impl ExplicitSettings {
             }
         }
         explicit.extend(variables);
-        for arg in self.command.get_arguments() {
+        for arg in command_args() {
             let Some(entry) = program.key(arg).and_then(|_| entry_for(arg, program, file)) else {
                 continue;
             };
-            let is_given = explicit
-                .iter()
-                .chain(&without_effect)
-                .any(|other| other.get_id() == arg.get_id());
+            let mut given = explicit.iter().chain(&without_effect);
+            let is_given = given.any(|other| other.get_id() == arg.get_id());
             if !is_given && !self.conflicts_with_any(arg, &explicit) {
                 added.extend(flags(arg, entry));
             }

@@ -31,12 +31,12 @@ pub use source::Source;
 pub use units::{bytes, duration, duration_shown, milliseconds, seconds, size_shown};
 
 use clap::error::ErrorKind;
-use clap::{ArgAction, Command, Parser};
+use clap::{Arg, ArgAction, Command, Parser};
 use file::File;
 use log::Level;
 use redoubt_security::redact;
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -55,23 +55,19 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
         Ok(RequestedAction::Run(args, source)) => Ok((args, source)),
         Ok(RequestedAction::Print(text)) => {
             // The reader may have closed the pipe, as in `--print-config | head`.
-            let _ = std::io::stdout().write_all(text.as_bytes());
+            let _ = io::stdout().write_all(text.as_bytes());
             Err(ExitCode::SUCCESS)
         }
         Err(SettingsError::Arguments(error, file)) => {
             print_without_secrets(&error);
             if let Some(file) = file.filter(|_| error.use_stderr()) {
-                let _ = writeln!(
-                    std::io::stderr(),
-                    "The keys of {} count as flags.",
-                    file.display()
-                );
+                let _ = writeln!(io::stderr(), "The keys of {} count as flags.", file.display());
             }
             Err(ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2)))
         }
         Err(SettingsError::File(problems)) => {
             for problem in problems {
-                let _ = writeln!(std::io::stderr(), "error: {problem}");
+                let _ = writeln!(io::stderr(), "error: {problem}");
             }
             Err(ExitCode::from(2))
         }
@@ -84,7 +80,7 @@ fn print_without_secrets(error: &clap::Error) {
     let redacted = redact_refusal(&text);
     // If the pipe is closed, the error can't be reported.
     let _ = if error.use_stderr() && redacted != text {
-        std::io::stderr().write_all(redacted.as_bytes())
+        io::stderr().write_all(redacted.as_bytes())
     } else {
         error.print()
     };
@@ -133,10 +129,8 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<RequestedAct
     let mut command = keys::without_empty_variables(with_all_variables.clone());
     let explicit = layers::ExplicitSettings::parse(&command, &line)?;
     if explicit.is_on("print-config") {
-        return Ok(RequestedAction::Print(sample::sample(
-            &with_all_variables,
-            program,
-        )));
+        let sample = sample::sample(&with_all_variables, program);
+        return Ok(RequestedAction::Print(sample));
     }
     let is_check = explicit.is_on("check-config");
     let path = explicit.file();
@@ -161,10 +155,8 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<RequestedAct
         }
     }
     let path = path.map(|path| path.display().to_string()).unwrap_or_default();
-    Ok(RequestedAction::Print(format!(
-        "{path} is good for {}\n",
-        program.binary()
-    )))
+    let verdict = format!("{path} is good for {}\n", program.binary());
+    Ok(RequestedAction::Print(verdict))
 }
 
 fn read_file(path: &Path, command: &Command, program: Program) -> Result<File, Vec<String>> {
@@ -178,17 +170,14 @@ fn read_file(path: &Path, command: &Command, program: Program) -> Result<File, V
 
 /// Returns the program's clap command, with a variable for each key and with this crate's own flags.
 fn command<T: Parser>(program: Program) -> Command {
-    let config = clap::Arg::new("config")
+    let config = Arg::new("config")
         .long("config")
         .value_name("FILE")
         .env(FILE_VARIABLE)
         .value_parser(clap::value_parser!(PathBuf))
         .help("A configuration file (TOML): every flag is a key of it. Flags and variables win over it");
     let flag = |name: &'static str, help: &'static str| {
-        clap::Arg::new(name)
-            .long(name)
-            .action(ArgAction::SetTrue)
-            .help(help)
+        Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
     };
     let config_flags = [
         config,

@@ -1,4 +1,4 @@
-//! A service's log and its level.
+//! Starts a service's log, and defines its levels.
 
 use clap::ValueEnum;
 use std::io::{self, IsTerminal};

@@ -53,11 +53,8 @@ fn key(arg: &Arg) -> String {
 
 /// Returns the default as TOML. A key without a default gets an empty value.
 fn default(arg: &Arg) -> String {
-    let values: Vec<String> = arg
-        .get_default_values()
-        .iter()
-        .map(|v| value(&v.to_string_lossy()))
-        .collect();
+    let defaults = arg.get_default_values().iter();
+    let values: Vec<String> = defaults.map(|v| value(&v.to_string_lossy())).collect();
     match arg.get_action() {
         ArgAction::SetTrue => "false".to_owned(),
         ArgAction::Append => format!("[{}]", values.join(", ")),

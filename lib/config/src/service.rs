@@ -77,11 +77,8 @@ impl Service {
                 return;
             }
         };
-        let (reloadable_keys, restart_keys): (Vec<_>, Vec<_>) = self
-            .source
-            .changed_keys(&file)
-            .into_iter()
-            .partition(|key| key == LOG_LEVEL);
+        let changed = self.source.changed_keys(&file).into_iter();
+        let (reloadable_keys, restart_keys): (Vec<_>, Vec<_>) = changed.partition(|key| key == LOG_LEVEL);
         if self.source.fixed_filter.is_none() {
             let level = self.source.level(&file);
             match self.filter.reload(EnvFilter::new(level.directives())) {
@@ -95,10 +92,8 @@ impl Service {
         if restart_keys.is_empty() {
             tracing::info!("SIGHUP: {path} was read again; no key needs a restart");
         } else {
-            tracing::warn!(
-                "SIGHUP: {path} was read again; these keys need a restart: {}",
-                restart_keys.join(", ")
-            );
+            let keys = restart_keys.join(", ");
+            tracing::warn!("SIGHUP: {path} was read again; these keys need a restart: {keys}");
         }
     }
 }

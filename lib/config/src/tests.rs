@@ -1,5 +1,5 @@
 use super::*;
-use clap::{FromArgMatches, value_parser};
+use clap::value_parser;
 
 /// A program with every kind of flag.
 #[derive(Debug, PartialEq, Parser)]
@@ -40,23 +40,27 @@ struct Args {
 }
 
 /// Returns the settings from a file and a command line, or all their errors.
-fn parse_settings(file: &str, line: &str) -> Result<Args, String> {
+fn parse(file: &str, line: &str) -> Result<Args, String> {
     let command = command::<Args>(Program::Proxy);
     let file = File::parse(file.as_bytes()).map_err(|e| e.join("\n"))?;
     let problems = keys::problems(&file, &command, Program::Proxy);
     if !problems.is_empty() {
         return Err(problems.join("\n"));
     }
-    let line: Vec<OsString> = ["redoubt-proxy"]
-        .into_iter()
-        .chain(line.split_whitespace())
-        .map(OsString::from)
-        .collect();
+    merge(Program::Proxy, &file, line)
+}
+
+/// Merges `file` with a command line, given without the program's name.
+fn merge<T: Parser>(program: Program, file: &File, line: &str) -> Result<T, String> {
+    let command = command::<T>(program);
+    let words = [program.binary()].into_iter().chain(line.split_whitespace());
+    let line: Vec<OsString> = words.map(OsString::from).collect();
     let explicit = layers::ExplicitSettings::parse(&command, &line).map_err(|e| e.to_string())?;
-    let matches = explicit
-        .merge_file(command, line, Program::Proxy, &file)
-        .map_err(|e| e.to_string())?;
-    Args::from_arg_matches(&matches).map_err(|e| e.to_string())
+    assert!(!explicit.is_on("check-config"));
+    let matches = explicit.merge_file(command, line, program, file);
+    matches
+        .and_then(|m| T::from_arg_matches(&m))
+        .map_err(|e| e.to_string())
 }
 
 #[test]
@@ -74,7 +78,7 @@ fn keys_are_flags_of_every_kind() {
         [replay]
         whatever = "is for replay to check"
     "#;
-    let args = parse_settings(file, "").unwrap();
+    let args = parse(file, "").unwrap();
     assert_eq!(args.endpoints, ["a:1", "b:2"]);
     assert_eq!(
         (&*args.listen, args.tls, args.fast),
@@ -88,14 +92,14 @@ fn keys_are_flags_of_every_kind() {
 fn precedence_is_flag_then_variable_then_file_then_default() {
     let file =
         "endpoints = 'a:1,b:2'\n[proxy]\nlisten = 'file:1'\npackage = 'of the file'\nskip = ['a', 'b']";
-    let args = parse_settings(file, "--listen flag:1 --endpoints c:3 --skip c").unwrap();
+    let args = parse(file, "--listen flag:1 --endpoints c:3 --skip c").unwrap();
     assert_eq!(
         (&*args.listen, args.endpoints, args.skip),
         ("flag:1", vec!["c:3".to_owned()], vec!["c".to_owned()])
     );
     assert_eq!(args.package.as_deref(), Some("redoubt-config"), "the variable's");
     assert_eq!(args.lease_ms, 3000);
-    let args = parse_settings(file, "--package flag").unwrap();
+    let args = parse(file, "--package flag").unwrap();
     assert_eq!((&*args.listen, args.package.as_deref()), ("file:1", Some("flag")));
     assert_eq!(args.endpoints, ["a:1", "b:2"]);
 }
@@ -103,22 +107,19 @@ fn precedence_is_flag_then_variable_then_file_then_default() {
 #[test]
 fn a_programs_table_overrides_the_shared_keys() {
     let file = "endpoints = 'a:1'\n[proxy]\nendpoints = 'b:2'\n[replay]\nendpoints = 'c:3'";
-    assert_eq!(parse_settings(file, "").unwrap().endpoints, ["b:2"]);
+    assert_eq!(parse(file, "").unwrap().endpoints, ["b:2"]);
 }
 
 #[test]
 fn a_key_that_conflicts_with_a_flag_is_ignored() {
     let file = "endpoints = 'a:1'\n[proxy]\nlisten = 'file:1'";
-    assert_eq!(
-        parse_settings(file, "--into b:1").unwrap().into.as_deref(),
-        Some("b:1")
-    );
+    assert_eq!(parse(file, "--into b:1").unwrap().into.as_deref(), Some("b:1"));
     let both = "endpoints = 'a:1'\n[proxy]\nlisten = 'file:1'\ninto = 'b:1'";
-    let error = parse_settings(both, "").unwrap_err();
+    let error = parse(both, "").unwrap_err();
     assert!(error.contains("cannot be used with"), "{error}");
 }
 
-/// A program with commands, as the CLI is one.
+/// A program with subcommands, like the CLI.
 #[derive(Debug, PartialEq, Parser)]
 #[command(name = "redoubt")]
 struct Commands {
@@ -158,35 +159,28 @@ fn subcommand_arguments_override_variables_and_keys() {
     let command = command::<Commands>(Program::Cli);
     let problems = keys::problems(&file, &command, Program::Cli);
     assert_eq!(problems.len(), 1, "what a command does is no key: {problems:?}");
-    let parse_settings = |line: &str| {
-        let line: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let explicit = layers::ExplicitSettings::parse(&command, &line).map_err(|e| e.to_string())?;
-        let matches = explicit.merge_file(command.clone(), line, Program::Cli, &file);
-        matches
-            .and_then(|m| Commands::from_arg_matches(&m))
-            .map_err(|e| e.to_string())
-    };
+    let parse = |line| merge::<Commands>(Program::Cli, &file, line);
     let verify = |path: Option<&str>, endpoints: &[&str], output: &str| TestCommand::Verify {
         path: path.map(str::to_owned),
         endpoints: endpoints.iter().map(ToString::to_string).collect(),
         output: output.to_owned(),
     };
-    let args = parse_settings("redoubt verify").unwrap();
+    let args = parse("verify").unwrap();
     assert_eq!(args.command, verify(None, &["redoubt-config"], "json"));
     assert_eq!(
         (args.cluster.as_deref(), &*args.redis_module),
         (Some("0.1.0"), &[][..])
     );
-    let args = parse_settings("redoubt --redis-module n verify --output x -- dir").unwrap();
+    let args = parse("--redis-module n verify --output x -- dir").unwrap();
     assert_eq!(args.command, verify(Some("dir"), &[], "x"));
     assert_eq!((args.cluster, args.redis_module), (None, vec!["n".to_owned()]));
     assert_eq!(
-        parse_settings("redoubt restore").unwrap().command,
+        parse("restore").unwrap().command,
         TestCommand::Restore { into: None }
     );
 }
 
-/// A program whose first variable can't be understood: cargo sets it to a name.
+/// A program whose first variable is invalid: it must be a number, and cargo sets it to a name.
 #[derive(Debug, Parser)]
 #[command(name = "redoubt-proxy")]
 struct ArgsWithBadVariable {
@@ -200,25 +194,16 @@ struct ArgsWithBadVariable {
 
 #[test]
 fn a_bad_variable_is_reported_and_hides_no_later_variable() {
-    let command = command::<ArgsWithBadVariable>(Program::Proxy);
     let file = File::parse(b"[proxy]\nnumber = 1\nname = 'of the file'").unwrap();
-    let parse_settings = |line: &[&str]| {
-        let line: Vec<OsString> = line.iter().map(OsString::from).collect();
-        let explicit = layers::ExplicitSettings::parse(&command, &line).unwrap();
-        assert!(!explicit.is_on("check-config"));
-        let matches = explicit.merge_file(command.clone(), line, Program::Proxy, &file);
-        matches
-            .and_then(|m| ArgsWithBadVariable::from_arg_matches(&m))
-            .map_err(|e| e.to_string())
-    };
-    let error = parse_settings(&["redoubt-proxy"]).unwrap_err();
+    let parse = |line| merge::<ArgsWithBadVariable>(Program::Proxy, &file, line);
+    let error = parse("").unwrap_err();
     assert!(
         error.contains("invalid value 'redoubt-config' for '--number"),
         "{error}"
     );
-    let args = parse_settings(&["redoubt-proxy", "--number", "2"]).unwrap();
+    let args = parse("--number 2").unwrap();
     assert_eq!((args.number, args.name.as_deref()), (Some(2), Some("0.1.0")));
-    let args = parse_settings(&["redoubt-proxy", "--none"]).unwrap();
+    let args = parse("--none").unwrap();
     assert_eq!(
         (args.number, args.name.as_deref(), args.none),
         (None, Some("0.1.0"), true)
@@ -228,12 +213,9 @@ fn a_bad_variable_is_reported_and_hides_no_later_variable() {
 #[test]
 fn a_default_or_empty_key_counts_as_absent() {
     let file = "endpoints = 'a:1'\n[proxy]\nspeed = 100\nlisten = '127.0.0.1:7000'\ntls = false\ntls-ca = ''\nskip = []";
-    assert_eq!(
-        parse_settings(file, "").unwrap(),
-        parse_settings("endpoints = 'a:1'", "").unwrap()
-    );
-    assert!(parse_settings(file, "--into b:1").is_ok());
-    let error = parse_settings("endpoints = 'a:1'\n[proxy]\nspeed = 99", "").unwrap_err();
+    assert_eq!(parse(file, "").unwrap(), parse("endpoints = 'a:1'", "").unwrap());
+    assert!(parse(file, "--into b:1").is_ok());
+    let error = parse("endpoints = 'a:1'\n[proxy]\nspeed = 99", "").unwrap_err();
     assert!(error.contains("--into"), "{error}");
 }
 
@@ -248,7 +230,7 @@ fn a_file_does_not_change_command_line_errors() {
         ("--listen", "a value is required"),
         ("--help", "Where clients connect"),
     ] {
-        let error = parse_settings("[proxy]\nlisten = 'file:1'", line).unwrap_err();
+        let error = parse("[proxy]\nlisten = 'file:1'", line).unwrap_err();
         assert!(error.contains(expected), "{line}: {error}");
     }
 }
@@ -322,10 +304,10 @@ fn file_errors_name_the_line_and_the_key() {
         ),
         ("[proxy]\nconfig = 'a'", "unknown key \"config\" in line 2"),
     ] {
-        let error = parse_settings(file, "").unwrap_err();
+        let error = parse(file, "").unwrap_err();
         assert!(error.starts_with(expected), "{file:?}: {error}");
     }
-    let all = parse_settings("[proxy]\nlsten = 1\nlease-ms = 3", "").unwrap_err();
+    let all = parse("[proxy]\nlsten = 1\nlease-ms = 3", "").unwrap_err();
     assert_eq!(all.lines().count(), 2, "everything is told at once: {all}");
 }
 
@@ -369,11 +351,7 @@ fn the_parser_accepts_common_editor_variations() {
 
 #[test]
 fn an_unparsable_file_is_reported_with_the_cause() {
-    let utf16 = |text: &str| {
-        text.encode_utf16()
-            .flat_map(u16::to_le_bytes)
-            .collect::<Vec<u8>>()
-    };
+    let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
     for (bytes, expected) in [
         (utf16("\u{feff}endpoints = 'a'"), "UTF-16"),
         (utf16("endpoints = 'a'"), "UTF-16"),
@@ -408,8 +386,8 @@ fn an_unparsable_file_is_reported_with_the_cause() {
 #[test]
 fn the_sample_file_equals_the_defaults() {
     let sample = sample::sample(&command::<Args>(Program::Proxy), Program::Proxy);
-    let without = parse_settings("", "--endpoints a:1").unwrap();
-    assert_eq!(parse_settings(&sample, "--endpoints a:1").unwrap(), without);
+    let without = parse("", "--endpoints a:1").unwrap();
+    assert_eq!(parse(&sample, "--endpoints a:1").unwrap(), without);
     let uncommented: Vec<&str> = sample
         .lines()
         .map(|line| {
@@ -420,14 +398,12 @@ fn the_sample_file_equals_the_defaults() {
         .collect();
     let uncommented = uncommented.join("\n");
     assert!(uncommented.contains("\nlease-ms = 3000\n"), "{uncommented}");
-    assert_eq!(parse_settings(&uncommented, "--endpoints a:1").unwrap(), without);
+    assert_eq!(parse(&uncommented, "--endpoints a:1").unwrap(), without);
 }
 
 #[test]
 fn numbers_are_accepted_with_or_without_a_unit() {
-    let ms = |text: &str| {
-        parse_settings("endpoints = 'a'", &format!("--lease-ms={text}")).map(|args| args.lease_ms)
-    };
+    let ms = |text: &str| parse("endpoints = 'a'", &format!("--lease-ms={text}")).map(|args| args.lease_ms);
     for (text, count) in [("1500", 1500), ("1500ms", 1500), ("2s", 2000), ("1m", 60_000)] {
         assert_eq!(ms(text), Ok(count), "{text}");
     }
@@ -442,9 +418,8 @@ fn numbers_are_accepted_with_or_without_a_unit() {
     ] {
         assert!(ms(bad).is_err(), "{bad}");
     }
-    let size = |text: &str| {
-        parse_settings("endpoints = 'a'", &format!("--part-bytes={text}")).map(|args| args.part_bytes)
-    };
+    let size =
+        |text: &str| parse("endpoints = 'a'", &format!("--part-bytes={text}")).map(|args| args.part_bytes);
     for (text, bytes) in [
         ("64", 64),
         ("64MiB", 64 << 20),

@@ -11,26 +11,17 @@ use std::time::Duration;
 
 /// Returns a parser for a number of milliseconds, or a duration with a unit.
 pub fn milliseconds<P: TypedValueParser>(number: P) -> impl TypedValueParser<Value = P::Value> {
-    WithUnit {
-        number,
-        unit: Unit::Millisecond,
-    }
+    WithUnit(number, Unit::Millisecond)
 }
 
 /// Returns a parser for a number of seconds, or a duration with a unit.
 pub fn seconds<P: TypedValueParser>(number: P) -> impl TypedValueParser<Value = P::Value> {
-    WithUnit {
-        number,
-        unit: Unit::Second,
-    }
+    WithUnit(number, Unit::Second)
 }
 
 /// Returns a parser for a number of bytes, or a size with a unit.
 pub fn bytes<P: TypedValueParser>(number: P) -> impl TypedValueParser<Value = P::Value> {
-    WithUnit {
-        number,
-        unit: Unit::Byte,
-    }
+    WithUnit(number, Unit::Byte)
 }
 
 /// Parses a duration with its unit.
@@ -49,14 +40,12 @@ pub fn duration_shown(duration: Duration) -> String {
 
 /// Formats a size so that [`bytes`] can parse it, in the largest unit that gives a whole number.
 pub fn size_shown(bytes: u64) -> String {
-    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let whole = units
-        .iter()
-        .find(|(bits, _)| bytes > 0 && bytes.trailing_zeros() >= *bits);
-    whole.map_or_else(
-        || bytes.to_string(),
-        |(bits, unit)| format!("{}{unit}", bytes >> bits),
-    )
+    for (bits, unit) in [(30, "GiB"), (20, "MiB"), (10, "KiB")] {
+        if bytes > 0 && bytes.trailing_zeros() >= bits {
+            return format!("{}{unit}", bytes >> bits);
+        }
+    }
+    bytes.to_string()
 }
 
 /// The unit of a plain number.
@@ -91,24 +80,19 @@ impl Unit {
 /// Converts a value with a unit to a plain number, and passes it to the parser for plain numbers. That parser's range applies to both
 /// forms.
 #[derive(Clone)]
-struct WithUnit<P> {
-    number: P,
-    unit: Unit,
-}
+struct WithUnit<P>(P, Unit);
 
 impl<P: TypedValueParser> TypedValueParser for WithUnit<P> {
     type Value = P::Value;
 
     fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<P::Value, Error> {
-        let has_unit = value
-            .to_str()
-            .is_some_and(|text| text.contains(char::is_alphabetic));
-        if !has_unit {
-            return self.number.parse_ref(command, arg, value);
+        let &WithUnit(ref number, unit) = self;
+        let text = value.to_str().unwrap_or_default();
+        if !text.contains(char::is_alphabetic) {
+            return number.parse_ref(command, arg, value);
         }
-        let unit = self.unit;
         let count = StringValueParser::new().try_map(move |text| unit.count(&text));
         let count = count.parse_ref(command, arg, value)?.to_string();
-        self.number.parse_ref(command, arg, OsStr::new(&count))
+        number.parse_ref(command, arg, OsStr::new(&count))
     }
 }

@@ -1,14 +1,16 @@
-//! The interface to the file system. All calls block, so only storage threads make them.
+//! Defines the interface to the file system, and implements it for the real machine. All calls block, so only storage threads make them.
 
 pub use crate::compat::in_files::*;
 use redoubt_types::limits::PASSWORD_BYTES_MAX;
+use rustix::fs::Advice;
+use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// An open file. All positions and lengths are bytes.
 #[expect(
@@ -127,7 +129,7 @@ pub trait Files: Send + Sync {
     /// # Errors
     /// When a system call fails. `Unsupported` if this implementation can't remove directories.
     fn remove_dir(&self, _dir: &Path) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        Err(ErrorKind::Unsupported.into())
     }
 
     /// Makes creations, renames and removals in `dir` durable.
@@ -154,7 +156,7 @@ pub trait Files: Send + Sync {
     /// # Errors
     /// `WouldBlock` when another process holds the lock. `Unsupported` if this implementation has no such numbers.
     fn lock_file(&self, _path: &Path) -> io::Result<(Box<dyn DirLock>, [u64; 2])> {
-        Err(io::ErrorKind::Unsupported.into())
+        Err(ErrorKind::Unsupported.into())
     }
 }
 
@@ -188,7 +190,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     name.push(".new");
     let new = PathBuf::from(name);
     match fs::remove_file(&new) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+        Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
         _ => {}
     }
     let mut file = OpenOptions::new()
@@ -263,8 +265,8 @@ fn warn_about_whitespace(path: &Path) {
 
 /// Whether this kind of error means a lack of space: the volume is full or out of inodes (`ENOSPC`), or a quota is reached (`EDQUOT`). No
 /// other code classifies these errors.
-pub const fn is_out_of_space(kind: io::ErrorKind) -> bool {
-    matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+pub const fn is_out_of_space(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 /// Preallocates the first `len` bytes of `file`, which is in `dir`: either all of them or none. After a failed allocation, ext4 would
@@ -276,7 +278,7 @@ pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io
     let volume = files.volume(dir)?;
     // Check first, because a failed allocation briefly takes space that other users of the volume need. Some file systems report no size.
     if volume.total > 0 && len.saturating_sub(file.taken()?) > volume.free {
-        return Err(rustix::io::Errno::NOSPC.into());
+        return Err(Errno::NOSPC.into());
     }
     file.allocate(len)
         .map_err(|refusal| match file.len().and_then(|len| file.set_len(len)) {
@@ -289,7 +291,7 @@ pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io
 
 /// Whether `error` means that the disk can't read the stored data (`EIO`).
 pub fn is_unreadable(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+    error.raw_os_error() == Some(Errno::IO.raw_os_error())
 }
 
 /// The machine's file system.
@@ -310,7 +312,7 @@ impl File for RealFile {
             match self.0.read_at(&mut buf[done..], pos + done as u64) {
                 Ok(0) => break,
                 Ok(n) => done += n,
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) => return Err(e),
             }
         }
@@ -321,7 +323,7 @@ impl File for RealFile {
         // One pwritev is usually enough. After a short write, the rest is written buffer by buffer.
         let mut written = match rustix::io::pwritev(&self.0, bufs, pos) {
             Ok(n) => n,
-            Err(rustix::io::Errno::INTR) => 0,
+            Err(Errno::INTR) => 0,
             Err(e) => return Err(e.into()),
         };
         for buf in bufs {
@@ -356,10 +358,10 @@ impl File for RealFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         if crate::planted::held("full_disk") {
-            return Err(rustix::io::Errno::NOSPC.into());
+            return Err(Errno::NOSPC.into());
         }
         match rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len) {
-            Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
+            Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
             Err(e) => Err(e.into()),
         }
     }
@@ -371,12 +373,7 @@ impl File for RealFile {
 
     fn forget(&self, pos: u64, len: u64) {
         // This is only a hint, so a failure does not matter.
-        let _ = rustix::fs::fadvise(
-            &self.0,
-            pos,
-            std::num::NonZeroU64::new(len),
-            rustix::fs::Advice::DontNeed,
-        );
+        let _ = rustix::fs::fadvise(&self.0, pos, NonZeroU64::new(len), Advice::DontNeed);
     }
 }
 
@@ -397,8 +394,8 @@ impl Files for RealFiles {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
         let file = match mode {
             Mode::Read => fs::File::open(path)?,
-            Mode::Write => fs::OpenOptions::new().read(true).write(true).open(path)?,
-            Mode::CreateNew => fs::OpenOptions::new()
+            Mode::Write => OpenOptions::new().read(true).write(true).open(path)?,
+            Mode::CreateNew => OpenOptions::new()
                 .read(true)
                 .write(true)
                 .create_new(true)
@@ -423,15 +420,8 @@ impl Files for RealFiles {
         for parent in dir.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
             match self.sync_dir(parent) {
                 // Ignore two errors: we did not create a parent that we may not read, and some file systems can't sync a directory.
-                Err(e)
-                    if !matches!(
-                        e.kind(),
-                        io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
-                    ) =>
-                {
-                    return Err(e);
-                }
-                _ => {}
+                Err(e) if matches!(e.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => {}
+                synced => synced?,
             }
         }
         Ok(())
@@ -468,7 +458,7 @@ impl Files for RealFiles {
     }
 
     fn lock_file(&self, path: &Path) -> io::Result<(Box<dyn DirLock>, [u64; 2])> {
-        let file = fs::OpenOptions::new()
+        let file = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
@@ -498,10 +488,10 @@ mod tests {
 
     #[test]
     fn a_full_volume_and_a_reached_quota_both_count_as_out_of_space() {
-        for errno in [rustix::io::Errno::NOSPC, rustix::io::Errno::DQUOT] {
+        for errno in [Errno::NOSPC, Errno::DQUOT] {
             assert!(is_out_of_space(io::Error::from(errno).kind()), "{errno}");
         }
-        assert!(!is_out_of_space(io::Error::from(rustix::io::Errno::IO).kind()));
+        assert!(!is_out_of_space(io::Error::from(Errno::IO).kind()));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The interface to the network. Services receive their connectors and listeners through it, for both RESP and gRPC.
+//! Defines the interface to the network. Services receive their connectors and listeners through it, for both RESP and gRPC.
 
 mod accepted;
 mod delegate;
@@ -14,7 +14,6 @@ pub use prepared::{Prepare, Prepared};
 use accepted::AcceptedSocket;
 use redoubt_types::limits::{TCP_KEEPALIVE_EVERY, TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_PROBES};
 use rustix::net::sockopt;
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -161,10 +160,8 @@ impl Listener for RealListener {
         Box::pin(async move {
             let (stream, peer) = self.0.accept().await?;
             stream.set_nodelay(true)?;
-            Ok((
-                Box::new(AcceptedSocket::new(stream)) as Box<dyn Conn>,
-                peer.to_string(),
-            ))
+            let conn: Box<dyn Conn> = Box::new(AcceptedSocket::new(stream));
+            Ok((conn, peer.to_string()))
         })
     }
 
@@ -213,9 +210,7 @@ mod tests {
     async fn listening_fails_if_any_address_of_the_name_is_in_use() {
         let other = TcpListener::bind("127.0.78.2:0").await.unwrap();
         let all = addresses(&["127.0.78.1", "127.0.78.2"], other.local_addr().unwrap().port());
-        assert_eq!(
-            bind_all(all).await.err().unwrap().kind(),
-            io::ErrorKind::AddrInUse
-        );
+        let error = bind_all(all).await.err().unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 }

@@ -1,6 +1,8 @@
 //! Enables planted bugs. Each bug is a known way to break a guarantee. A test enables it by name, to prove that the test catches it.
 //! Release builds lack the `planted-bugs` feature and contain none of this.
 
+use std::time::Duration;
+
 /// Whether the comma-separated environment variable `REDOUBT_PLANTED_BUGS` names the bug `name`. Without the `planted-bugs` feature, the
 /// result is false at compile time.
 #[cfg(feature = "planted-bugs")]
@@ -32,20 +34,20 @@ pub fn held(name: &str) -> bool {
 /// Returns how much time this process's boot-time clock has missed. A test plants `clock_loses=PATH`, and the file PATH holds a process id
 /// and then a number of milliseconds. In this way a test makes a paused process look like a virtual machine whose clock stopped.
 #[cfg(feature = "planted-bugs")]
-pub fn lost_time() -> std::time::Duration {
+pub fn lost_time() -> Duration {
     let path = planted().iter().find_map(|b| b.strip_prefix("clock_loses="));
     let text = path.and_then(|path| std::fs::read_to_string(path).ok());
     let lost = text.as_deref().and_then(|text| text.split_once(' '));
     let ms = lost.filter(|(id, _)| *id == std::process::id().to_string());
     let ms = ms.and_then(|(_, ms)| ms.parse().ok()).unwrap_or_default();
-    std::time::Duration::from_millis(ms)
+    Duration::from_millis(ms)
 }
 
 /// Returns zero: without the `planted-bugs` feature, the boot-time clock misses no time.
 #[cfg(not(feature = "planted-bugs"))]
 #[inline(always)]
-pub const fn lost_time() -> std::time::Duration {
-    std::time::Duration::ZERO
+pub const fn lost_time() -> Duration {
+    Duration::ZERO
 }
 
 /// Records for [`assert_catches`] that this process has reached the planted bug.
@@ -93,7 +95,7 @@ const REACHED_MARKER_VAR: &str = "REDOUBT_PLANTED_BUGS_REACHED";
 
 /// Returns how long a test waits for an event that takes at most `limit` on an idle machine. That is normally six times `limit`. It is just
 /// `limit` when a planted bug may prevent the event.
-pub fn patience(limit: std::time::Duration) -> std::time::Duration {
+pub fn patience(limit: Duration) -> Duration {
     if std::env::var_os(REACHED_MARKER_VAR).is_some() {
         limit
     } else {
@@ -107,10 +109,7 @@ pub fn patience(limit: std::time::Duration) -> std::time::Duration {
 /// # Panics
 /// When the test passes despite the bug, fails before it reaches the bug, or does not run.
 pub fn assert_catches(test: &str, bug: &str) {
-    let exe = match std::env::current_exe() {
-        Ok(exe) => exe,
-        Err(e) => panic!("the test's own path is not known: {e}"),
-    };
+    let exe = std::env::current_exe().unwrap_or_else(|e| panic!("the test's own path is not known: {e}"));
     // A name without a module refers to the calling test's module.
     let thread = std::thread::current();
     let module = thread.name().and_then(|name| name.rsplit_once("::"));
@@ -124,11 +123,8 @@ pub fn assert_catches(test: &str, bug: &str) {
         .args(["--exact", &test, "--nocapture", "--test-threads=1"])
         .env("REDOUBT_PLANTED_BUGS", bug)
         .env(REACHED_MARKER_VAR, &marker)
-        .output();
-    let output = match output {
-        Ok(output) => output,
-        Err(e) => panic!("the test binary does not run: {e}"),
-    };
+        .output()
+        .unwrap_or_else(|e| panic!("the test binary does not run: {e}"));
     let reached = std::fs::remove_file(&marker).is_ok();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(

@@ -43,10 +43,8 @@ static RESERVED: Mutex<ReservedPorts> = Mutex::new(ReservedPorts {
 /// # Panics
 /// When all blocks are taken.
 pub fn free_base() -> u16 {
-    RESERVED
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .claim_block()
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    reserved.claim_block()
 }
 
 /// Returns a port that this process owns until it ends.
@@ -64,9 +62,7 @@ pub fn free_port() -> u16 {
         };
         let Some(port) = next else {
             let base = reserved.claim_block();
-            reserved
-                .unused
-                .extend(OFFSETS.iter().rev().map(|offset| base + offset));
+            reserved.unused.extend(OFFSETS.iter().rev().map(|n| base + n));
             continue;
         };
         reserved.handed_out.push_back(port);

@@ -1,4 +1,4 @@
-//! An in-memory file system that simulates power cuts and I/O errors. It replaces [`crate::files::RealFiles`] in tests.
+//! Simulates a file system in memory, with power cuts and I/O errors. It replaces [`crate::files::RealFiles`] in tests.
 //!
 //! It guarantees no more than POSIX does:
 //!
@@ -171,12 +171,12 @@ impl SimFiles {
 
     /// Returns the calls that failed because of an injected fault.
     pub fn failed_calls(&self) -> Vec<Call> {
-        self.sim().faults.failed().iter().map(|(call, _)| *call).collect()
+        self.sim().faults.failed.iter().map(|(call, _)| *call).collect()
     }
 
     /// Returns the calls that failed because of an injected fault, each with its fault.
     pub fn failures(&self) -> Vec<(Call, Fault)> {
-        self.sim().faults.failed().to_vec()
+        self.sim().faults.failed.clone()
     }
 
     /// Sets the disk's size in bytes. `None`, the default, is unlimited.
@@ -185,7 +185,7 @@ impl SimFiles {
     /// call that needs more space fails with `ENOSPC`. A write first writes the bytes that fit. A failed allocation keeps all free space,
     /// as on ext4.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.sim().disk.set_capacity(bytes);
+        self.sim().disk.capacity = bytes;
     }
 
     /// Makes half of all creations and renames fail with `ENOSPC` while no block is free, as if the directory had to grow.

@@ -1,4 +1,4 @@
-//! Tasks that end with their owner.
+//! Defines the handle that ends a task when its owner drops it.
 
 use std::future::Future;
 use std::pin::Pin;

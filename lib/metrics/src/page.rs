@@ -1,4 +1,4 @@
-//! A snapshot of a program's metrics. This module is pure.
+//! Collects a snapshot of a program's metrics, and renders it as text. This module is pure.
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -101,7 +101,8 @@ impl Page {
         self.add_family(name, help, false, samples.into_iter().collect());
     }
 
-    /// Adds a sample for each state in `states`: 1 for the state `current`, and 0 for the others. So a change of state adds or removes no series.
+    /// Adds a sample for each state in `states`: 1 for the state `current`, and 0 for the others. So a change of state adds or
+    /// removes no series.
     pub fn state(
         &mut self,
         name: &'static str,
@@ -110,13 +111,8 @@ impl Page {
         states: &[&str],
         current: &str,
     ) {
-        let samples = states.iter().map(|state_name| {
-            (
-                vec![(label, (*state_name).to_owned())],
-                (*state_name == current).into(),
-            )
-        });
-        self.gauges(name, help, samples);
+        let sample = |state: &&str| (vec![(label, (*state).to_owned())], (*state == current).into());
+        self.gauges(name, help, states.iter().map(sample));
     }
 
     /// Adds a value that only grows while the program runs. The name gets the suffix `_total`.

@@ -5,7 +5,7 @@
 use crate::Page;
 use crate::token::Token;
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -107,14 +107,8 @@ where
                     let (env, token, page, extra_routes) =
                         (inner.clone(), token.clone(), page.clone(), extra_routes.clone());
                     connection_tasks.push(inner.spawn(async move {
-                        if env
-                            .timeout(
-                                METRICS_DEADLINE,
-                                answer(token.as_deref(), conn, &*page, &*extra_routes),
-                            )
-                            .await
-                            .is_err()
-                        {
+                        let answering = answer(token.as_deref(), conn, &*page, &*extra_routes);
+                        if env.timeout(METRICS_DEADLINE, answering).await.is_err() {
                             tracing::debug!("who asked for metrics was too slow");
                         }
                     }));
@@ -184,40 +178,37 @@ async fn respond<P: Future<Output = Page>, A: Future<Output = Option<JsonRespons
         _ => None,
     };
     if let Some(JsonResponse { status, json }) = extra_response {
-        let mut response = Response::new(json + "\n");
-        *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let kind = HeaderValue::from_static("application/json");
-        response.headers_mut().insert(CONTENT_TYPE, kind);
-        return response;
+        let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        return response(status, (CONTENT_TYPE, "application/json"), json + "\n");
     }
-    let (status, header, body) = match (request.uri().path(), request.method()) {
-        ("/metrics", &Method::GET | &Method::HEAD)
-            if token.is_some_and(|token| !token.admits(request.headers())) =>
-        {
-            let auth_scheme = HeaderValue::from_static("Bearer");
-            (
-                StatusCode::UNAUTHORIZED,
-                (WWW_AUTHENTICATE, auth_scheme),
-                String::new(),
-            )
-        }
-        ("/metrics", &Method::GET | &Method::HEAD) => {
-            let kind = HeaderValue::from_static(prometheus_text::CONTENT_TYPE);
-            (StatusCode::OK, (CONTENT_TYPE, kind), page().await.into_text())
-        }
-        ("/metrics", _) => {
-            let allowed = HeaderValue::from_static("GET, HEAD");
-            (StatusCode::METHOD_NOT_ALLOWED, (ALLOW, allowed), String::new())
-        }
-        _ => {
-            let kind = HeaderValue::from_static("text/plain");
-            let body = "metrics are at /metrics\n".to_owned();
-            (StatusCode::NOT_FOUND, (CONTENT_TYPE, kind), body)
-        }
-    };
+    if request.uri().path() != "/metrics" {
+        let body = "metrics are at /metrics\n".to_owned();
+        response(StatusCode::NOT_FOUND, (CONTENT_TYPE, "text/plain"), body)
+    } else if !is_get_or_head {
+        response(
+            StatusCode::METHOD_NOT_ALLOWED,
+            (ALLOW, "GET, HEAD"),
+            String::new(),
+        )
+    } else if token.is_some_and(|token| !token.admits(request.headers())) {
+        let header = (WWW_AUTHENTICATE, "Bearer");
+        response(StatusCode::UNAUTHORIZED, header, String::new())
+    } else {
+        let body = page().await.into_text();
+        response(
+            StatusCode::OK,
+            (CONTENT_TYPE, prometheus_text::CONTENT_TYPE),
+            body,
+        )
+    }
+}
+
+fn response(status: StatusCode, (name, value): (HeaderName, &'static str), body: String) -> Response<String> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    response.headers_mut().insert(header.0, header.1);
+    response
+        .headers_mut()
+        .insert(name, HeaderValue::from_static(value));
     response
 }
 
@@ -246,19 +237,16 @@ mod tests {
         let started = env.now();
         let inner = env.clone();
         let page = move || {
-            let running = inner.now().since(started);
-            std::future::ready({
-                let mut page = Page::of("redoubt_test");
-                page.gauge("running_seconds", "How long it runs", running);
-                page
-            })
+            let mut page = Page::of("redoubt_test");
+            page.gauge("running_seconds", "How long it runs", inner.now().since(started));
+            std::future::ready(page)
         };
         let _serving = serve(&env, port.clone(), page).await.unwrap();
         let seconds = async || {
-            let answer = send_request(&env, &address, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
-            assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-            assert!(answer.contains("text/plain; version=0.0.4"), "{answer}");
-            let value = answer.rsplit(' ').next().unwrap();
+            let response = send_request(&env, &address, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
+            assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+            assert!(response.contains("text/plain; version=0.0.4"), "{response}");
+            let value = response.rsplit(' ').next().unwrap();
             value.trim().parse::<f64>().unwrap()
         };
         // A client that sends nothing does not delay other clients.
@@ -293,21 +281,13 @@ mod tests {
             let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n{header}\r\n");
             send_request(&env, &port.address, &request).await[9..12].to_owned()
         };
+        let bearer = |token: &str| format!("authorization: Bearer {token}\r\n");
         assert_eq!(status("/metrics", "").await, "401");
-        assert_eq!(
-            status("/metrics", "authorization: Bearer open-sesamE\r\n").await,
-            "401"
-        );
-        assert_eq!(
-            status("/metrics", "authorization: Bearer open-sesame\r\n").await,
-            "200"
-        );
+        assert_eq!(status("/metrics", &bearer("open-sesamE")).await, "401");
+        assert_eq!(status("/metrics", &bearer("open-sesame")).await, "200");
         // A load balancer's probes have no token.
         assert_eq!(status("/live", "").await, "200");
         std::fs::write(file.path(), "another\n").unwrap();
-        assert_eq!(
-            status("/metrics", "authorization: Bearer open-sesame\r\n").await,
-            "401"
-        );
+        assert_eq!(status("/metrics", &bearer("open-sesame")).await, "401");
     }
 }

@@ -1,4 +1,4 @@
-//! The bearer token that guards `/metrics`.
+//! Checks the bearer token that guards `/metrics`.
 
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;

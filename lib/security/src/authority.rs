@@ -1,4 +1,4 @@
-//! A private CA that signs the certificates of a cluster's programs. It does no I/O.
+//! Signs the certificates of a cluster's programs with a private CA. It does no I/O.
 
 use crate::Role;
 use rcgen::{

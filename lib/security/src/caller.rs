@@ -176,19 +176,13 @@ impl Caller {
 
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let limited = self
-            .limited
-            .iter()
-            .map(|(role, journal)| format!("{role} of {journal}"));
+        let limited = self.limited.iter();
+        let limited = limited.map(|(role, journal)| format!("{role} of {journal}"));
         let roles: Vec<_> = self.roles.iter().map(Role::to_string).chain(limited).collect();
+        write!(f, "the certificate of {:?} has ", self.name)?;
         match &*roles {
-            [] => write!(f, "the certificate of {:?} has no role", self.name),
-            roles => write!(
-                f,
-                "the certificate of {:?} has the role {}",
-                self.name,
-                roles.join(", ")
-            ),
+            [] => f.write_str("no role"),
+            roles => write!(f, "the role {}", roles.join(", ")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The flags that give a program its cluster certificate.
+//! Defines the flags that give a program its cluster certificate.
 
 use crate::{Caller, Reloads, Role};
 use redoubt_env::Env;

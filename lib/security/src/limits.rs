@@ -1,7 +1,7 @@
-//! Limits on the connections of a port (docs/setup/security.md lists them).
+//! Limits the connections of a port (docs/setup/security.md lists the limits).
 //!
 //! A [`Limiter`] decides once per connection, so an admitted connection is never slowed. [`Limited`] puts a limiter in front of a listener.
-//! A [`UnauthenticatedConnections`] bounds the connections that have not yet identified themselves.
+//! An [`UnauthenticatedConnections`] bounds the connections that have not yet identified themselves.
 
 mod listener;
 mod per_host;
@@ -25,7 +25,7 @@ pub const CONNECTION_RATE_MAX: u32 = 5_000;
 pub const CLIENT_CONNECTION_RATE_MAX: u32 = 50_000;
 /// The default limit on a node's connections from callers of one role. A replay opens one connection for each replica.
 pub const ROLE_CONNECTIONS_MAX: usize = 4096;
-/// The capacity of a [`UnauthenticatedConnections`]. It is below the number of unfinished handshakes at which a listener stops accepting.
+/// The capacity of an [`UnauthenticatedConnections`]. It is below the number of unfinished handshakes at which a listener stops accepting.
 pub const LOBBY_MAX: usize = redoubt_types::limits::HANDSHAKES_MAX / 2;
 
 /// The options that all ports of a service share.

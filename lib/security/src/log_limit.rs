@@ -4,7 +4,7 @@ use redoubt_env::Env;
 use redoubt_env::net::host_of;
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -43,14 +43,9 @@ impl PacedLog {
     /// Logs why a TLS port refused `peer`, because the peer receives only the number of a TLS alert. A peer that merely disconnects is
     /// taken for a health check, and is not logged.
     pub fn refused_handshake(&self, peer: &str, error: &io::Error) {
-        if matches!(
-            error.kind(),
-            io::ErrorKind::InvalidData | io::ErrorKind::PermissionDenied
-        ) {
-            self.warn(format!(
-                "a TLS connection from {} was refused: {error}",
-                host_of(peer)
-            ));
+        if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied) {
+            let host = host_of(peer);
+            self.warn(format!("a TLS connection from {host} was refused: {error}"));
         }
     }
 }

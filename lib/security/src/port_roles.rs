@@ -7,12 +7,11 @@ use crate::caller::PREFIX;
 use crate::{Caller, ClusterTls, Role};
 use redoubt_env::Env;
 use redoubt_env::files::{read_small, without_bom};
+use redoubt_types::limits::PEM_BYTES_MAX;
 use std::io;
 use std::path::Path;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-const PEM_BYTES_MAX: usize = 1024 * 1024;
 
 /// Whether a certificate of the cluster's CA needs the port's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -39,12 +38,8 @@ impl PortRoles {
     pub fn new(env: &Env, tls: &ClusterTls, role: ClientRole) -> io::Result<PortRoles> {
         let mut issuers = Vec::new();
         if let (Some(ca), Some(own_cert), ClientRole::Required) = (&tls.cluster_ca, &tls.cluster_cert, role) {
-            issuers.extend(read_certificate_names(env, ca, |cert| {
-                cert.subject().as_raw().to_vec()
-            })?);
-            issuers.extend(read_certificate_names(env, own_cert, |cert| {
-                cert.issuer().as_raw().to_vec()
-            })?);
+            issuers = read_names(env, ca, |cert| cert.subject().as_raw().to_vec())?;
+            issuers.extend(read_names(env, own_cert, |cert| cert.issuer().as_raw().to_vec())?);
         }
         let is_optional = role == ClientRole::Optional;
         Ok(PortRoles { issuers, is_optional })
@@ -60,10 +55,8 @@ impl PortRoles {
         }
         let Some(der) = certificate else { return Ok(()) };
         let (_, parsed) = X509Certificate::from_der(der).map_err(io::Error::other)?;
-        let mut organizations = parsed
-            .subject()
-            .iter_organization()
-            .filter_map(|name| name.as_str().ok());
+        let organizations = parsed.subject().iter_organization();
+        let mut organizations = organizations.filter_map(|name| name.as_str().ok());
         let needs_role = organizations.any(|name| name.starts_with(PREFIX))
             || self.issuers.iter().any(|name| name == parsed.issuer().as_raw());
         if !needs_role {
@@ -80,11 +73,7 @@ impl PortRoles {
 }
 
 /// Applies `name` to each certificate of a PEM file, and returns the results.
-fn read_certificate_names(
-    env: &Env,
-    file: &Path,
-    name: fn(&X509Certificate<'_>) -> Vec<u8>,
-) -> io::Result<Vec<Vec<u8>>> {
+fn read_names(env: &Env, file: &Path, name: fn(&X509Certificate<'_>) -> Vec<u8>) -> io::Result<Vec<Vec<u8>>> {
     let text = read_small(&**env.files(), file, PEM_BYTES_MAX)?;
     let blocks = Pem::iter_from_buffer(without_bom(&text)).map_while(Result::ok);
     Ok(blocks

@@ -1,4 +1,4 @@
-//! A base: the dataset as of one offset. It makes the editlogs before that offset unnecessary.
+//! Defines a base: the dataset as of one offset. It makes the editlogs before that offset unnecessary.
 
 use crate::{Chain, Db, Offset, ReplId, WallTime};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The chain: a running checksum of the stream's bytes up to an offset.
+//! Computes the chain: a running checksum of the stream's bytes up to an offset.
 
 use crc_fast::{CrcAlgorithm, Digest};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Readings of the boot-time clock, as plain values. Code that must not read a clock takes them as arguments.
+//! Represents readings of the boot-time clock as plain values. Code that must not read a clock takes them as arguments.
 
 use std::time::Duration;
 

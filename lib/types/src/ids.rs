@@ -1,4 +1,4 @@
-//! The identifiers of histories, processes, clusters, nodes and writers.
+//! Defines the identifiers of histories, processes, clusters, nodes and writers.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! The lineage: the replids (Redis' replication ids) that a journal's stream has had, and the offset where each began.
+//! Tracks the lineage: the replids (Redis' replication ids) that a journal's stream has had, and the offset where each began.
 
 use crate::{Epoch, Offset, ReplId};
 
@@ -147,10 +147,8 @@ mod tests {
     #[test]
     fn one_replid_per_epoch_and_only_at_the_tail() {
         let mut l = Lineage::new(id(9));
-        assert!(matches!(
-            l.push(step(1, 3), Offset::ZERO),
-            Err(LineageError::NotAtTail { .. })
-        ));
+        let early = l.push(step(1, 3), Offset::ZERO);
+        assert!(matches!(early, Err(LineageError::NotAtTail { .. })));
         l.push(step(1, 0), Offset::ZERO).unwrap();
         let again = LineageStep {
             replid: id(7),

@@ -1,4 +1,4 @@
-//! Positions in the journal, database numbers, epochs and wall-clock times.
+//! Defines positions in the journal, database numbers, epochs and wall-clock times.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Limits on the node resources that one journal may use.
+//! Defines the limits on the node resources that one journal may use.
 
 /// A journal's limits. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -13,6 +13,11 @@ fn object(seed: &[(u8, u16)]) -> (Span, Vec<v1::TailEntry>, Bytes) {
     (span, entries, object)
 }
 
+fn payloads(entries: &[v1::TailEntry]) -> Vec<u8> {
+    let payload = |e: &v1::TailEntry| e.entry.as_ref().unwrap().payload.to_vec();
+    entries.iter().flat_map(payload).collect()
+}
+
 fn transaction_seeds() -> impl Strategy<Value = Vec<(u8, u16)>> {
     prop::collection::vec((any::<u8>(), 0u16..400), 1..12)
 }
@@ -24,9 +29,8 @@ proptest! {
         let read = open_span(&object).unwrap();
         prop_assert_eq!(&read.span, &span);
         prop_assert_eq!(decode_span_header(&object).unwrap(), span);
-        let bytes: Vec<u8> = entries.iter().flat_map(|e| e.entry.as_ref().unwrap().payload.to_vec()).collect();
         let written: Vec<u8> = crate::tests::entries(&seed).iter().flat_map(|e| e.bytes.to_vec()).collect();
-        prop_assert_eq!(bytes, written);
+        prop_assert_eq!(payloads(&entries), written);
     }
 
     #[test]
@@ -78,36 +82,26 @@ fn the_encoding_matches_the_documentation() {
     let mut expected = b"redoubtB\x01\0\0\0".to_vec();
     expected.extend((message.len() as u32).to_le_bytes());
     expected.extend(&message);
-    expected.extend(crc(&expected).to_le_bytes());
+    expected.extend(payload_crc(&expected).to_le_bytes());
     expected.extend(redoubt_types::Chain::EMPTY.extend(&expected).get().to_le_bytes());
     assert_eq!(object, expected);
-}
-
-fn crc(bytes: &[u8]) -> u32 {
-    payload_crc(bytes)
 }
 
 /// Existing archives hold objects that the first version wrote.
 #[test]
 fn objects_of_the_first_version_are_readable() {
     let golden = |name: &str| -> Bytes {
-        let lines = include_str!("golden.txt")
-            .lines()
-            .skip_while(|line| *line != name);
+        let lines = include_str!("golden.txt").lines();
+        let lines = lines.skip_while(|line| *line != name);
         let digits: String = lines.skip(1).take_while(|line| line.len() > 4).collect();
         let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
         (0..digits.len()).step_by(2).map(byte).collect()
     };
     let StreamChunk { span, entries } = open_span(&golden("span")).unwrap();
-    assert_eq!(
-        (span.start, span.end.at.get(), span.end.groups),
-        (crate::Place::BEGINNING, 143, 4)
-    );
+    assert_eq!(span.start, crate::Place::BEGINNING);
+    assert_eq!((span.end.at.get(), span.end.groups), (143, 4));
     assert!(span.pieces.is_empty() && span.session.is_some());
-    let payloads = entries
-        .iter()
-        .flat_map(|e| e.entry.as_ref().unwrap().payload.to_vec());
-    let stream = payloads.collect::<Vec<_>>();
+    let stream = payloads(&entries);
     assert!(stream.starts_with(b"*2\r\n$6\r\nSELECT\r\n") && stream.len() == 143);
     let base = open_base(&golden("base")).unwrap();
     assert_eq!(

@@ -22,16 +22,16 @@ pub(super) type ChunkAddress = (Offset, Offset);
 /// Starts downloads and caches the most recent ones.
 pub(super) struct Fetcher {
     env: Env,
-    journal_archive: JournalArchive,
+    archive: JournalArchive,
     /// The most recently requested download is at the back.
     recent: Mutex<VecDeque<(ChunkAddress, Download)>>,
 }
 
 impl Fetcher {
-    pub(super) fn new(env: Env, journal_archive: JournalArchive) -> Self {
+    pub(super) fn new(env: Env, archive: JournalArchive) -> Self {
         Fetcher {
             env,
-            journal_archive,
+            archive,
             recent: Mutex::default(),
         }
     }
@@ -46,11 +46,9 @@ impl Fetcher {
         let download = match cached {
             Some((_, download)) if is_usable(&download) => download,
             _ => {
-                let journal_archive = self.journal_archive.clone();
-                let task = self
-                    .env
-                    .spawn(async move { journal_archive.read_chunk(wanted.0, wanted.1).await.map(Arc::new) });
-                task.boxed().shared()
+                let archive = self.archive.clone();
+                let download = async move { archive.read_chunk(wanted.0, wanted.1).await.map(Arc::new) };
+                self.env.spawn(download).boxed().shared()
             }
         };
         recent.push_back((wanted, download.clone()));

@@ -1,9 +1,9 @@
-//! A network in which one address connects to a server inside this process.
+//! Provides a network in which one address connects to a server inside this process.
 
 use super::ENDPOINT;
 use super::service::ArchiveService;
 use crate::limits::PIPE_BYTES;
-use futures_util::stream;
+use futures_util::stream::{self, StreamExt};
 use redoubt_env::net::{BoxFuture, Conn, Listener, Net};
 use redoubt_env::{Env, Task};
 use redoubt_proto::v1::journal_server::JournalServer;
@@ -30,14 +30,8 @@ pub(super) struct Pipe {
 
 impl Pipe {
     pub(super) fn open(env: &Env, service: ArchiveService, refresh_task: Task<()>) -> Self {
-        let (connections, accepted) = mpsc::channel(CONNECTIONS_AHEAD);
-        let incoming = stream::unfold(
-            accepted,
-            |mut accepted: mpsc::Receiver<DuplexStream>| async move {
-                let conn = accepted.recv().await?;
-                Some((Ok::<_, io::Error>(conn), accepted))
-            },
-        );
+        let (connections, mut accepted) = mpsc::channel::<DuplexStream>(CONNECTIONS_AHEAD);
+        let incoming = stream::poll_fn(move |cx| accepted.poll_recv(cx)).map(Ok::<_, io::Error>);
         let service = JournalServer::new(service).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let server = env.spawn(async move {
             let serving = Server::builder()

@@ -10,9 +10,11 @@ use redoubt_proto::v1::journal_server::Journal;
 use redoubt_proto::v1::{self, Reason};
 use redoubt_proto::{InvalidField, lineage_to};
 use redoubt_types::limits::BASE_CHUNK_BYTES;
-use redoubt_types::{BaseName, Offset, payload_crc};
+use redoubt_types::{Offset, payload_crc};
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
+
+type RpcResult<T> = Result<Response<T>, Status>;
 
 pub(super) fn refusal(reason: Reason, message: impl Into<String>) -> v1::Refusal {
     v1::Refusal {
@@ -40,16 +42,10 @@ impl ArchiveService {
     /// Refuses a request that is meant for another cluster or journal.
     fn check_target(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
         let contents = self.view.contents();
-        let journal = if journal.is_empty() {
-            redoubt_types::JournalName::DEFAULT
-        } else {
-            journal
-        };
-        if journal != contents.last.journal.as_str() {
-            let why = format!(
-                "this is an archive of journal {:?}",
-                contents.last.journal.as_str()
-            );
+        let own = contents.last.journal.as_str();
+        let means_default = journal.is_empty() && contents.last.journal.is_default();
+        if journal != own && !means_default {
+            let why = format!("this is an archive of journal {own:?}");
             return Err(refusal(Reason::UnknownJournal, why));
         }
         let archive_cluster = contents.last.cluster.to_string();
@@ -100,16 +96,17 @@ struct RdbChunker {
 
 impl RdbChunker {
     async fn open(view: &ArchiveView, name: Option<&v1::BaseName>, from: u64) -> Result<Self, v1::Refusal> {
-        let name: BaseName = name.map(redoubt_proto::base_name_from).ok_or_else(|| {
+        let missing = || {
             refusal(
                 Reason::Invalid,
                 InvalidField::new("name", "is missing").to_string(),
             )
-        })?;
+        };
+        let name = name.map(redoubt_proto::base_name_from).ok_or_else(missing)?;
         if !view.contents().bases.iter().any(|base| base.name == name) {
             return Err(refusal(Reason::NoBase, format!("the archive has no base {name}")));
         }
-        let chunks = view.journal_archive.rdb(&name, from).await;
+        let chunks = view.archive.rdb(&name, from).await;
         Ok(RdbChunker {
             chunks: chunks.map_err(|e| read_error_refusal(&e))?,
             buffer: BytesMut::new(),
@@ -148,25 +145,20 @@ impl Journal for ArchiveService {
     type GetBaseStream = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
     type PutBaseStream = BoxStream<'static, Result<v1::PutBaseResponse, Status>>;
     type TailStream = TailStream;
-    type WatchWriterStream = futures_util::stream::Pending<Result<v1::WatchWriterResponse, Status>>;
-    type WatchEventsStream = futures_util::stream::Pending<Result<v1::WatchEventsResponse, Status>>;
+    type WatchWriterStream = stream::Pending<Result<v1::WatchWriterResponse, Status>>;
+    type WatchEventsStream = stream::Pending<Result<v1::WatchEventsResponse, Status>>;
 
-    async fn describe(
-        &self,
-        request: Request<v1::DescribeRequest>,
-    ) -> Result<Response<v1::DescribeResponse>, Status> {
+    async fn describe(&self, request: Request<v1::DescribeRequest>) -> RpcResult<v1::DescribeResponse> {
         use v1::describe_response::Outcome;
         let r = request.into_inner();
-        let outcome = match self.check_target(&r.cluster_id, &r.journal) {
+        let outcome = Some(match self.check_target(&r.cluster_id, &r.journal) {
             Ok(()) => Outcome::Description(self.description()),
             Err(refused) => Outcome::Refused(refused),
-        };
-        Ok(Response::new(v1::DescribeResponse {
-            outcome: Some(outcome),
-        }))
+        });
+        Ok(Response::new(v1::DescribeResponse { outcome }))
     }
 
-    async fn tail(&self, request: Request<v1::TailRequest>) -> Result<Response<TailStream>, Status> {
+    async fn tail(&self, request: Request<v1::TailRequest>) -> RpcResult<TailStream> {
         let r = request.into_inner();
         let events = match self.check_target(&r.cluster_id, &r.journal) {
             Ok(()) => tail(self.view.clone(), Offset::new(r.from), r.follow),
@@ -178,10 +170,7 @@ impl Journal for ArchiveService {
         Ok(Response::new(events))
     }
 
-    async fn get_base(
-        &self,
-        request: Request<v1::GetBaseRequest>,
-    ) -> Result<Response<Self::GetBaseStream>, Status> {
+    async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> RpcResult<Self::GetBaseStream> {
         use v1::get_base_response::Event;
         let r = request.into_inner();
         let opened = match self.check_target(&r.cluster_id, &r.journal) {
@@ -191,9 +180,8 @@ impl Journal for ArchiveService {
         let rdb = match opened {
             Ok(rdb) => rdb,
             Err(refused) => {
-                return Ok(Response::new(
-                    stream::iter([base_event(Event::Refused(refused))]).boxed(),
-                ));
+                let event = base_event(Event::Refused(refused));
+                return Ok(Response::new(stream::iter([event]).boxed()));
             }
         };
         let events = stream::unfold(Some(rdb), |rdb| async move {
@@ -206,10 +194,7 @@ impl Journal for ArchiveService {
         Ok(Response::new(events.boxed()))
     }
 
-    async fn list_bases(
-        &self,
-        request: Request<v1::ListBasesRequest>,
-    ) -> Result<Response<v1::ListBasesResponse>, Status> {
+    async fn list_bases(&self, request: Request<v1::ListBasesRequest>) -> RpcResult<v1::ListBasesResponse> {
         let r = request.into_inner();
         let refused = self.check_target(&r.cluster_id, &r.journal).err();
         let contents = self.view.contents();
@@ -224,22 +209,19 @@ impl Journal for ArchiveService {
     async fn report_replicas(
         &self,
         _: Request<v1::ReportReplicasRequest>,
-    ) -> Result<Response<v1::ReportReplicasResponse>, Status> {
+    ) -> RpcResult<v1::ReportReplicasResponse> {
         Ok(Response::new(v1::ReportReplicasResponse::default()))
     }
 
     async fn acquire_writer(
         &self,
         _: Request<v1::AcquireWriterRequest>,
-    ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
+    ) -> RpcResult<v1::AcquireWriterResponse> {
         let outcome = Some(v1::acquire_writer_response::Outcome::Refused(read_only_refusal()));
         Ok(Response::new(v1::AcquireWriterResponse { outcome }))
     }
 
-    async fn renew_writer(
-        &self,
-        _: Request<v1::RenewWriterRequest>,
-    ) -> Result<Response<v1::RenewWriterResponse>, Status> {
+    async fn renew_writer(&self, _: Request<v1::RenewWriterRequest>) -> RpcResult<v1::RenewWriterResponse> {
         let refused = Some(read_only_refusal());
         Ok(Response::new(v1::RenewWriterResponse { refused }))
     }
@@ -247,7 +229,7 @@ impl Journal for ArchiveService {
     async fn release_writer(
         &self,
         _: Request<v1::ReleaseWriterRequest>,
-    ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
+    ) -> RpcResult<v1::ReleaseWriterResponse> {
         let refused = Some(read_only_refusal());
         Ok(Response::new(v1::ReleaseWriterResponse { refused }))
     }
@@ -255,7 +237,7 @@ impl Journal for ArchiveService {
     async fn record_session(
         &self,
         _: Request<v1::RecordSessionRequest>,
-    ) -> Result<Response<v1::RecordSessionResponse>, Status> {
+    ) -> RpcResult<v1::RecordSessionResponse> {
         let refused = Some(read_only_refusal());
         Ok(Response::new(v1::RecordSessionResponse { refused }))
     }
@@ -263,72 +245,48 @@ impl Journal for ArchiveService {
     async fn record_lineage(
         &self,
         _: Request<v1::RecordLineageRequest>,
-    ) -> Result<Response<v1::RecordLineageResponse>, Status> {
+    ) -> RpcResult<v1::RecordLineageResponse> {
         let refused = Some(read_only_refusal());
         Ok(Response::new(v1::RecordLineageResponse { refused }))
     }
 
-    async fn append(
-        &self,
-        _: Request<Streaming<v1::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    async fn append(&self, _: Request<Streaming<v1::AppendRequest>>) -> RpcResult<Self::AppendStream> {
         Err(Status::unimplemented(read_only_refusal().message))
     }
 
-    async fn put_base(
-        &self,
-        _: Request<Streaming<v1::PutBaseRequest>>,
-    ) -> Result<Response<Self::PutBaseStream>, Status> {
+    async fn put_base(&self, _: Request<Streaming<v1::PutBaseRequest>>) -> RpcResult<Self::PutBaseStream> {
         let outcome = Some(v1::put_base_response::Outcome::Refused(read_only_refusal()));
         let response = Ok(v1::PutBaseResponse { outcome });
         Ok(Response::new(stream::iter([response]).boxed()))
     }
 
-    async fn commit_base(
-        &self,
-        _: Request<v1::CommitBaseRequest>,
-    ) -> Result<Response<v1::CommitBaseResponse>, Status> {
+    async fn commit_base(&self, _: Request<v1::CommitBaseRequest>) -> RpcResult<v1::CommitBaseResponse> {
         let refused = Some(read_only_refusal());
         Ok(Response::new(v1::CommitBaseResponse { refused }))
     }
 
-    async fn offer_fold(
-        &self,
-        _: Request<v1::OfferFoldRequest>,
-    ) -> Result<Response<v1::OfferFoldResponse>, Status> {
+    async fn offer_fold(&self, _: Request<v1::OfferFoldRequest>) -> RpcResult<v1::OfferFoldResponse> {
         let outcome = Some(v1::offer_fold_response::Outcome::Refused(read_only_refusal()));
         Ok(Response::new(v1::OfferFoldResponse { outcome }))
     }
 
-    async fn watch_writer(
-        &self,
-        _: Request<v1::WatchWriterRequest>,
-    ) -> Result<Response<Self::WatchWriterStream>, Status> {
+    async fn watch_writer(&self, _: Request<v1::WatchWriterRequest>) -> RpcResult<Self::WatchWriterStream> {
         Err(Status::unimplemented("an archive has no writer"))
     }
 
-    async fn watch_events(
-        &self,
-        _: Request<v1::WatchEventsRequest>,
-    ) -> Result<Response<Self::WatchEventsStream>, Status> {
+    async fn watch_events(&self, _: Request<v1::WatchEventsRequest>) -> RpcResult<Self::WatchEventsStream> {
         Err(Status::unimplemented("an archive has no writer"))
     }
 
-    async fn report_cell(
-        &self,
-        _: Request<v1::ReportCellRequest>,
-    ) -> Result<Response<v1::ReportCellResponse>, Status> {
+    async fn report_cell(&self, _: Request<v1::ReportCellRequest>) -> RpcResult<v1::ReportCellResponse> {
         Err(Status::unimplemented("an archive has no writer"))
     }
 
-    async fn hand_over(
-        &self,
-        _: Request<v1::HandOverRequest>,
-    ) -> Result<Response<v1::HandOverResponse>, Status> {
+    async fn hand_over(&self, _: Request<v1::HandOverRequest>) -> RpcResult<v1::HandOverResponse> {
         Err(Status::unimplemented("an archive has no writer"))
     }
 
-    async fn compact(&self, _: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
+    async fn compact(&self, _: Request<v1::CompactRequest>) -> RpcResult<v1::CompactResponse> {
         let refused = Some(read_only_refusal());
         Ok(Response::new(v1::CompactResponse { refused }))
     }

@@ -24,15 +24,12 @@ fn response(event: Event) -> Result<v1::TailResponse, Status> {
 /// later.
 pub(super) fn tail(view: Arc<ArchiveView>, from: Offset, follow: bool) -> TailStream {
     let contents = view.contents();
-    let tail = contents.last.end.at;
+    let (beginning, tail) = (contents.beginning.at, contents.last.end.at);
     let refused = if from > tail {
         let why = format!("offset {from} lies beyond the archive's end {tail}");
         Some(refusal(Reason::BeyondEnd, why))
-    } else if from < contents.beginning.at {
-        let why = format!(
-            "offset {from} lies before the archive's beginning {}",
-            contents.beginning.at
-        );
+    } else if from < beginning {
+        let why = format!("offset {from} lies before the archive's beginning {beginning}");
         Some(refusal(Reason::BeforeBeginning, why))
     } else {
         None
@@ -62,9 +59,8 @@ pub(super) fn tail(view: Arc<ArchiveView>, from: Offset, follow: bool) -> TailSt
             Err(refused) => Some((response(Event::Refused(refused)), None)),
         }
     });
-    stream::iter([response(Event::Start(start))])
-        .chain(events)
-        .boxed()
+    let start = response(Event::Start(start));
+    stream::iter([start]).chain(events).boxed()
 }
 
 /// One reader's position.
@@ -139,24 +135,18 @@ impl Cursor {
     /// Opens the object that continues from the reader's position. Returns `false` if it is still being downloaded.
     async fn fetch(&mut self) -> Result<bool, v1::Refusal> {
         let contents = self.view.contents();
+        let at = self.at;
         let missing = |message: String| refusal(Reason::Damaged, message);
-        let (wanted, pending_download) = match self.pending_download.take() {
-            Some(pending_download) => pending_download,
+        let (wanted, download) = match self.pending_download.take() {
+            Some(pending) => pending,
             None => {
-                let name = contents.span_containing(self.at);
-                let name =
-                    name.ok_or_else(|| missing(format!("the archive has nothing that holds {}", self.at)))?;
-                let wanted = (name, self.at);
-                (wanted, self.view.fetcher.fetch(wanted))
+                let name = contents.span_containing(at);
+                let name = name.ok_or_else(|| missing(format!("the archive has nothing that holds {at}")))?;
+                ((name, at), self.view.fetcher.fetch((name, at)))
             }
         };
-        let Ok(fetched) = self
-            .view
-            .env
-            .timeout(TAIL_MARK_EVERY, pending_download.clone())
-            .await
-        else {
-            self.pending_download = Some((wanted, pending_download));
+        let Ok(fetched) = self.view.env.timeout(TAIL_MARK_EVERY, download.clone()).await else {
+            self.pending_download = Some((wanted, download));
             return Ok(false);
         };
         let chunk = match fetched {
@@ -165,17 +155,14 @@ impl Cursor {
             None => return Err(refusal(Reason::NotReady, "reading the archive panicked")),
         };
         let (start, end) = (chunk.span.start.at, chunk.end());
-        if self.at < start {
+        if at < start {
             return Err(missing(format!(
-                "the archive lacks what lies between {} and {start}: the journal was trimmed before it was archived",
-                self.at
+                "the archive lacks what lies between {at} and {start}: the journal was trimmed before it was archived"
             )));
         }
-        if self.at >= end {
-            return Err(missing(format!(
-                "the archive lacks the object that goes on from {}",
-                self.at
-            )));
+        if at >= end {
+            let why = format!("the archive lacks the object that goes on from {at}");
+            return Err(missing(why));
         }
         // Prefetch the next piece or object.
         if end < chunk.span.end.at {
@@ -190,10 +177,8 @@ impl Cursor {
 
 /// Converts a read error to a refusal. Damage is permanent, but a store that fails may answer later.
 pub(super) fn read_error_refusal(e: &ArchiveError) -> v1::Refusal {
-    let reason = if e.is_damage() {
-        Reason::Damaged
-    } else {
-        Reason::NotReady
-    };
-    refusal(reason, e.to_string())
+    match e.is_damage() {
+        true => refusal(Reason::Damaged, e.to_string()),
+        false => refusal(Reason::NotReady, e.to_string()),
+    }
 }

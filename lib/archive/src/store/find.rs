@@ -1,6 +1,6 @@
 //! Finds one journal's archive among all that share a URL.
 
-use super::{Archive, ArchiveError, JournalArchive, store_error};
+use super::{Archive, ArchiveError, JournalArchive, list_error};
 use futures_util::StreamExt;
 use object_store::path::Path;
 use redoubt_types::{ClusterId, JournalName};
@@ -42,7 +42,7 @@ impl Archive {
         let mut listings = futures_util::stream::iter(listings).buffered(LISTINGS_MAX);
         let (mut found, mut others) = (Vec::new(), BTreeSet::new());
         while let Some((cluster, listed)) = listings.next().await {
-            let listed = listed.map_err(store_error(format!("list {}", self.url)))?;
+            let listed = listed.map_err(list_error(&self.url))?;
             for name in listed.common_prefixes.iter().filter_map(Path::filename) {
                 if name == journal.as_str() {
                     found.push(cluster);
@@ -62,7 +62,7 @@ impl Archive {
 
     async fn clusters(&self) -> Result<Vec<ClusterId>, ArchiveError> {
         let listed = self.store.list_with_delimiter(Some(&self.root)).await;
-        let listed = listed.map_err(store_error(format!("list {}", self.url)))?;
+        let listed = listed.map_err(list_error(&self.url))?;
         let named = |path: &Path| path.filename().and_then(|name| name.parse().ok());
         Ok(listed.common_prefixes.iter().filter_map(named).collect())
     }

@@ -1,9 +1,10 @@
 //! A mock store on loopback that implements enough of S3 to write and read an object. A test can make it slow or faulty.
 
-use super::{DEADLINE, PutPolicy, cluster, entries, gathered, seed};
+use super::{DEADLINE, PutPolicy, cluster, entries, gathered, in_time, seed};
 use crate::timeouts::TimeoutConnector;
 use crate::url::store_at;
-use crate::{Archive, JournalArchive, format};
+use crate::{Archive, ArchiveError, JournalArchive, format};
+use ConditionalPut::{Honoured, Ignored, Refused};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::ObjectStoreScheme;
@@ -35,7 +36,7 @@ enum ConditionalPut {
 const GOOD: StoreBehaviour = StoreBehaviour {
     rate: usize::MAX,
     upload_bytes_max: usize::MAX,
-    condition: ConditionalPut::Honoured,
+    condition: Honoured,
 };
 
 /// The bytes that the store reads or writes at a time.
@@ -43,8 +44,8 @@ const CHUNK: usize = 64 * 1024;
 
 type Objects = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// Starts a mock store and returns an archive in it. The client times out after `timeout` of silence, and expects at least `bytes_per_second_min`
-/// bytes per second.
+/// Starts a mock store and returns an archive in it. The client times out after `timeout` of silence, and expects the given
+/// minimum rate.
 async fn store(behaviour: StoreBehaviour, timeout: Duration, bytes_per_second_min: usize) -> JournalArchive {
     let socket = TcpSocket::new_v4().unwrap();
     // A small buffer keeps the operating system from accepting bytes ahead of the store.
@@ -95,10 +96,8 @@ async fn serve(conn: TcpStream, objects: Objects, behaviour: StoreBehaviour) -> 
         let (method, rest) = head.split_once(' ')?;
         let name = rest.split_once(' ')?.0.to_owned();
         let header = |name: &str| {
-            let lines = head.lines().filter_map(|line| line.split_once(": "));
-            let found = lines
-                .into_iter()
-                .find(|(header_name, _)| header_name.eq_ignore_ascii_case(name));
+            let mut lines = head.lines().filter_map(|line| line.split_once(": "));
+            let found = lines.find(|(key, _)| key.eq_ignore_ascii_case(name));
             found.map(|(_, value)| value.to_owned())
         };
         let len: usize = header("content-length").and_then(|n| n.parse().ok()).unwrap_or(0);
@@ -113,18 +112,15 @@ async fn serve(conn: TcpStream, objects: Objects, behaviour: StoreBehaviour) -> 
             body.extend(chunk);
         }
         let condition = header("if-none-match").map(|_| behaviour.condition);
+        let empty = |status| (status, String::new(), Vec::new());
         let (status, extra_headers, body) = {
             let mut objects = objects.lock().unwrap();
             match (method, objects.get(&name)) {
-                ("PUT", _) if condition == Some(ConditionalPut::Refused) => {
-                    ("400 Bad Request", String::new(), Vec::new())
-                }
-                ("PUT", Some(_)) if condition == Some(ConditionalPut::Honoured) => {
-                    ("412 Precondition Failed", String::new(), Vec::new())
-                }
+                ("PUT", _) if condition == Some(Refused) => empty("400 Bad Request"),
+                ("PUT", Some(_)) if condition == Some(Honoured) => empty("412 Precondition Failed"),
                 ("PUT", _) => {
                     objects.insert(name, body);
-                    ("200 OK", String::new(), Vec::new())
+                    empty("200 OK")
                 }
                 (_, Some(object)) => {
                     let range = header("range").unwrap();
@@ -134,7 +130,7 @@ async fn serve(conn: TcpStream, objects: Objects, behaviour: StoreBehaviour) -> 
                     let extra_headers = format!("Content-Range: bytes {from}-{to}/{size}\r\n");
                     ("206 Partial Content", extra_headers, object[from..=to].to_vec())
                 }
-                _ => ("404 Not Found", String::new(), Vec::new()),
+                _ => empty("404 Not Found"),
             }
         };
         let head = format!(
@@ -149,6 +145,13 @@ async fn serve(conn: TcpStream, objects: Objects, behaviour: StoreBehaviour) -> 
     }
 }
 
+/// Creates the first object. Returns `false` if it exists.
+async fn create(archive: &JournalArchive, object: &[Bytes]) -> Result<bool, ArchiveError> {
+    archive
+        .put_span(Offset::ZERO, object, PutPolicy::CreateOnly)
+        .await
+}
+
 /// Returns a large object with invalid content.
 fn large() -> [Bytes; 2] {
     [vec![7; 9 << 20].into(), vec![8; 9 << 20].into()]
@@ -156,32 +159,19 @@ fn large() -> [Bytes; 2] {
 
 #[tokio::test]
 async fn a_request_may_take_as_long_as_a_slow_connection_needs() {
-    let (timeout, started_at) = (Duration::from_secs(2), Instant::now());
+    let (timeout, began) = (Duration::from_secs(2), Instant::now());
     let behaviour = StoreBehaviour {
         rate: 6 << 20,
         ..GOOD
     };
-    let journal_archive = store(behaviour, timeout, 1 << 20).await;
-    assert!(
-        journal_archive
-            .put_span(Offset::ZERO, &large(), PutPolicy::CreateOnly)
-            .await
-            .unwrap()
-    );
-    assert!(
-        started_at.elapsed() > timeout,
-        "it was too quick to show anything"
-    );
-    let started_at = Instant::now();
+    let archive = store(behaviour, timeout, 1 << 20).await;
+    assert!(create(&archive, &large()).await.unwrap());
+    assert!(began.elapsed() > timeout, "it was too quick to show anything");
+    let began = Instant::now();
     // The object is invalid. The reader finds that out only after it has read all of it, in several requests.
-    let read = tokio::time::timeout(DEADLINE, journal_archive.read_chunk(Offset::ZERO, Offset::ZERO))
-        .await
-        .unwrap();
+    let read = in_time(archive.read_chunk(Offset::ZERO, Offset::ZERO)).await;
     assert!(matches!(read, Err(e) if e.is_damage()));
-    assert!(
-        started_at.elapsed() > timeout,
-        "it was too quick to show anything"
-    );
+    assert!(began.elapsed() > timeout, "it was too quick to show anything");
 }
 
 #[tokio::test]
@@ -190,69 +180,37 @@ async fn a_stalled_upload_times_out() {
         upload_bytes_max: 1 << 20,
         ..GOOD
     };
-    let journal_archive = store(behaviour, Duration::from_millis(500), 64 << 20).await;
-    let put = tokio::time::timeout(
-        DEADLINE,
-        journal_archive.put_span(Offset::ZERO, &large(), PutPolicy::CreateOnly),
-    )
-    .await;
-    let error = put.unwrap().unwrap_err();
-    assert!(
-        format!("{error:?}").contains("were not taken within"),
-        "{error:?}"
-    );
+    let archive = store(behaviour, Duration::from_millis(500), 64 << 20).await;
+    let error = format!("{:?}", in_time(create(&archive, &large())).await.unwrap_err());
+    assert!(error.contains("were not taken within"), "{error}");
 }
 
 #[tokio::test]
 async fn support_for_conditional_writes_is_detected() {
-    for condition in [
-        ConditionalPut::Honoured,
-        ConditionalPut::Ignored,
-        ConditionalPut::Refused,
-    ] {
-        let journal_archive = store(StoreBehaviour { condition, ..GOOD }, DEADLINE, 1 << 20).await;
+    for condition in [Honoured, Ignored, Refused] {
+        let archive = store(StoreBehaviour { condition, ..GOOD }, DEADLINE, 1 << 20).await;
         for _ in 0..2 {
-            let is_supported = journal_archive.can_put_once().await.unwrap();
-            assert_eq!(
-                is_supported,
-                condition == ConditionalPut::Honoured,
-                "{condition:?}"
-            );
+            let is_supported = archive.can_put_once().await.unwrap();
+            assert_eq!(is_supported, condition == Honoured, "{condition:?}");
         }
     }
 }
 
 #[tokio::test]
 async fn a_written_object_can_be_read_back() {
-    let journal_archive = store(GOOD, DEADLINE, 1 << 20).await;
+    let archive = store(GOOD, DEADLINE, 1 << 20).await;
     let (span, sealed) = gathered(&entries(&seed(30)));
     let object = format::seal_span(&span, sealed);
-    assert!(
-        journal_archive
-            .put_span(Offset::ZERO, &object, PutPolicy::CreateOnly)
-            .await
-            .unwrap()
-    );
-    assert!(
-        !journal_archive
-            .put_span(Offset::ZERO, &object, PutPolicy::CreateOnly)
-            .await
-            .unwrap()
-    );
-    assert_eq!(journal_archive.span(Offset::ZERO).await.unwrap(), span);
-    assert_eq!(
-        journal_archive
-            .read_chunk(Offset::ZERO, span.end.at)
-            .await
-            .unwrap()
-            .end(),
-        span.end.at
-    );
+    assert!(create(&archive, &object).await.unwrap());
+    assert!(!create(&archive, &object).await.unwrap());
+    assert_eq!(archive.span(Offset::ZERO).await.unwrap(), span);
+    let chunk = archive.read_chunk(Offset::ZERO, span.end.at).await.unwrap();
+    assert_eq!(chunk.end(), span.end.at);
     let missing = BaseName {
         at: Offset::ZERO,
         checksum: 1,
     };
-    let read = journal_archive.rdb(&missing, 0).await;
+    let read = archive.rdb(&missing, 0).await;
     let read = match read {
         Ok(chunks) => chunks.try_collect::<Vec<_>>().await.map(drop),
         Err(e) => Err(e),

@@ -26,7 +26,7 @@ enum BaseArchiverError {
 struct BaseArchiver {
     env: Env,
     client: Client,
-    journal_archive: JournalArchive,
+    archive: JournalArchive,
     keep: Option<Duration>,
     archived: BTreeMap<BaseName, Base>,
     /// Whether the archive's bases have been listed yet.
@@ -39,14 +39,14 @@ struct BaseArchiver {
 pub(super) async fn archive_bases(
     env: Env,
     client: Client,
-    journal_archive: JournalArchive,
+    archive: JournalArchive,
     keep: Option<Duration>,
     mut state: watch::Receiver<WriterProgress>,
 ) {
     let mut archiver = BaseArchiver {
         env: env.clone(),
         client,
-        journal_archive,
+        archive,
         keep,
         archived: BTreeMap::new(),
         listed: false,
@@ -95,12 +95,11 @@ impl BaseArchiver {
     }
 
     async fn list_archived(&mut self) -> Result<(), BaseArchiverError> {
-        let (complete, _) = self.journal_archive.base_names().await?;
+        let (complete, _) = self.archive.base_names().await?;
         self.archived.retain(|name, _| complete.contains(name));
         for name in complete {
             if !self.archived.contains_key(&name) {
-                self.archived
-                    .insert(name, self.journal_archive.base(&name).await?);
+                self.archived.insert(name, self.archive.base(&name).await?);
             }
         }
         self.listed = true;
@@ -113,27 +112,24 @@ impl BaseArchiver {
             let chunk = reader.next().await?;
             Ok::<_, ClientError>(chunk.map(|chunk| (chunk, reader)))
         });
-        let copied = self.journal_archive.put_base(base, rdb).await;
+        let copied = self.archive.put_base(base, rdb).await;
         copied.map_err(|e| e.map_or_else(BaseArchiverError::from, BaseArchiverError::from))?;
         tracing::info!(base = %base.name, bytes = base.bytes, "archived a base");
         Ok(())
     }
 
     async fn remove_before(&self, from: Offset) -> Result<(), BaseArchiverError> {
-        let (complete, without_manifest) = self.journal_archive.base_names().await?;
-        for name in complete
-            .iter()
-            .chain(&without_manifest)
-            .filter(|name| name.at < from)
-        {
-            self.journal_archive.remove_base(name).await?;
+        let (complete, without_manifest) = self.archive.base_names().await?;
+        let names = complete.iter().chain(&without_manifest);
+        for name in names.filter(|name| name.at < from) {
+            self.archive.remove_base(name).await?;
         }
         // Each object ends at the next object's name. Remove the oldest first, so that a crash leaves a contiguous stream.
-        let spans: Vec<_> = self.journal_archive.spans(None).await?.into_iter().collect();
+        let spans: Vec<_> = self.archive.spans(None).await?.into_iter().collect();
         let old = spans.windows(2).filter(|pair| pair[1] <= from);
         let mut removed = 0;
         for pair in old {
-            self.journal_archive.remove_span(pair[0]).await?;
+            self.archive.remove_span(pair[0]).await?;
             removed += 1;
         }
         // Remove the pieces of the removed spans only. The first remaining span still needs its pieces.
@@ -141,9 +137,9 @@ impl BaseArchiver {
         let Some(first) = first_kept.or(spans.last().copied()) else {
             return Ok(());
         };
-        for (_, pieces) in self.journal_archive.pieces(Offset::ZERO).await?.range(..first) {
+        for (_, pieces) in self.archive.pieces(Offset::ZERO).await?.range(..first) {
             for piece in pieces {
-                self.journal_archive.remove_piece(piece).await?;
+                self.archive.remove_piece(piece).await?;
             }
         }
         tracing::info!(before = %from, objects = removed, "removed what is too old from the archive");

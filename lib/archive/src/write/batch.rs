@@ -86,12 +86,6 @@ impl SpanBuilder {
         self.bytes
     }
 
-    /// Returns the end of the last entry.
-    #[cfg(test)]
-    pub(crate) fn end(&self) -> Place {
-        self.end
-    }
-
     /// Whether some bytes are gathered and they end at a transaction boundary.
     pub(crate) fn ends_at_boundary(&self) -> bool {
         self.bytes > 0 && self.scanner.at_boundary()

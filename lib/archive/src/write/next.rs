@@ -75,10 +75,8 @@ mod tests {
     fn the_next_object_starts_where_the_archive_ends() {
         let last = span(0, 100);
         let next = NextSpan::choose(Some(&last), Offset::new(50), &[base(50)]).unwrap();
-        assert_eq!(
-            (next.name, next.start, next.gaps.len()),
-            (last.end.at, last.end, 0)
-        );
+        assert_eq!((next.name, next.start), (last.end.at, last.end));
+        assert_eq!(next.gaps, []);
         let first = NextSpan::choose(None, Offset::ZERO, &[base(50)]).unwrap();
         assert_eq!((first.name, first.start), (Offset::ZERO, Place::BEGINNING));
     }
@@ -97,10 +95,8 @@ mod tests {
         assert_eq!(next.gaps, [gap]);
         assert!(gap.holds(Offset::new(100)) && !gap.holds(Offset::new(150)));
         let late = NextSpan::choose(None, Offset::new(120), &bases).unwrap();
-        assert_eq!(
-            (late.name, late.start.at, late.gaps.len()),
-            (Offset::ZERO, Offset::new(150), 0)
-        );
+        assert_eq!((late.name, late.start.at), (Offset::ZERO, Offset::new(150)));
+        assert_eq!(late.gaps, []);
         assert_eq!(NextSpan::choose(None, Offset::new(300), &bases), None);
     }
 }

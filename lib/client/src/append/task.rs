@@ -39,6 +39,12 @@ enum StreamEnd {
     Dropped,
 }
 
+impl StreamEnd {
+    fn fault(why: impl Into<String>) -> Self {
+        StreamEnd::Fault(NodeFault(why.into()))
+    }
+}
+
 impl From<NodeFault> for StreamEnd {
     fn from(fault: NodeFault) -> Self {
         StreamEnd::Fault(fault)
@@ -66,7 +72,6 @@ impl AppendTask {
         response_sender: mpsc::Sender<Result<Appended, AppendError>>,
     ) -> Self {
         let search = inner.nodes.new_search(SearchTarget::Leader);
-        let window = Window::new(start.start, start.chain);
         AppendTask {
             cluster_id: inner.cluster_id(),
             replid: start.replid.to_string(),
@@ -75,7 +80,7 @@ impl AppendTask {
                 read_ahead: crate::tail::ReadAhead::LARGE,
             },
             start,
-            window,
+            window: Window::new(start.start, start.chain),
             pushed,
             response_sender,
             search,
@@ -145,12 +150,7 @@ impl AppendTask {
     /// Returns the final error if the quorum's state proves that the refusal is permanent.
     async fn check_with_quorum(&self, refused: Refusal) -> Option<AppendError> {
         match self.client.describe(RPC_DEADLINE).await {
-            Ok(found)
-                if found
-                    .writer
-                    .epoch
-                    .is_some_and(|current| current > self.start.epoch) =>
-            {
+            Ok(found) if found.writer.epoch > Some(self.start.epoch) => {
                 let message = format!("{}; the epoch is {:?} now", refused.message, found.writer.epoch);
                 Some(AppendError::Fenced(message))
             }
@@ -181,13 +181,8 @@ impl AppendTask {
         self.window.on_stream_opened();
         // Queue entries before awaiting the call: a node may not respond at all until it has the first entry.
         self.send_ready_entries(&requests)?;
-        let mut responses = inner
-            .nodes
-            .await_response(
-                RPC_DEADLINE,
-                journal.append(ReceiverStream::new(request_receiver)),
-            )
-            .await?;
+        let opening = journal.append(ReceiverStream::new(request_receiver));
+        let mut responses = inner.nodes.call(RPC_DEADLINE, opening).await?;
         let mut last_response_at = inner.env.now();
         let mut is_leader_recorded = false;
         loop {
@@ -225,10 +220,8 @@ impl AppendTask {
         let now = self.client.inner.env.now();
         match self.window.waiting_since() {
             Some(since) if now.since(since.max(last_response_at)) > APPEND_SILENCE_MAX => {
-                Err(StreamEnd::Fault(NodeFault(format!(
-                    "appends are unanswered for {:?}",
-                    now.since(since)
-                ))))
+                let waited = now.since(since);
+                Err(StreamEnd::fault(format!("appends are unanswered for {waited:?}")))
             }
             _ => Ok(()),
         }
@@ -237,10 +230,8 @@ impl AppendTask {
     /// Passes all entries that are ready to the stream.
     fn send_ready_entries(&mut self, requests: &mpsc::Sender<v1::AppendRequest>) -> Result<(), StreamEnd> {
         while let Some(next) = self.window.next_to_send(self.client.inner.env.now()) {
-            let request = self.request(next);
-            requests
-                .try_send(request)
-                .map_err(|_| StreamEnd::Fault(NodeFault("the append stream broke".to_owned())))?;
+            let sent = requests.try_send(self.request(next));
+            sent.map_err(|_| StreamEnd::fault("the append stream broke"))?;
         }
         Ok(())
     }
@@ -270,7 +261,7 @@ impl AppendTask {
         let response = response.map_err(NodeFault::from)?;
         let response = response.ok_or_else(|| NodeFault("the node closed the append stream".to_owned()))?;
         if planted::held("answers_are_lost") {
-            return Err(StreamEnd::Fault(NodeFault("the answer was lost".to_owned())));
+            return Err(StreamEnd::fault("the answer was lost"));
         }
         let id = response.request_id;
         let response = match response.outcome {
@@ -284,26 +275,20 @@ impl AppendTask {
                 id,
                 refused: Refusal::from_wire(&r),
             },
-            None => {
-                return Err(StreamEnd::Fault(NodeFault(
-                    "its answer to Append is empty".to_owned(),
-                )));
-            }
+            None => return Err(StreamEnd::fault("its answer to Append is empty")),
         };
         match self.window.on_response(response) {
             ResponseOutcome::Appended(mut appended) => {
                 if planted::on("h14_sent_at_of_answer") {
                     appended.sent_at = self.client.inner.env.now();
                 }
-                self.response_sender
-                    .send(Ok(appended))
-                    .await
-                    .map_err(|_| StreamEnd::Dropped)
+                let sent = self.response_sender.send(Ok(appended)).await;
+                sent.map_err(|_| StreamEnd::Dropped)
             }
             ResponseOutcome::Resend(refused) => Err(StreamEnd::Resend(refused)),
             ResponseOutcome::CheckQuorum(refused) => Err(StreamEnd::CheckQuorum(refused)),
             ResponseOutcome::Final(error) => Err(StreamEnd::Final(error)),
-            ResponseOutcome::ProtocolViolation(why) => Err(StreamEnd::Fault(NodeFault(why))),
+            ResponseOutcome::ProtocolViolation(why) => Err(StreamEnd::fault(why)),
         }
     }
 }

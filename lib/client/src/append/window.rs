@@ -181,21 +181,17 @@ impl Window {
 
     /// Handles the next response of the current stream.
     pub(crate) fn on_response(&mut self, response: AppendResponse) -> ResponseOutcome {
-        let id = match &response {
-            AppendResponse::Admitted { id, .. } | AppendResponse::Refused { id, .. } => *id,
-        };
+        let (AppendResponse::Admitted { id, .. } | AppendResponse::Refused { id, .. }) = response;
         let first = match self.unanswered.front() {
             Some(first) if self.sent > 0 && first.entry.id == id => first,
             Some(first) => {
                 let (expected, sent) = (first.entry.id, self.sent);
-                return ResponseOutcome::ProtocolViolation(format!(
-                    "answered request {id}, not {expected} ({sent} were sent)"
-                ));
+                let why = format!("answered request {id}, not {expected} ({sent} were sent)");
+                return ResponseOutcome::ProtocolViolation(why);
             }
             None => {
-                return ResponseOutcome::ProtocolViolation(format!(
-                    "answered request {id}, though nothing was asked"
-                ));
+                let why = format!("answered request {id}, though nothing was asked");
+                return ResponseOutcome::ProtocolViolation(why);
             }
         };
         match response {
@@ -203,7 +199,7 @@ impl Window {
                 format!("admitted request {id} up to {end}, not to {}", first.end),
             ),
             AppendResponse::Admitted { tail, duplicate, .. } => self.on_admitted(tail, duplicate),
-            AppendResponse::Refused { refused, .. } => self.refused(refused),
+            AppendResponse::Refused { refused, .. } => self.on_refused(refused),
         }
     }
 
@@ -223,7 +219,7 @@ impl Window {
         })
     }
 
-    fn refused(&mut self, refused: Refusal) -> ResponseOutcome {
+    fn on_refused(&mut self, refused: Refusal) -> ResponseOutcome {
         match refused.reason {
             Reason::Fenced => return ResponseOutcome::Final(AppendError::Fenced(refused.message)),
             // These conditions are temporary.
@@ -269,12 +265,9 @@ impl Window {
     /// first unanswered entry, or the end of any unanswered entry.
     pub(crate) fn is_retry_useless(&self, position: &Position) -> bool {
         let at = (position.pending_end, position.pending_chain);
-        match self.unanswered.front() {
-            None => false,
-            Some(first) => {
-                at != (first.entry.start, first.entry.chain)
-                    && !self.unanswered.iter().any(|e| at == (e.end, e.chain_end))
-            }
-        }
+        self.unanswered.front().is_some_and(|first| {
+            at != (first.entry.start, first.entry.chain)
+                && !self.unanswered.iter().any(|e| at == (e.end, e.chain_end))
+        })
     }
 }

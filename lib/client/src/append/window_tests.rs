@@ -1,9 +1,12 @@
 //! Tests the window against a model of the journal's admission. The model has lost requests and responses, leader changes, late requests
 //! from broken streams, deposed leaders and a takeover by another writer.
 
-use super::window::{AppendResponse, OutgoingEntry, ResponseOutcome, Window};
+use super::window::ResponseOutcome::{Appended, CheckQuorum, Final, ProtocolViolation, Resend};
+use super::window::{AppendResponse, OutgoingEntry, Window};
 use crate::error::AppendError;
-use crate::reason::Reason;
+use crate::reason::Reason::{
+    self, Checksum, Fenced, Framing, Invalid, Lineage, Mismatch, NotLeader, NotReady,
+};
 use crate::refusal::Refusal;
 use crate::types::Position;
 use bytes::Bytes;
@@ -16,13 +19,10 @@ fn at(ms: u64) -> BootTime {
     BootTime::new(Duration::from_millis(ms))
 }
 
-fn refusal(reason: Reason, position: Option<Position>) -> Refusal {
-    Refusal {
-        reason,
-        message: format!("{reason}"),
-        position,
-        ..Refusal::default()
-    }
+fn refused(id: u64, reason: Reason, position: Option<Position>) -> AppendResponse {
+    let mut refused = Refusal::new(reason, reason.to_string());
+    refused.position = position;
+    AppendResponse::Refused { id, refused }
 }
 
 /// Admission in log order, as the journal's state machine decides it.
@@ -40,23 +40,13 @@ impl Model {
     }
 
     fn position(&self) -> Position {
-        Position {
-            tail: self.end(),
-            tail_chain: self.chain,
-            pending_end: self.end(),
-            pending_chain: self.chain,
-            groups: 0,
-            db: Db::default(),
-        }
+        position_at(self.end().get(), self.chain)
     }
 
     fn apply(&mut self, e: &OutgoingEntry) -> AppendResponse {
         let id = e.id;
         if self.fenced {
-            return AppendResponse::Refused {
-                id,
-                refused: refusal(Reason::Fenced, Some(self.position())),
-            };
+            return refused(id, Fenced, Some(self.position()));
         }
         assert_eq!(payload_crc(&e.payload), e.crc);
         let end = e.start.advance(e.payload.len() as u64);
@@ -68,10 +58,7 @@ impl Model {
         } else if self.boundaries.contains(&(end, e.chain.extend(&e.payload))) {
             true
         } else {
-            return AppendResponse::Refused {
-                id,
-                refused: refusal(Reason::Mismatch, Some(self.position())),
-            };
+            return refused(id, Mismatch, Some(self.position()));
         };
         AppendResponse::Admitted {
             id,
@@ -143,19 +130,14 @@ impl Simulation {
     }
 
     /// Makes a leader propose or refuse the next request of `stream`.
-    fn deliver(&mut self, stream: u64, refuse: Option<Refusal>) {
+    fn deliver(&mut self, stream: u64, refuse: Option<(Reason, Option<Position>)>) {
         let Some(request) = self.requests.get_mut(&stream).and_then(VecDeque::pop_front) else {
             return;
         };
         match refuse {
-            Some(refused) => self.queue_response(
-                stream,
-                request.id,
-                AppendResponse::Refused {
-                    id: request.id,
-                    refused,
-                },
-            ),
+            Some((reason, position)) => {
+                self.queue_response(stream, request.id, refused(request.id, reason, position))
+            }
             None => self.log.push_back((stream, request)),
         }
     }
@@ -175,19 +157,17 @@ impl Simulation {
     }
 
     fn take_response(&mut self) {
-        if self.responses.front().is_none_or(|(_, a)| a.is_none()) {
-            return;
-        }
-        let Some((id, Some(response))) = self.responses.pop_front() else {
+        let Some((id, Some(response))) = self.responses.front().cloned() else {
             return;
         };
+        self.responses.pop_front();
         let admitted = match &response {
             AppendResponse::Admitted { end, duplicate, .. } => Some((*end, *duplicate)),
             AppendResponse::Refused { .. } => None,
         };
         let before = self.window.committed();
         match self.window.on_response(response) {
-            ResponseOutcome::Appended(appended) => {
+            Appended(appended) => {
                 assert_eq!(Some((appended.end, appended.duplicate)), admitted);
                 assert_eq!(
                     appended.sent_at,
@@ -196,8 +176,8 @@ impl Simulation {
                 );
                 assert_eq!(self.window.committed(), appended.end);
             }
-            ResponseOutcome::Resend(_) => self.break_stream(),
-            ResponseOutcome::CheckQuorum(_) => {
+            Resend(_) => self.break_stream(),
+            CheckQuorum(_) => {
                 // Ask the quorum. Retrying is hopeless only if another writer has written.
                 if self.window.is_retry_useless(&self.model.position()) {
                     assert!(self.model.fenced, "nobody else wrote");
@@ -205,14 +185,14 @@ impl Simulation {
                 }
                 self.break_stream();
             }
-            ResponseOutcome::Final(error) => {
+            Final(error) => {
                 assert!(
                     matches!(error, AppendError::Fenced(_)) && self.model.fenced,
                     "{error:?}"
                 );
                 self.final_error = Some(error);
             }
-            ResponseOutcome::ProtocolViolation(why) => {
+            ProtocolViolation(why) => {
                 panic!("an honest node was taken for a broken one: {why}")
             }
         }
@@ -231,8 +211,8 @@ impl Simulation {
             17..=20 => self.take_response(),
             // A request from a broken stream is proposed late.
             21 => self.deliver(self.stream.saturating_sub(1 + u64::from(n % 3)), None),
-            22 => self.deliver(self.stream, Some(refusal(Reason::NotReady, None))),
-            23 => self.deliver(self.stream, Some(refusal(Reason::NotLeader, None))),
+            22 => self.deliver(self.stream, Some((NotReady, None))),
+            23 => self.deliver(self.stream, Some((NotLeader, None))),
             // A deposed leader that has not noticed yet is behind the quorum.
             24 => {
                 let stale = Position {
@@ -240,7 +220,7 @@ impl Simulation {
                     pending_end: Offset::ZERO,
                     ..self.model.position()
                 };
-                self.deliver(self.stream, Some(refusal(Reason::Mismatch, Some(stale))));
+                self.deliver(self.stream, Some((Mismatch, Some(stale))));
             }
             25 => self.break_stream(),
             // The leader changes: a suffix of its log is lost, and so are all its streams.
@@ -254,11 +234,8 @@ impl Simulation {
             _ => {}
         }
         let admitted = self.taken_over_at.unwrap_or(self.model.end());
-        assert!(
-            self.window.committed() <= admitted,
-            "{} > {admitted}",
-            self.window.committed()
-        );
+        let committed = self.window.committed();
+        assert!(committed <= admitted, "{committed} > {admitted}");
     }
 
     /// Another writer takes over, and writes.
@@ -349,20 +326,9 @@ fn position_at(pending_end: u64, pending_chain: Chain) -> Position {
 fn h02_the_tail_in_a_refusal_commits_nothing() {
     let mut window = window_with_two_sent();
     let beyond = position_at(500, Chain::from_u64(7));
-    for reason in [
-        Reason::Mismatch,
-        Reason::Lineage,
-        Reason::NotReady,
-        Reason::Checksum,
-    ] {
-        let outcome = window.on_response(AppendResponse::Refused {
-            id: 1,
-            refused: refusal(reason, Some(beyond)),
-        });
-        assert!(
-            !matches!(outcome, ResponseOutcome::Appended(_)),
-            "{reason}: {outcome:?}"
-        );
+    for reason in [Mismatch, Lineage, NotReady, Checksum] {
+        let outcome = window.on_response(refused(1, reason, Some(beyond)));
+        assert!(!matches!(outcome, Appended(_)), "{reason}: {outcome:?}");
         assert_eq!(window.committed(), Offset::new(10));
         window.on_stream_opened();
         window.next_to_send(at(3)).unwrap();
@@ -373,15 +339,10 @@ fn h02_the_tail_in_a_refusal_commits_nothing() {
 fn a_mismatched_entry_is_resent_alone_twice_before_the_quorum_decides() {
     let mut window = window_with_two_sent();
     let foreign_position = position_at(500, Chain::from_u64(7));
-    let mismatch = || AppendResponse::Refused {
-        id: 1,
-        refused: refusal(Reason::Mismatch, Some(foreign_position)),
-    };
+    let mismatch = || refused(1, Mismatch, Some(foreign_position));
     for _ in 0..2 {
-        assert!(matches!(
-            window.on_response(mismatch()),
-            ResponseOutcome::Resend(_)
-        ));
+        let outcome = window.on_response(mismatch());
+        assert!(matches!(outcome, Resend(_)));
         window.on_stream_opened();
         let again = window.next_to_send(at(5)).unwrap();
         assert_eq!(
@@ -391,10 +352,8 @@ fn a_mismatched_entry_is_resent_alone_twice_before_the_quorum_decides() {
         );
         assert_eq!(window.next_to_send(at(5)), None, "nothing else is in flight");
     }
-    assert!(matches!(
-        window.on_response(mismatch()),
-        ResponseOutcome::CheckQuorum(_)
-    ));
+    let outcome = window.on_response(mismatch());
+    assert!(matches!(outcome, CheckQuorum(_)));
     assert!(window.is_retry_useless(&foreign_position));
     let (ab, abcd) = (Chain::EMPTY.extend(b"ab"), Chain::EMPTY.extend(b"abcd"));
     for own_position in [
@@ -412,9 +371,7 @@ fn a_mismatched_entry_is_resent_alone_twice_before_the_quorum_decides() {
         tail: Offset::new(12),
         duplicate: true,
     };
-    assert!(
-        matches!(window.on_response(admitted), ResponseOutcome::Appended(a) if a.sent_at == at(9) && a.duplicate)
-    );
+    assert!(matches!(window.on_response(admitted), Appended(a) if a.sent_at == at(9) && a.duplicate));
     assert_eq!(
         window.next_to_send(at(9)).unwrap().id,
         2,
@@ -424,28 +381,17 @@ fn a_mismatched_entry_is_resent_alone_twice_before_the_quorum_decides() {
 
 #[test]
 fn an_invalid_entry_ends_the_stream_after_two_resends() {
-    for reason in [
-        Reason::Framing,
-        Reason::Lineage,
-        Reason::Checksum,
-        Reason::Invalid,
-    ] {
+    for reason in [Framing, Lineage, Checksum, Invalid] {
         let mut window = window_with_two_sent();
-        let refused = || AppendResponse::Refused {
-            id: 1,
-            refused: refusal(reason, None),
-        };
         for _ in 0..2 {
-            assert!(
-                matches!(window.on_response(refused()), ResponseOutcome::Resend(_)),
-                "{reason}"
-            );
+            let outcome = window.on_response(refused(1, reason, None));
+            assert!(matches!(outcome, Resend(_)), "{reason}");
             window.on_stream_opened();
             window.next_to_send(at(5)).unwrap();
         }
-        let outcome = window.on_response(refused());
+        let outcome = window.on_response(refused(1, reason, None));
         assert!(
-            matches!(&outcome, ResponseOutcome::Final(AppendError::Refused { reason: r, .. }) if *r == reason),
+            matches!(&outcome, Final(AppendError::Refused { reason: r, .. }) if *r == reason),
             "{outcome:?}"
         );
     }
@@ -461,19 +407,12 @@ fn unexpected_responses_are_protocol_violations() {
     };
     for wrong in [admitted(2, 14), admitted(1, 14), admitted(9, 12)] {
         let mut window = window_with_two_sent();
-        assert!(matches!(
-            window.on_response(wrong),
-            ResponseOutcome::ProtocolViolation(_)
-        ));
+        let outcome = window.on_response(wrong);
+        assert!(matches!(outcome, ProtocolViolation(_)));
         assert_eq!(window.committed(), Offset::new(10));
     }
     let mut window = window_with_two_sent();
     window.on_stream_opened();
-    assert!(
-        matches!(
-            window.on_response(admitted(1, 12)),
-            ResponseOutcome::ProtocolViolation(_)
-        ),
-        "not sent on this stream"
-    );
+    let outcome = window.on_response(admitted(1, 12));
+    assert!(matches!(outcome, ProtocolViolation(_)), "not sent on this stream");
 }

@@ -94,11 +94,7 @@ pub(super) struct NodeList {
 
 impl NodeList {
     pub(super) fn from_wire(list: &v1::ListJournalsResponse) -> Result<Self, InvalidField> {
-        let node = list
-            .node
-            .as_ref()
-            .ok_or_else(|| InvalidField::new("list.node", "is missing"))?;
-        let name = printable(&node.name);
+        let name = printable(&convert::required("list.node", list.node.as_ref())?.name);
         let journals = list.journals.iter().map(|listed| journal(&name, listed));
         Ok(NodeList {
             node: name.clone(),
@@ -157,15 +153,12 @@ fn journal(node: &str, listed: &v1::ListedJournal) -> Result<ListedJournal, Inva
         ("", None) => Some("its copy is not open"),
         (trouble, _) => Some(trouble),
     };
+    let copies = listed.copy.iter().map(|c| copy(node, c));
     Ok(ListedJournal {
         name,
         number: listed.number,
         quota: redoubt_proto::quota_from(listed.quota),
-        copies: listed
-            .copy
-            .iter()
-            .map(|c| copy(node, c))
-            .collect::<Result<_, _>>()?,
+        copies: copies.collect::<Result<_, _>>()?,
         troubles: Vec::from_iter(trouble.map(|why| (node.to_owned(), printable(why)))),
         members_done: listed.members_done,
         members_note: printable(&listed.members_note),
@@ -174,12 +167,11 @@ fn journal(node: &str, listed: &v1::ListedJournal) -> Result<ListedJournal, Inva
 
 fn copy(node: &str, copy: &v1::JournalCopy) -> Result<JournalCopy, InvalidField> {
     let cluster = copy.cluster_id.as_deref();
+    let cluster = cluster.map(|id| redoubt_proto::cluster_id("copy.cluster_id", id));
     let members = copy.membership.iter().flat_map(|membership| &membership.nodes);
     Ok(JournalCopy {
         node: node.to_owned(),
-        cluster: cluster
-            .map(|id| redoubt_proto::cluster_id("copy.cluster_id", id))
-            .transpose()?,
+        cluster: cluster.transpose()?,
         role: printable(&copy.role),
         members: members.map(convert::member).collect::<Result<_, _>>()?,
         tail: Offset::new(copy.tail),
@@ -220,21 +212,14 @@ pub(super) fn merge(lists: &[NodeList]) -> Option<JournalList> {
     // A removed node may still run. Its copies are stale.
     let is_member = |list: &&NodeList| list.node == best.node || members(lists).any(|m| m.name == list.node);
     let knows_no_members = members(lists).next().is_none();
-    let mut nodes: Vec<_> = lists
-        .iter()
-        .filter(|list| knows_no_members || is_member(list))
-        .collect();
+    let mut nodes = Vec::from_iter(lists.iter().filter(|list| knows_no_members || is_member(list)));
     nodes.sort_by_key(|list| (&list.node, !list.confirmed));
     nodes.dedup_by_key(|list| &list.node);
     let mut journals = best.journals.clone();
     for merged in &mut journals {
         (merged.copies, merged.troubles) = (Vec::new(), Vec::new());
         for list in &nodes {
-            match list
-                .journals
-                .iter()
-                .find(|journal| journal.number == merged.number)
-            {
+            match list.journals.iter().find(|j| j.number == merged.number) {
                 Some(journal) => {
                     merged.copies.extend_from_slice(&journal.copies);
                     merged.troubles.extend_from_slice(&journal.troubles);

@@ -4,6 +4,7 @@
 use super::stall_check::{StallAction, StallCheck};
 use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
 use crate::client::{Client, NodeResponse};
+use crate::convert::required;
 use crate::error::{ClientError, TailError};
 use crate::health::{Health, NodeSearch, SearchStep, SearchTarget};
 use crate::nodes::NodeFault;
@@ -17,14 +18,13 @@ use redoubt_types::{Chain, Db, Lineage, Offset, Txid, WallTime};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 /// A message from the task to the consumer.
 #[derive(Debug)]
 pub(super) enum TailItem {
     /// The lineage at the wanted offset.
     Began(Lineage),
-    /// An event.
     Event(TailEvent),
     /// The final error.
     Failed(TailError),
@@ -32,16 +32,20 @@ pub(super) enum TailItem {
 
 /// Why the stream from one node ended.
 enum StreamEnd {
-    /// The node failed.
     Fault(NodeFault),
     /// The node sent data that must not be delivered.
     Rejected(Rejected),
-    /// The node refused.
     Refused(Refusal),
     /// The tail was opened without `follow`, and has reached the journal's confirmed end.
     Done,
     /// The consumer is gone.
     Dropped,
+}
+
+impl StreamEnd {
+    fn fault(why: impl Into<String>) -> Self {
+        StreamEnd::Fault(NodeFault(why.into()))
+    }
 }
 
 impl From<NodeFault> for StreamEnd {
@@ -153,10 +157,8 @@ impl TailTask {
 
     /// Backs off from the node, so that the tail continues on another.
     fn leave_node(&mut self, node: usize, why: &str) {
-        let (endpoint, offset) = (
-            self.client.inner.nodes.endpoint(node),
-            self.verifier.position().get(),
-        );
+        let endpoint = self.client.inner.nodes.endpoint(node);
+        let offset = self.verifier.position().get();
         if self.was_useful || !self.warned {
             tracing::warn!(
                 node = endpoint,
@@ -195,18 +197,14 @@ impl TailTask {
     fn on_damaged(&mut self, node: usize, why: String) -> Option<TailError> {
         self.leave_node(node, &why);
         self.record_problem(node, NodeProblem::Damaged(why));
-        let mut all = String::new();
+        let mut all = Vec::new();
         for (node, problem) in self.problems.iter().enumerate() {
             let Some(NodeProblem::Damaged(why)) = problem else {
                 return None;
             };
-            let separator = if all.is_empty() { "" } else { "; " };
-            all.push_str(&format!(
-                "{separator}{}: {why}",
-                self.client.inner.nodes.endpoint(node)
-            ));
+            all.push(format!("{}: {why}", self.client.inner.nodes.endpoint(node)));
         }
-        Some(TailError::DamagedEverywhere(all))
+        Some(TailError::DamagedEverywhere(all.join("; ")))
     }
 
     fn record_problem(&mut self, node: usize, problem: NodeProblem) {
@@ -308,13 +306,9 @@ impl TailTask {
             from: self.verifier.position().get(),
             follow: self.follow,
         };
-        let mut journal = inner
-            .nodes
-            .journal_for_tail(node, client.read_ahead.window_bytes)?;
-        let mut messages: Streaming<_> = inner
-            .nodes
-            .await_response(RPC_DEADLINE, journal.tail(request))
-            .await?;
+        let window_bytes = client.read_ahead.window_bytes;
+        let mut journal = inner.nodes.journal_for_tail(node, window_bytes)?;
+        let mut messages = inner.nodes.call(RPC_DEADLINE, journal.tail(request)).await?;
         self.verifier.on_stream_opened();
         let mut last_useful_at = inner.env.now();
         let mut stall_check = StallCheck::new(self.verifier.position(), last_useful_at);
@@ -345,9 +339,8 @@ impl TailTask {
             let now = inner.env.now();
             let silence = now.since(last_useful_at);
             if silence > TAIL_SILENCE_MAX {
-                return Err(StreamEnd::Fault(NodeFault(format!(
-                    "nothing of use was heard for {silence:?}"
-                ))));
+                let why = format!("nothing of use was heard for {silence:?}");
+                return Err(StreamEnd::fault(why));
             }
             match stall_check.check(self.verifier.position(), now) {
                 StallAction::Nothing => {}
@@ -359,7 +352,7 @@ impl TailTask {
                 }
                 StallAction::CutOff(tail) => {
                     let why = format!("it seems cut off: a quorum stands at {tail}");
-                    return Err(StreamEnd::Fault(NodeFault(why)));
+                    return Err(StreamEnd::fault(why));
                 }
             }
         }
@@ -372,22 +365,18 @@ impl TailTask {
         message: Result<Option<v1::TailResponse>, Status>,
     ) -> Result<bool, StreamEnd> {
         let Some(message) = message.map_err(NodeFault::from)? else {
-            let done = !self.follow && self.verifier.reached_tail();
-            return Err(if done {
-                StreamEnd::Done
-            } else {
-                StreamEnd::Fault(NodeFault("the node closed the tail".to_owned()))
-            });
+            if !self.follow && self.verifier.reached_tail() {
+                return Err(StreamEnd::Done);
+            }
+            return Err(StreamEnd::fault("the node closed the tail"));
         };
         match message.event {
             Some(tail_response::Event::Start(start)) => {
                 let cluster = cluster_id("start.cluster_id", &start.cluster_id)?;
-                self.client
-                    .inner
-                    .check_cluster(cluster)
-                    .map_err(StreamEnd::Refused)?;
-                self.verifier
-                    .start(&lineage_from(&start.lineage)?, Offset::new(start.tail))?;
+                let inner = &self.client.inner;
+                inner.check_cluster(cluster).map_err(StreamEnd::Refused)?;
+                let lineage = lineage_from(&start.lineage)?;
+                self.verifier.start(&lineage, Offset::new(start.tail))?;
                 return Ok(true);
             }
             Some(tail_response::Event::Entry(entry)) => self.verifier.entry(decode_entry(entry)?)?,
@@ -401,11 +390,7 @@ impl TailTask {
             Some(tail_response::Event::Refused(refused)) => {
                 return Err(StreamEnd::Refused(Refusal::from_wire(&refused)));
             }
-            None => {
-                return Err(StreamEnd::Fault(NodeFault(
-                    "an event of the tail is empty".to_owned(),
-                )));
-            }
+            None => return Err(StreamEnd::fault("an event of the tail is empty")),
         }
         if !self.was_useful {
             // A start message does not reset the backoff. Otherwise a node that starts every stream and then fails would be retried too
@@ -425,11 +410,8 @@ impl TailTask {
                 Verified::Began(lineage) => TailItem::Began(lineage),
                 Verified::Event(event) => {
                     let space = self.client.read_ahead.queued_bytes(&event) as u32;
-                    self.prefetch_space
-                        .acquire_many(space)
-                        .await
-                        .map_err(|_| StreamEnd::Dropped)?
-                        .forget();
+                    let permits = self.prefetch_space.acquire_many(space).await;
+                    permits.map_err(|_| StreamEnd::Dropped)?.forget();
                     TailItem::Event(event)
                 }
             };
@@ -440,9 +422,7 @@ impl TailTask {
 }
 
 fn decode_entry(tailed: v1::TailEntry) -> Result<ReceivedEntry, InvalidField> {
-    let e = tailed
-        .entry
-        .ok_or_else(|| InvalidField::new("entry", "is missing"))?;
+    let e = required("entry", tailed.entry)?;
     Ok(ReceivedEntry {
         start: Offset::new(e.start),
         chain: Chain::from_u64(e.chain),

@@ -67,6 +67,7 @@ impl StallCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use StallAction::{AskQuorum, CutOff, Nothing};
     use std::time::Duration;
 
     fn at(ms: u64) -> BootTime {
@@ -76,44 +77,24 @@ mod tests {
     #[test]
     fn a_tail_that_stands_still_behind_the_quorum_is_cut_off() {
         let ten = Offset::new(10);
-        let mut stall_check = StallCheck::new(ten, at(0));
-        assert_eq!(stall_check.check(ten, at(4_000)), StallAction::Nothing);
-        assert_eq!(stall_check.check(ten, at(5_001)), StallAction::AskQuorum);
-        assert_eq!(
-            stall_check.check(ten, at(5_002)),
-            StallAction::Nothing,
-            "asked once per so often"
-        );
-        stall_check.record_confirmed_tail(Offset::new(20), at(5_100));
-        assert_eq!(
-            stall_check.check(ten, at(8_000)),
-            StallAction::Nothing,
-            "it may be on its way"
-        );
-        assert_eq!(
-            stall_check.check(ten, at(8_101)),
-            StallAction::CutOff(Offset::new(20))
-        );
+        let mut stall = StallCheck::new(ten, at(0));
+        assert_eq!(stall.check(ten, at(4_000)), Nothing);
+        assert_eq!(stall.check(ten, at(5_001)), AskQuorum);
+        assert_eq!(stall.check(ten, at(5_002)), Nothing, "asked once per so often");
+        stall.record_confirmed_tail(Offset::new(20), at(5_100));
+        assert_eq!(stall.check(ten, at(8_000)), Nothing, "it may be on its way");
+        assert_eq!(stall.check(ten, at(8_101)), CutOff(Offset::new(20)));
     }
 
     #[test]
     fn a_moving_or_up_to_date_tail_keeps_its_node() {
         let ten = Offset::new(10);
-        let mut stall_check = StallCheck::new(ten, at(0));
-        stall_check.record_confirmed_tail(ten, at(100));
-        assert_eq!(stall_check.check(ten, at(4_000)), StallAction::Nothing);
-        stall_check.record_confirmed_tail(Offset::new(20), at(4_000));
-        assert_eq!(
-            stall_check.check(Offset::new(11), at(9_000)),
-            StallAction::Nothing
-        );
-        assert_eq!(
-            stall_check.check(Offset::new(11), at(13_000)),
-            StallAction::Nothing
-        );
-        assert_eq!(
-            stall_check.check(Offset::new(11), at(14_001)),
-            StallAction::AskQuorum
-        );
+        let mut stall = StallCheck::new(ten, at(0));
+        stall.record_confirmed_tail(ten, at(100));
+        assert_eq!(stall.check(ten, at(4_000)), Nothing);
+        stall.record_confirmed_tail(Offset::new(20), at(4_000));
+        assert_eq!(stall.check(Offset::new(11), at(9_000)), Nothing);
+        assert_eq!(stall.check(Offset::new(11), at(13_000)), Nothing);
+        assert_eq!(stall.check(Offset::new(11), at(14_001)), AskQuorum);
     }
 }

@@ -77,7 +77,6 @@ pub(crate) struct ReceivedEntry {
 pub(crate) enum Verified {
     /// The lineage at the wanted offset. It is delivered once.
     Began(Lineage),
-    /// An event.
     Event(TailEvent),
 }
 
@@ -165,10 +164,8 @@ impl Verifier {
         }
         match &self.lineage {
             None => {
-                let (past, future_steps): (Vec<_>, Vec<_>) = node_lineage
-                    .steps()
-                    .copied()
-                    .partition(|s| s.from <= self.position);
+                let steps = node_lineage.steps().copied();
+                let (past, future_steps): (Vec<_>, Vec<_>) = steps.partition(|s| s.from <= self.position);
                 let lineage = Lineage::from_steps(&past)
                     .ok_or_else(|| Rejected::Misbehaved(format!("no replid at {}", self.position)))?;
                 self.future_steps = future_steps.into();
@@ -196,21 +193,15 @@ impl Verifier {
     pub(crate) fn step(&mut self, step: LineageStep) -> Result<(), Rejected> {
         let lineage = self.started_lineage()?;
         // The step is already delivered, or is queued because a start message named it.
-        if lineage
-            .steps()
-            .chain(&self.future_steps)
-            .any(|known| *known == step)
-        {
+        if lineage.steps().chain(&self.future_steps).any(|s| *s == step) {
             return Ok(());
         }
         if step.from < self.position || !self.future_steps.is_empty() {
             return Err(Rejected::Forked(format!("{step:?} was not there before")));
         }
         if step.from > self.position {
-            return Err(Rejected::Misbehaved(format!(
-                "{step:?} is sent ahead of its place, at {}",
-                self.position
-            )));
+            let why = format!("{step:?} is sent ahead of its place, at {}", self.position);
+            return Err(Rejected::Misbehaved(why));
         }
         self.future_steps.push_back(step);
         self.deliver_due_steps()
@@ -221,10 +212,8 @@ impl Verifier {
         let lineage = self.started_lineage()?;
         let checked = !planted::on("h07_bad_record_passed_on") && !planted::on("h07_unverified_reads");
         if checked && payload_crc(&e.payload) != e.crc {
-            return Err(Rejected::Damaged(format!(
-                "the entry at {} has a wrong checksum",
-                e.start
-            )));
+            let why = format!("the entry at {} has a wrong checksum", e.start);
+            return Err(Rejected::Damaged(why));
         }
         let end = e.start.get().checked_add(e.payload.len() as u64).map(Offset::new);
         // Only a stream's first entry may begin before the position.
@@ -249,18 +238,14 @@ impl Verifier {
         if checked {
             self.compare_chain(chain)?;
         }
-        if lineage.last().replid != e.replid {
-            let last = lineage.last().replid;
-            return Err(Rejected::Damaged(format!(
-                "the entry at {} is of {}, not of {last}",
-                e.start, e.replid
-            )));
+        let last = lineage.last().replid;
+        if last != e.replid {
+            let why = format!("the entry at {} is of {}, not of {last}", e.start, e.replid);
+            return Err(Rejected::Damaged(why));
         }
         if let Some(step) = self.future_steps.front().filter(|step| step.from < end) {
-            return Err(Rejected::Damaged(format!(
-                "the entry at {} runs across {step:?}",
-                e.start
-            )));
+            let why = format!("the entry at {} runs across {step:?}", e.start);
+            return Err(Rejected::Damaged(why));
         }
         let bytes = e.payload.slice(trim..);
         let chain_end = chain.extend(&bytes);
@@ -316,11 +301,10 @@ impl Verifier {
             Some(known) if known != chain => {
                 let difference = format!("its chain before {} is {chain}, not {known}", self.position);
                 // A mismatch later in a stream contradicts the node's own earlier bytes, so it is damage and not a fork.
-                Err(if self.is_first_comparison {
-                    Rejected::Forked(difference)
-                } else {
-                    Rejected::Damaged(difference)
-                })
+                match self.is_first_comparison {
+                    true => Err(Rejected::Forked(difference)),
+                    false => Err(Rejected::Damaged(difference)),
+                }
             }
             _ => Ok(()),
         }
@@ -330,12 +314,7 @@ impl Verifier {
         let Some(lineage) = &mut self.lineage else {
             return Ok(());
         };
-        while let Some(step) = self
-            .future_steps
-            .front()
-            .copied()
-            .filter(|step| step.from <= self.position)
-        {
+        while let Some(&step) = self.future_steps.front().filter(|s| s.from <= self.position) {
             self.future_steps.pop_front();
             lineage
                 .push(step, step.from)

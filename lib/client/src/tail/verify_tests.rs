@@ -60,8 +60,7 @@ fn entry(from: usize, to: usize) -> ReceivedEntry {
 /// Returns a verifier at `from` whose first stream has started.
 fn started_verifier(from: usize, lineage: &Lineage) -> Verifier {
     let mut v = Verifier::new(off(from));
-    v.on_stream_opened();
-    v.start(lineage, off(STREAM.len())).unwrap();
+    reopen(&mut v, lineage).unwrap();
     v
 }
 
@@ -89,15 +88,15 @@ fn drain_items(v: &mut Verifier) -> Vec<String> {
     all
 }
 
-fn damaged(r: Result<(), Rejected>) -> bool {
+fn damaged<T>(r: Result<T, Rejected>) -> bool {
     matches!(r, Err(Rejected::Damaged(_)))
 }
 
-fn misbehaved(r: Result<(), Rejected>) -> bool {
+fn misbehaved<T>(r: Result<T, Rejected>) -> bool {
     matches!(r, Err(Rejected::Misbehaved(_)))
 }
 
-fn forked(r: Result<(), Rejected>) -> bool {
+fn forked<T>(r: Result<T, Rejected>) -> bool {
     matches!(r, Err(Rejected::Forked(_)))
 }
 
@@ -152,10 +151,7 @@ fn gaps_and_repetitions_are_never_passed_on() {
     let mut end = entry(4, 8);
     end.start = Offset::new(u64::MAX);
     assert!(misbehaved(v.entry(end)));
-    assert!(
-        matches!(v.mark(off(8), chain_at(8)), Err(Rejected::Misbehaved(_))),
-        "a mark that skips bytes"
-    );
+    assert!(misbehaved(v.mark(off(8), chain_at(8))), "a mark that skips bytes");
 }
 
 #[test]
@@ -176,10 +172,7 @@ fn another_history_on_another_node_is_a_fork() {
     other.chain = Chain::from_u64(1);
     assert!(forked(v.entry(other)));
     reopen(&mut v, &lineage(&[])).unwrap();
-    assert!(matches!(
-        v.mark(off(4), Chain::from_u64(1)),
-        Err(Rejected::Forked(_))
-    ));
+    assert!(forked(v.mark(off(4), Chain::from_u64(1))));
     assert!(forked(reopen(&mut v, &Lineage::new(id(9)))));
 }
 
@@ -194,10 +187,8 @@ fn a_mark_sets_the_chain_before_any_entry_was_read() {
 
 #[test]
 fn earlier_steps_form_the_initial_lineage_and_later_steps_arrive_in_order() {
-    let mut v = started_verifier(
-        4,
-        &lineage(&[step(1, 2), step(2, 4), step(3, 4), step(4, 6), step(5, 6)]),
-    );
+    let steps = [step(1, 2), step(2, 4), step(3, 4), step(4, 6), step(5, 6)];
+    let mut v = started_verifier(4, &lineage(&steps));
     v.entry(entry_of(3, 4, 6)).unwrap();
     v.entry(entry_of(5, 6, 8)).unwrap();
     let all = ["began 4", "4 ef", "step 4 at 6", "step 5 at 6", "6 gh"];
@@ -218,11 +209,8 @@ fn h15_each_step_is_delivered_once_even_for_empty_epochs() {
     v.step(step(2, 4)).unwrap();
     v.entry(entry_of(2, 4, 6)).unwrap();
     // A node that is ahead names the future steps 3 and 4 in its start message.
-    reopen(
-        &mut v,
-        &lineage(&[step(1, 4), step(2, 4), step(3, 8), step(4, 8)]),
-    )
-    .unwrap();
+    let ahead = lineage(&[step(1, 4), step(2, 4), step(3, 8), step(4, 8)]);
+    reopen(&mut v, &ahead).unwrap();
     v.entry(entry_of(2, 6, 8)).unwrap();
     // The next node lags again.
     reopen(&mut v, &lineage(&[step(1, 4), step(2, 4)])).unwrap();

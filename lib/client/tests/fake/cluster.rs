@@ -20,7 +20,7 @@ impl Cluster for Service {
     ) -> Result<Response<v1::IdentifyResponse>, Status> {
         self.hang_if_silent().await;
         let disk = self.disk.lock().unwrap().clone();
-        let address = self.shared.lock().unwrap().addresses[self.index].clone();
+        let address = self.shared().addresses[self.index].clone();
         Ok(Response::new(v1::IdentifyResponse {
             node_id: disk.node_id,
             name: format!("n{}", self.index),
@@ -59,24 +59,13 @@ impl Cluster for Service {
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         self.hang_if_silent().await;
-        let identity = self
-            .identify(Request::new(v1::IdentifyRequest {}))
-            .await?
-            .into_inner();
-        let leads = self.shared.lock().unwrap().leader == Some(self.index);
+        let identity = self.identify(Request::new(v1::IdentifyRequest {})).await?;
+        let leads = self.shared().leader == Some(self.index);
         Ok(Response::new(v1::StatusResponse {
-            cells: Vec::new(),
-            is_open_to_all: false,
-            replay_warnings: Vec::new(),
-            identity: Some(identity),
+            identity: Some(identity.into_inner()),
             role: if leads { "leader" } else { "follower" }.to_owned(),
-            leader: None,
             description: Some(self.description(true)),
-            members: Vec::new(),
-            replicas: Vec::new(),
-            disk: None,
-            fold: None,
-            standings: Vec::new(),
+            ..Default::default()
         }))
     }
 }

@@ -2,12 +2,12 @@
 
 use super::{Disk, Faults, SharedJournal};
 use redoubt_env::Env;
-use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::journal_server::{Journal, JournalServer};
+use redoubt_proto::v1::{self, Reason};
 use redoubt_test_server::unimplemented_calls;
 use redoubt_types::Chain;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,6 +35,10 @@ pub(super) fn refusal(reason: v1::Reason, message: &str) -> v1::Refusal {
     }
 }
 
+fn end_of(entry: &v1::Entry) -> u64 {
+    entry.start + entry.payload.len() as u64
+}
+
 impl Service {
     pub(crate) async fn serve(self, incoming: TcpIncoming) -> Result<(), tonic::transport::Error> {
         Server::builder()
@@ -44,12 +48,16 @@ impl Service {
             .await
     }
 
+    pub(super) fn shared(&self) -> MutexGuard<'_, SharedJournal> {
+        self.shared.lock().unwrap()
+    }
+
     fn faults(&self) -> Faults {
         self.faults.lock().unwrap().clone()
     }
 
     pub(super) fn record_call(&self, kind: &'static str) {
-        self.shared.lock().unwrap().calls.push((self.index, kind));
+        self.shared().calls.push((self.index, kind));
     }
 
     pub(super) async fn hang_if_silent(&self) {
@@ -59,19 +67,9 @@ impl Service {
     }
 
     pub(super) fn cluster(&self) -> Option<String> {
-        let seeded = self
-            .disk
-            .lock()
-            .unwrap()
-            .seed
-            .as_ref()
-            .map(|s| s.cluster_id.clone());
-        let cluster_id = self
-            .faults()
-            .foreign
-            .or(self.shared.lock().unwrap().cluster)
-            .map(|c| c.to_string());
-        seeded.or(cluster_id)
+        let seeded = self.disk.lock().unwrap().seed.clone().map(|s| s.cluster_id);
+        let cluster = self.faults().foreign.or(self.shared().cluster);
+        seeded.or(cluster.map(|c| c.to_string()))
     }
 
     fn check_cluster(&self, cluster: &str) -> Result<(), v1::Refusal> {
@@ -79,11 +77,10 @@ impl Service {
             return Err(refusal(reason, "no copy"));
         }
         match self.cluster() {
-            None => Err(refusal(v1::Reason::NotBootstrapped, "empty")),
-            Some(cluster_id) if !cluster.is_empty() && cluster_id != cluster => Err(refusal(
-                v1::Reason::WrongCluster,
-                &format!("this node is of {cluster_id}"),
-            )),
+            None => Err(refusal(Reason::NotBootstrapped, "empty")),
+            Some(own) if !cluster.is_empty() && own != cluster => {
+                Err(refusal(Reason::WrongCluster, &format!("this node is of {own}")))
+            }
             Some(_) => Ok(()),
         }
     }
@@ -94,15 +91,12 @@ impl Service {
         if let Some(reason) = faults.refuse {
             return Err(refusal(reason, "as told"));
         }
-        let shared = self.shared.lock().unwrap();
+        let shared = self.shared();
         if shared.leader != Some(self.index) {
-            let leader = shared
-                .leader
-                .filter(|_| !faults.no_hint)
-                .map(|l| shared.addresses[l].clone());
+            let leader = shared.leader.filter(|_| !faults.no_hint);
             return Err(v1::Refusal {
-                leader,
-                ..refusal(v1::Reason::NotLeader, "another one leads")
+                leader: leader.map(|l| shared.addresses[l].clone()),
+                ..refusal(Reason::NotLeader, "another one leads")
             });
         }
         Ok(())
@@ -113,32 +107,27 @@ impl Service {
         let entry = request.entry.unwrap();
         let result = self
             .check_leader(&request.cluster_id)
-            .and_then(|()| self.shared.lock().unwrap().admit(&entry));
+            .and_then(|()| self.shared().admit(&entry));
         self.changed.send_modify(|n| *n += 1);
-        let (outcome, lost) = match result {
-            Ok(duplicate) => {
-                let end = entry.start + entry.payload.len() as u64;
-                let outcome = v1::append_response::Outcome::Admitted(v1::Admitted {
-                    end,
-                    duplicate,
-                    tail: end,
-                });
-                (
-                    outcome,
-                    self.faults()
-                        .lose_response_after
-                        .is_some_and(|n| admitted + 1 >= n),
-                )
-            }
-            Err(refused) => (v1::append_response::Outcome::Refused(refused), false),
+        let lost = result.is_ok()
+            && self
+                .faults()
+                .lose_response_after
+                .is_some_and(|n| admitted + 1 >= n);
+        let end = end_of(&entry);
+        let outcome = match result {
+            Ok(duplicate) => v1::append_response::Outcome::Admitted(v1::Admitted {
+                end,
+                duplicate,
+                tail: end,
+            }),
+            Err(refused) => v1::append_response::Outcome::Refused(refused),
         };
-        (
-            v1::AppendResponse {
-                request_id: request.request_id,
-                outcome: Some(outcome),
-            },
-            lost,
-        )
+        let response = v1::AppendResponse {
+            request_id: request.request_id,
+            outcome: Some(outcome),
+        };
+        (response, lost)
     }
 
     async fn tail_into(self, request: v1::TailRequest, tx: mpsc::Sender<Result<v1::TailResponse, Status>>) {
@@ -155,16 +144,13 @@ impl Service {
         }
         let cluster_id = self.cluster().unwrap();
         let (begin, mut steps) = {
-            let shared = self.shared.lock().unwrap();
+            let shared = self.shared();
             let end = self.known_extent(&shared).0;
             if request.from > shared.bytes.len() as u64 {
-                (
-                    Event::Refused(refusal(v1::Reason::BeyondEnd, "beyond")),
-                    usize::MAX,
-                )
+                (Event::Refused(refusal(Reason::BeyondEnd, "beyond")), usize::MAX)
             } else if request.from < self.faults().beginning {
                 (
-                    Event::Refused(refusal(v1::Reason::BeforeBeginning, "before")),
+                    Event::Refused(refusal(Reason::BeforeBeginning, "before")),
                     usize::MAX,
                 )
             } else {
@@ -194,26 +180,17 @@ impl Service {
             let event = self.next_event(&faults, at, &mut steps);
             // A mark is repeated only as a keepalive.
             let again = matches!(event, Event::Mark(_)) && marked == Some(at);
-            let keepalive_interval = Duration::from_millis(300);
-            if again
-                && self
-                    .env
-                    .timeout(keepalive_interval, changes.changed())
-                    .await
-                    .is_ok()
-            {
+            let keepalive = Duration::from_millis(300);
+            if again && self.env.timeout(keepalive, changes.changed()).await.is_ok() {
                 continue;
             }
             match &event {
                 Event::Entry(e) => {
-                    let e = e.entry.as_ref().unwrap();
-                    at = e.start + e.payload.len() as u64;
+                    at = end_of(e.entry.as_ref().unwrap());
                     sent += 1;
                 }
                 Event::Mark(mark) if !request.follow => {
-                    if mark.tail > at {
-                        panic!("the fake skipped something");
-                    }
+                    assert!(mark.tail <= at, "the fake skipped something");
                     return;
                 }
                 Event::Mark(_) => marked = Some(at),
@@ -232,33 +209,32 @@ impl Service {
         let mut end = 0;
         for (i, e) in shared.entries.iter().enumerate() {
             let e = e.entry.as_ref().unwrap();
-            if e.start + e.payload.len() as u64 > limit {
+            if end_of(e) > limit {
                 return (end, i);
             }
-            end = e.start + e.payload.len() as u64;
+            end = end_of(e);
         }
         (end, shared.entries.len())
     }
 
     fn next_event(&self, faults: &Faults, at: u64, steps: &mut usize) -> v1::tail_response::Event {
         use v1::tail_response::Event;
-        let shared = self.shared.lock().unwrap();
+        let shared = self.shared();
         if let Some(step) = shared.lineage.get(*steps).filter(|s| s.from <= at) {
             *steps += 1;
             return Event::Lineage(step.clone());
         }
         let fork = u64::from(faults.fork);
         let (end, count) = self.known_extent(&shared);
-        let holds = |byte: Option<u64>, e: &v1::Entry| {
-            byte.is_some_and(|b| (e.start..e.start + e.payload.len() as u64).contains(&b))
-        };
+        let holds =
+            |byte: Option<u64>, e: &v1::Entry| byte.is_some_and(|b| (e.start..end_of(e)).contains(&b));
         for tailed in &shared.entries[..count] {
             let e = tailed.entry.as_ref().unwrap();
-            if e.start + e.payload.len() as u64 <= at {
+            if end_of(e) <= at {
                 continue;
             }
             if holds(faults.damaged_at, e) {
-                return Event::Refused(refusal(v1::Reason::Damaged, "rotten here"));
+                return Event::Refused(refusal(Reason::Damaged, "rotten here"));
             }
             let mut tailed = tailed.clone();
             let entry = tailed.entry.as_mut().unwrap();
@@ -279,13 +255,10 @@ impl Service {
 
     pub(super) fn description(&self, confirm: bool) -> v1::Description {
         let faults = self.faults();
-        let shared = self.shared.lock().unwrap();
+        let shared = self.shared();
+        let cluster = faults.foreign.or(shared.cluster);
         v1::Description {
-            cluster_id: faults
-                .foreign
-                .or(shared.cluster)
-                .map(|c| c.to_string())
-                .unwrap_or_default(),
+            cluster_id: cluster.map(|c| c.to_string()).unwrap_or_default(),
             node_name: format!("n{}", self.index),
             node_id: self.disk.lock().unwrap().node_id,
             position: Some(shared.position()),
@@ -323,9 +296,8 @@ impl Journal for Service {
             Ok(()) => Outcome::Description(self.description(r.confirm)),
             Err(refused) => Outcome::Refused(refused),
         };
-        Ok(Response::new(v1::DescribeResponse {
-            outcome: Some(outcome),
-        }))
+        let outcome = Some(outcome);
+        Ok(Response::new(v1::DescribeResponse { outcome }))
     }
 
     async fn acquire_writer(
@@ -339,9 +311,9 @@ impl Journal for Service {
         let outcome = match self.check_leader(&r.cluster_id) {
             Err(refused) => Outcome::Refused(refused),
             Ok(()) => {
-                let mut shared = self.shared.lock().unwrap();
+                let mut shared = self.shared();
                 if shared.holder != 0 && shared.holder != r.holder {
-                    let held = refusal(v1::Reason::LeaseHeld, "held");
+                    let held = refusal(Reason::LeaseHeld, "held");
                     Outcome::Refused(v1::Refusal {
                         retry_after_ms: Some(77),
                         ..held
@@ -360,9 +332,8 @@ impl Journal for Service {
                 }
             }
         };
-        Ok(Response::new(v1::AcquireWriterResponse {
-            outcome: Some(outcome),
-        }))
+        let outcome = Some(outcome);
+        Ok(Response::new(v1::AcquireWriterResponse { outcome }))
     }
 
     async fn renew_writer(
@@ -373,8 +344,8 @@ impl Journal for Service {
         self.hang_if_silent().await;
         let r = r.into_inner();
         let refused = self.check_leader(&r.cluster_id).err().or_else(|| {
-            let fenced = self.shared.lock().unwrap().epoch != r.epoch;
-            fenced.then(|| refusal(v1::Reason::Fenced, "another epoch"))
+            let fenced = self.shared().epoch != r.epoch;
+            fenced.then(|| refusal(Reason::Fenced, "another epoch"))
         });
         Ok(Response::new(v1::RenewWriterResponse { refused }))
     }
@@ -385,7 +356,7 @@ impl Journal for Service {
     ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
         let refused = self.check_leader(&r.into_inner().cluster_id).err();
         if refused.is_none() {
-            self.shared.lock().unwrap().holder = 0;
+            self.shared().holder = 0;
         }
         Ok(Response::new(v1::ReleaseWriterResponse { refused }))
     }
@@ -405,11 +376,11 @@ impl Journal for Service {
         let r = r.into_inner();
         let mut refused = self.check_leader(&r.cluster_id).err();
         if refused.is_none() {
-            let (step, mut shared) = (r.step.unwrap(), self.shared.lock().unwrap());
+            let (step, mut shared) = (r.step.unwrap(), self.shared());
             if step.from == shared.bytes.len() as u64 {
                 shared.lineage.push(step);
             } else {
-                let not_at_tail = refusal(v1::Reason::Lineage, "not at the tail");
+                let not_at_tail = refusal(Reason::Lineage, "not at the tail");
                 refused = Some(v1::Refusal {
                     position: Some(shared.position()),
                     ..not_at_tail
@@ -458,11 +429,7 @@ impl Journal for Service {
         &self,
         r: Request<v1::ReportReplicasRequest>,
     ) -> Result<Response<v1::ReportReplicasResponse>, Status> {
-        self.shared
-            .lock()
-            .unwrap()
-            .reports
-            .push((self.index, r.into_inner().replay));
+        self.shared().reports.push((self.index, r.into_inner().replay));
         Ok(Response::new(v1::ReportReplicasResponse::default()))
     }
 
@@ -493,7 +460,6 @@ fn spawn_until_closed<T: Send + 'static>(
     env: &Env,
     f: impl Future<Output = ()> + Send + 'static,
 ) {
-    let outer = env.clone();
     let task = env.spawn(async move {
         tokio::select! {
             biased;
@@ -502,5 +468,5 @@ fn spawn_until_closed<T: Send + 'static>(
         }
     });
     // The handle must outlive this call, because dropping it ends the task.
-    std::mem::forget((task, outer));
+    std::mem::forget(task);
 }

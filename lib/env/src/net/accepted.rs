@@ -1,4 +1,4 @@
-//! An accepted socket, which moves to the runtime of the thread that uses it.
+//! Moves an accepted socket to the runtime of the thread that uses it.
 //!
 //! Otherwise the accepting thread would poll every socket, and wake another thread for each event. The move happens below
 //! TLS, so it works for every kind of connection.

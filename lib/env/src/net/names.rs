@@ -134,10 +134,8 @@ impl NameEntry {
     }
 
     fn finish(&mut self, address: &str, result: io::Result<Vec<SocketAddr>>) {
-        self.is_slow = self
-            .running_since
-            .take()
-            .is_some_and(|began| began.elapsed() > SLOW_AFTER);
+        let began = self.running_since.take();
+        self.is_slow = began.is_some_and(|began| began.elapsed() > SLOW_AFTER);
         match result {
             Ok(addresses) => {
                 (self.addresses, self.resolved_at, self.failure) = (addresses, Some(Instant::now()), None);

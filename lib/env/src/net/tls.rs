@@ -1,4 +1,4 @@
-//! TLS, as the outermost layer: its users see a [`Conn`] like any other.
+//! Adds TLS as the outermost layer of a connection: its users see a [`Conn`] like any other.
 //!
 //! | file | job |
 //! |---|---|
@@ -120,10 +120,8 @@ impl TlsServer {
             let acceptor = TlsAcceptor::from(Arc::clone(&loaded.config));
             let stream = acceptor.accept(conn).await.map_err(explain)?;
             let session = stream.get_ref().1;
-            let (peer, certificate) = (
-                credentials.admit(&loaded, session, None)?,
-                leaf_certificate(session),
-            );
+            let peer = credentials.admit(&loaded, session, None)?;
+            let certificate = leaf_certificate(session);
             Ok((Box::new(Stream::new(stream, peer)) as Box<dyn Conn>, certificate))
         })
     }

@@ -10,11 +10,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 impl SimState {
     /// Runs a modifying call. A call that gets an injected fault may or may not take effect.
-    fn run_modifying_call(
-        &mut self,
-        call: Call,
-        effect: impl FnOnce(&mut SimState) -> io::Result<()>,
-    ) -> io::Result<()> {
+    fn modify(&mut self, call: Call, effect: impl FnOnce(&mut SimState) -> io::Result<()>) -> io::Result<()> {
         self.check_directory_space(call)?;
         let outcome = self.faults.begin(call);
         let done = if outcome.takes_effect {
@@ -28,7 +24,8 @@ impl SimState {
     /// Randomly refuses a new name on a full volume, because its directory may need another block. See [`SimFiles::set_crowded`].
     fn check_directory_space(&mut self, call: Call) -> io::Result<()> {
         let adds_a_name = matches!(call, Call::Create | Call::Rename);
-        match self.is_crowded && adds_a_name && self.disk.free_space() == 0 && self.faults.below(2) == 0 {
+        let may_fail = self.is_crowded && adds_a_name && self.disk.free_space() == 0;
+        match may_fail && self.faults.random.below(2) == 0 {
             true => Err(Fault::NoSpace.error()),
             false => Ok(()),
         }
@@ -44,7 +41,7 @@ impl Files for SimFiles {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
         let mut sim = self.sim();
         if mode == Mode::CreateNew {
-            sim.run_modifying_call(Call::Create, |sim| sim.disk.create(path).map(drop))?;
+            sim.modify(Call::Create, |sim| sim.disk.create(path).map(drop))?;
         } else {
             sim.run_read_only_call(Call::Open)?;
         }
@@ -66,24 +63,22 @@ impl Files for SimFiles {
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        self.sim().run_modifying_call(Call::Create, |sim| {
+        self.sim().modify(Call::Create, |sim| {
             sim.disk.create_dir(dir);
             Ok(())
         })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.sim()
-            .run_modifying_call(Call::Rename, |sim| sim.disk.rename(from, to))
+        self.sim().modify(Call::Rename, |sim| sim.disk.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.sim()
-            .run_modifying_call(Call::Remove, |sim| sim.disk.remove(path))
+        self.sim().modify(Call::Remove, |sim| sim.disk.remove(path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.sim().run_modifying_call(Call::SyncDir, |sim| {
+        self.sim().modify(Call::SyncDir, |sim| {
             sim.disk.sync_dir(dir);
             Ok(())
         })
@@ -94,7 +89,7 @@ impl Files for SimFiles {
         sim.run_read_only_call(Call::Read)?;
         Ok(Volume {
             free: sim.disk.free_space(),
-            total: sim.disk.capacity().unwrap_or(u64::MAX),
+            total: sim.disk.capacity.unwrap_or(u64::MAX),
             copies_on_write: None,
         })
     }
@@ -198,7 +193,7 @@ impl File for SimFile {
             return outcome.result;
         }
         if outcome.result.is_err() {
-            let keep = sim.faults.below(bytes.len() as u64 + 1) as usize;
+            let keep = sim.faults.random.below(bytes.len() as u64 + 1) as usize;
             bytes.truncate(keep);
         }
         // If the disk is full too, return the injected fault, because `failures` lists that fault as the call's error.
@@ -219,16 +214,11 @@ impl File for SimFile {
         if sim.faults.is_off() {
             return Err(power_off_error());
         }
-        let SimState {
-            disk,
-            faults,
-            sync_is_noop,
-            ..
-        } = &mut *sim;
-        let inode = disk.inode(self.inode);
+        let sim = &mut *sim;
+        let inode = sim.disk.inode(self.inode);
         match outcome.result {
-            Err(_) => inode.fail_sync(faults.random()),
-            Ok(()) if *sync_is_noop => {}
+            Err(_) => inode.fail_sync(&mut sim.faults.random),
+            Ok(()) if sim.sync_is_noop => {}
             Ok(()) => inode.sync(changes),
         }
         outcome.result
@@ -242,12 +232,12 @@ impl File for SimFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut sim = self.lock_for_writing()?;
-        sim.run_modifying_call(Call::Write, |sim| sim.disk.set_len(self.inode, len))
+        sim.modify(Call::Write, |sim| sim.disk.set_len(self.inode, len))
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         let mut sim = self.lock_for_writing()?;
-        sim.run_modifying_call(Call::Allocate, |sim| sim.disk.allocate(self.inode, len))
+        sim.modify(Call::Allocate, |sim| sim.disk.allocate(self.inode, len))
     }
 
     fn taken(&self) -> io::Result<u64> {

@@ -24,7 +24,7 @@ pub(super) struct Disk {
     dirs: BTreeSet<PathBuf>,
     locks: BTreeMap<PathBuf, u64>,
     /// The disk's size in bytes, or `None` if it is unlimited.
-    capacity: Option<u64>,
+    pub(super) capacity: Option<u64>,
 }
 
 fn parent(path: &Path) -> &Path {
@@ -58,10 +58,7 @@ impl NameChange {
 
 impl Disk {
     pub(super) fn find(&self, path: &Path) -> io::Result<u64> {
-        self.names
-            .get(path)
-            .copied()
-            .ok_or_else(|| io::ErrorKind::NotFound.into())
+        Ok(*self.names.get(path).ok_or(io::ErrorKind::NotFound)?)
     }
 
     pub(super) fn create(&mut self, path: &Path) -> io::Result<u64> {
@@ -192,10 +189,6 @@ impl Disk {
         self.inode(inode).space().saturating_add(free) - space_for_len(0)
     }
 
-    pub(super) fn set_capacity(&mut self, capacity: Option<u64>) {
-        self.capacity = capacity;
-    }
-
     /// Returns the free bytes, rounded down to whole blocks.
     pub(super) fn free_space(&self) -> u64 {
         let Some(capacity) = self.capacity else {
@@ -204,16 +197,10 @@ impl Disk {
         capacity.saturating_sub(self.used_space()) / BLOCK_BYTES * BLOCK_BYTES
     }
 
-    pub(super) const fn capacity(&self) -> Option<u64> {
-        self.capacity
-    }
-
     pub(super) fn used_space(&self) -> u64 {
         let named: BTreeSet<u64> = self.names.values().copied().collect();
-        let occupying = self
-            .inodes
-            .iter()
-            .filter(|(id, i)| i.handles > 0 || named.contains(id));
+        let inodes = self.inodes.iter();
+        let occupying = inodes.filter(|(id, i)| i.handles > 0 || named.contains(id));
         occupying.map(|(_, i)| i.space()).sum()
     }
 

@@ -73,10 +73,10 @@ struct PlannedFault {
 }
 
 pub(super) struct Faults {
-    random: Random,
+    pub(super) random: Random,
     calls: BTreeMap<Call, u64>,
     planned: Vec<PlannedFault>,
-    failed: Vec<(Call, Fault)>,
+    pub(super) failed: Vec<(Call, Fault)>,
     /// The number of modifying calls that remain before the power fails.
     calls_until_power_off: Option<u64>,
     off: bool,
@@ -119,10 +119,6 @@ impl Faults {
         }
     }
 
-    pub(super) fn failed(&self) -> &[(Call, Fault)] {
-        &self.failed
-    }
-
     /// Counts a call and decides its outcome.
     pub(super) fn begin(&mut self, call: Call) -> CallOutcome {
         let off_before = self.off;
@@ -136,7 +132,7 @@ impl Faults {
         if self.off {
             return CallOutcome {
                 result: Err(power_off_error()),
-                takes_effect: !off_before && self.below(2) == 0,
+                takes_effect: !off_before && self.random.below(2) == 0,
             };
         }
         *self.calls.entry(call).or_insert(0) += 1;
@@ -151,7 +147,7 @@ impl Faults {
                 self.failed.push((call, fault));
                 CallOutcome {
                     result: Err(fault.error()),
-                    takes_effect: self.below(2) == 0,
+                    takes_effect: self.random.below(2) == 0,
                 }
             }
             None => CallOutcome {
@@ -159,15 +155,6 @@ impl Faults {
                 takes_effect: true,
             },
         }
-    }
-
-    /// Returns a random number below `n`, which must not be 0.
-    pub(super) fn below(&mut self, n: u64) -> u64 {
-        self.random.below(n)
-    }
-
-    pub(super) fn random(&mut self) -> &mut Random {
-        &mut self.random
     }
 }
 
@@ -191,6 +178,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
+    /// Returns a random number below `n`, which must not be 0.
     pub(super) fn below(&mut self, n: u64) -> u64 {
         self.next() % n
     }

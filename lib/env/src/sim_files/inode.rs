@@ -57,13 +57,8 @@ impl Inode {
     }
 
     /// Returns the bytes that the file occupies: whole blocks, including holes, plus one block for the inode.
-    pub(super) const fn space(&self) -> u64 {
-        let len = self.current.len() as u64;
-        space_for_len(if len > self.preallocated {
-            len
-        } else {
-            self.preallocated
-        })
+    pub(super) fn space(&self) -> u64 {
+        space_for_len(self.preallocated.max(self.current.len() as u64))
     }
 
     /// Preallocates `len` bytes. Here that is durable at once, although no real file system guarantees it.
@@ -111,9 +106,8 @@ impl Inode {
     }
 
     pub(super) fn power_cut(&mut self, random: &mut Random) {
-        let changes = std::mem::take(&mut self.unsynced);
-        self.settled_changes += changes.len() as u64;
-        self.keep_random_changes(&changes, random);
+        // The same writes may reach the disk as in a failed sync. The memory is lost too.
+        self.fail_sync(random);
         self.current = self.durable.clone();
         self.handles = 0;
     }

@@ -13,6 +13,10 @@ fn file(files: &SimFiles, name: &str) -> Arc<dyn File> {
     files.open(&dir().join(name), Mode::CreateNew).unwrap()
 }
 
+fn contents(files: &SimFiles, name: &str) -> Vec<u8> {
+    files.contents(&dir().join(name)).unwrap()
+}
+
 fn put(file: &Arc<dyn File>, pos: u64, bytes: &[u8]) {
     file.write_at(&[IoSlice::new(bytes)], pos).unwrap();
 }
@@ -29,7 +33,7 @@ fn a_power_cut_keeps_synced_data_and_may_tear_unsynced_data() {
         put(&f, 2048, &[2; 4096]);
         files.power_cut(seed);
         assert!(f.len().is_err(), "a file opened before the cut is dead");
-        let bytes = files.contents(&dir().join("f")).unwrap();
+        let bytes = contents(&files, "f");
         assert_eq!(bytes[..2048], [1; 2048]);
         assert!(bytes.iter().all(|b| [0, 1, 2].contains(b)));
         let whole_sectors = bytes.chunks(512).all(|s| s.iter().all(|b| *b == s[0]));
@@ -47,7 +51,7 @@ fn a_power_cut_keeps_synced_data_and_may_tear_unsynced_data() {
 }
 
 /// Runs `make` and cuts the power, with 200 seeds. Returns how often `condition` holds afterwards.
-fn count_after_power_cuts(make: impl Fn(&SimFiles), condition: impl Fn(&SimFiles) -> bool) -> usize {
+fn count_after_cuts(make: impl Fn(&SimFiles), condition: impl Fn(&SimFiles) -> bool) -> usize {
     let matching = (0..200).filter(|seed| {
         let files = SimFiles::new(*seed);
         make(&files);
@@ -67,16 +71,10 @@ fn a_later_write_may_survive_without_an_earlier_write() {
         put(&g, 0, &[3; 100]);
     };
     let holds = |files: &SimFiles, name: &str, byte: u8| {
-        files
-            .contents(&dir().join(name))
-            .unwrap()
-            .iter()
-            .filter(|b| **b == byte)
-            .count()
-            == 100
+        contents(files, name).iter().filter(|b| **b == byte).count() == 100
     };
-    let within = count_after_power_cuts(two_files, |files| holds(files, "f", 2) && !holds(files, "f", 1));
-    let across = count_after_power_cuts(two_files, |files| holds(files, "g", 3) && !holds(files, "f", 1));
+    let within = count_after_cuts(two_files, |files| holds(files, "f", 2) && !holds(files, "f", 1));
+    let across = count_after_cuts(two_files, |files| holds(files, "g", 3) && !holds(files, "f", 1));
     assert!(
         within > 5 && across > 5,
         "within a file {within}, across files {across}"
@@ -90,9 +88,7 @@ fn a_new_length_may_survive_without_its_data() {
         files.sync_dir(dir()).unwrap();
         put(&f, 0, &[1; 3000]);
     };
-    let zeros = count_after_power_cuts(grown, |files| {
-        files.contents(&dir().join("f")).unwrap() == [0; 3000]
-    });
+    let zeros = count_after_cuts(grown, |files| contents(files, "f") == [0; 3000]);
     assert!(zeros > 2, "{zeros}");
 }
 
@@ -110,31 +106,31 @@ fn changes_of_names_survive_in_any_order_but_each_file_has_one_name() {
     };
     let later_only = |files: &SimFiles| files.paths() == [at(other, "f")];
     assert!(
-        count_after_power_cuts(make, later_only) > 5,
+        count_after_cuts(make, later_only) > 5,
         "the other directory's earlier change is lost"
     );
     let both = |files: &SimFiles| files.paths() == [at(dir(), "early"), at(other, "f")];
-    assert!(count_after_power_cuts(make, both) > 5);
+    assert!(count_after_cuts(make, both) > 5);
     let twice = |files: &SimFiles| {
         let paths = files.paths();
         paths.contains(&at(other, "f")) && paths.contains(&at(other, "f.new"))
     };
-    assert_eq!(count_after_power_cuts(make, twice), 0);
+    assert_eq!(count_after_cuts(make, twice), 0);
 
     // The same holds within one directory.
     let siblings = |files: &SimFiles| ["a", "b"].iter().for_each(|name| drop(file(files, name)));
     let only_b = |files: &SimFiles| files.paths() == [at(dir(), "b")];
-    assert!(count_after_power_cuts(siblings, only_b) > 5);
+    assert!(count_after_cuts(siblings, only_b) > 5);
     let synced = |files: &SimFiles| {
         make(files);
         files.sync_dir(other).unwrap();
     };
     assert_eq!(
-        count_after_power_cuts(synced, |files| files.paths().contains(&at(other, "f"))),
+        count_after_cuts(synced, |files| files.paths().contains(&at(other, "f"))),
         200
     );
     assert!(
-        count_after_power_cuts(synced, later_only) > 5,
+        count_after_cuts(synced, later_only) > 5,
         "the other directory was not synced"
     );
 }
@@ -149,7 +145,7 @@ fn a_rename_to_a_synced_directory_takes_the_file_along() {
         files.sync_dir(other).unwrap();
     };
     assert_eq!(
-        count_after_power_cuts(make, |files| files.paths() == [other.join("f")]),
+        count_after_cuts(make, |files| files.paths() == [other.join("f")]),
         200
     );
 }
@@ -185,7 +181,7 @@ fn a_noop_sync_loses_data() {
         f.sync_data().unwrap();
         files.sync_dir(dir()).unwrap();
         files.power_cut(*seed);
-        files.contents(&dir().join("f")).unwrap() != [1; 512]
+        contents(&files, "f") != [1; 512]
     });
     assert!(lost.count() > 10);
 }
@@ -199,11 +195,9 @@ fn a_second_sync_does_not_repair_a_failed_sync() {
         files.fail_nth(Call::Sync, 1, Fault::Io);
         assert_eq!(f.sync_data().unwrap_err().raw_os_error(), Some(5));
         f.sync_data().unwrap();
-        assert_eq!(files.contents(&dir().join("f")).unwrap(), [1; 512]);
+        assert_eq!(contents(files, "f"), [1; 512]);
     };
-    let kept = count_after_power_cuts(make, |files| {
-        files.contents(&dir().join("f")).unwrap() == [1; 512]
-    });
+    let kept = count_after_cuts(make, |files| contents(files, "f") == [1; 512]);
     assert!(
         (10..150).contains(&kept),
         "{kept} of 200 were on the disk all the same"
@@ -213,15 +207,12 @@ fn a_second_sync_does_not_repair_a_failed_sync() {
 #[test]
 fn any_call_can_fail_and_still_take_effect() {
     let calls = |files: &SimFiles| {
-        let step = || {
-            let f = file(files, "f");
-            f.write_at(&[IoSlice::new(&[1; 9])], 0)?;
-            f.sync_data()?;
-            files.rename(&dir().join("f"), &dir().join("g"))?;
-            files.list(dir())?;
-            files.remove(&dir().join("g"))
-        };
-        step()
+        let f = file(files, "f");
+        f.write_at(&[IoSlice::new(&[1; 9])], 0)?;
+        f.sync_data()?;
+        files.rename(&dir().join("f"), &dir().join("g"))?;
+        files.list(dir())?;
+        files.remove(&dir().join("g"))
     };
     let whole = SimFiles::new(1);
     calls(&whole).unwrap();
@@ -260,7 +251,7 @@ fn a_full_disk_refuses_new_data_until_space_is_freed() {
     // The bytes that fit are written. Existing bytes can still be overwritten.
     full(f.write_at(&[IoSlice::new(&[2; 5 * 4096])], 4096).unwrap_err());
     assert_eq!(files.free_space(), 0);
-    assert_eq!(files.contents(&dir().join("f")).unwrap()[4096..], [2; 4 * 4096]);
+    assert_eq!(contents(&files, "f")[4096..], [2; 4 * 4096]);
     put(&f, 4096, &[3; 4096]);
     full(f.set_len(6 * 4096).unwrap_err());
     full(files.open(&dir().join("g"), Mode::CreateNew).err().unwrap());
@@ -321,16 +312,15 @@ fn a_held_sync_blocks_no_writes_and_covers_only_earlier_writes() {
     let slow = files.hold_syncs(2);
     f.sync_data().unwrap();
     put(&f, 0, &[2; 512]);
-    let synced = std::thread::scope(|scope| {
+    std::thread::scope(|scope| {
         let sync = scope.spawn(|| f.sync_data());
         slow.wait_for(1);
         put(&f, 0, &[3; 512]);
         put(&g, 0, &[3; 512]);
         assert!(!sync.is_finished());
         drop(slow);
-        sync.join().unwrap()
+        sync.join().unwrap().unwrap();
     });
-    synced.unwrap();
     let after = (0..50).map(|seed| {
         let files = SimFiles::new(seed);
         let f = file(&files, "f");
@@ -345,7 +335,7 @@ fn a_held_sync_blocks_no_writes_and_covers_only_earlier_writes() {
             sync.join().unwrap().unwrap();
         });
         files.power_cut(seed);
-        files.contents(&dir().join("f")).unwrap()
+        contents(&files, "f")
     });
     let after: Vec<_> = after.collect();
     assert!(after.iter().all(|bytes| bytes.iter().all(|b| [2, 3].contains(b))));
@@ -399,10 +389,8 @@ fn a_lock_excludes_until_it_is_dropped() {
     let files = SimFiles::new(1);
     files.create_dir(dir()).unwrap();
     let held = files.lock_dir(dir()).unwrap();
-    assert_eq!(
-        files.lock_dir(dir()).err().unwrap().kind(),
-        io::ErrorKind::WouldBlock
-    );
+    let error = files.lock_dir(dir()).err().unwrap();
+    assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
     drop(held);
     drop(files.lock_dir(dir()).unwrap());
 }
@@ -417,8 +405,8 @@ fn a_killed_process_loses_nothing_until_the_power_is_cut() {
         assert!(f.sync_data().is_err());
         assert!(files.lock_dir(dir()).is_ok());
         drop(lock);
-        assert_eq!(files.contents(&dir().join("f")).unwrap(), [1; 512]);
+        assert_eq!(contents(files, "f"), [1; 512]);
     };
-    let lost = count_after_power_cuts(killed, |files| files.paths().is_empty());
+    let lost = count_after_cuts(killed, |files| files.paths().is_empty());
     assert!((50..150).contains(&lost), "{lost} of 200");
 }

@@ -40,10 +40,8 @@ impl Ca {
             hosts: vec!["127.0.0.1".to_owned()],
             days: 1,
         };
-        let signed = Authority::open(&self.pem)
-            .unwrap()
-            .sign(&subject, signed_at)
-            .unwrap();
+        let authority = Authority::open(&self.pem).unwrap();
+        let signed = authority.sign(&subject, signed_at).unwrap();
         let write = |kind: &str, text: &str| {
             let path = self.dir.path().join(format!("{name}.{kind}"));
             fs::write(&path, text).unwrap();
@@ -104,10 +102,11 @@ impl Pair {
     }
 }
 
-/// Waits in a read until `conn` is closed, and returns the reason.
-async fn wait_until_closed(conn: &mut Box<dyn Conn>) -> String {
+/// Waits in a read until `conn` is closed, and checks that the error contains `reason`.
+async fn assert_closes(conn: &mut Box<dyn Conn>, reason: &str) {
     let read = tokio::time::timeout(Duration::from_secs(30), conn.read_u8()).await;
-    read.expect("the connection is closed").unwrap_err().to_string()
+    let error = read.expect("the connection is closed").unwrap_err();
+    assert!(error.to_string().contains(reason), "{error}");
 }
 
 #[tokio::test]
@@ -122,11 +121,7 @@ async fn a_replaced_ca_closes_its_idle_connections_and_no_others() {
     let mut new_pair = connect(&server, &new_client).await.unwrap();
 
     write_ca(&node, &[&new.pem.cert]);
-    assert!(
-        wait_until_closed(&mut old_pair.accepted)
-            .await
-            .contains("UnknownIssuer")
-    );
+    assert_closes(&mut old_pair.accepted, "UnknownIssuer").await;
     assert!(old_pair.accepted.write_u8(0).await.is_err());
     assert!(connect(&server, &old_client).await.is_err());
     assert!(new_pair.works().await);
@@ -143,20 +138,12 @@ async fn every_revocation_list_in_a_ca_file_counts_for_clients_and_for_servers()
     }
 
     // Each revocation list must apply, despite a missing line break, a byte order mark, and a missing key file.
-    let [bob_revocation, eve_revocation] = [&bob, &eve].map(|tls| ca.revoke(tls).unwrap());
-    write_ca(
-        &node,
-        &[
-            ca.pem.cert.trim_end(),
-            &bob_revocation,
-            "\u{feff}",
-            &eve_revocation,
-        ],
-    );
+    let [bob_list, eve_list] = [&bob, &eve].map(|tls| ca.revoke(tls).unwrap());
+    write_ca(&node, &[ca.pem.cert.trim_end(), &bob_list, "\u{feff}", &eve_list]);
     fs::remove_file(node.cluster_key.as_ref().unwrap()).unwrap();
     assert!(server.read_again().is_err());
     for (pair, client) in pairs.iter_mut().zip(&clients).skip(1) {
-        assert!(wait_until_closed(&mut pair.accepted).await.contains("revoked"));
+        assert_closes(&mut pair.accepted, "revoked").await;
         let errors = connect(&server, client).await.err().unwrap();
         assert!(
             errors.iter().all(|error| error.contains("as revoked")),
@@ -167,11 +154,7 @@ async fn every_revocation_list_in_a_ca_file_counts_for_clients_and_for_servers()
 
     write_ca(&ann, &[&ca.pem.cert, &ca.revoke(&node).unwrap()]);
     clients[0].read_again().unwrap();
-    assert!(
-        wait_until_closed(&mut pairs[0].connected)
-            .await
-            .contains("revoked")
-    );
+    assert_closes(&mut pairs[0].connected, "revoked").await;
     let [_, error] = connect(&server, &clients[0]).await.err().unwrap();
     assert!(error.contains("as revoked"), "{error}");
 
@@ -185,11 +168,7 @@ async fn an_expired_client_loses_its_connection_and_resumes_no_session() {
     let server = server(&ca.sign("node", now()));
     let client = client(&ca.sign("admin", now() - DAY + Duration::from_secs(4)));
     let mut pair = connect(&server, &client).await.unwrap();
-    assert!(
-        wait_until_closed(&mut pair.accepted)
-            .await
-            .contains("certificate expired")
-    );
+    assert_closes(&mut pair.accepted, "certificate expired").await;
     let [error, _] = connect(&server, &client).await.err().unwrap();
     assert!(error.contains("certificate expired"), "{error}");
 }
@@ -210,10 +189,8 @@ async fn a_wrong_clock_is_explained_with_dates_on_both_sides() {
             format!("expired: it was valid until {}", date(behind + DAY)),
         ),
     ] {
-        let (server, client) = (
-            server(&ca.sign("node", now())),
-            client(&ca.sign("admin", signed_at)),
-        );
+        let server = server(&ca.sign("node", now()));
+        let client = client(&ca.sign("admin", signed_at));
         let [server_error, client_error] = connect(&server, &client).await.err().unwrap();
         assert!(
             server_error.contains(&expected) && server_error.contains("clock shows 2"),
@@ -245,17 +222,8 @@ async fn a_revoked_intermediate_ca_in_the_ca_file_is_not_trusted() {
 
     let authority = Authority::open(&root.pem).unwrap();
     assert!(authority.revoke(root.pem.cert.as_bytes(), now()).is_err());
-    write_ca(
-        &node,
-        &[
-            &both,
-            &authority.revoke(intermediate.pem.cert.as_bytes(), now()).unwrap(),
-        ],
-    );
+    let list = authority.revoke(intermediate.pem.cert.as_bytes(), now()).unwrap();
+    write_ca(&node, &[&both, &list]);
     server.read_again().unwrap();
-    assert!(
-        wait_until_closed(&mut pair.accepted)
-            .await
-            .contains("UnknownIssuer")
-    );
+    assert_closes(&mut pair.accepted, "UnknownIssuer").await;
 }

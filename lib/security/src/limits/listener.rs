@@ -1,4 +1,4 @@
-//! A listener that refuses connections beyond its limits, in the port's own protocol.
+//! Refuses connections beyond a listener's limits, in the port's own protocol.
 
 use super::{Limiter, PortLimits, Refusal, Slot};
 use crate::PacedLog;

@@ -62,11 +62,8 @@ impl UnauthenticatedConnections {
         waiting.arrivals += 1;
         let (host, arrival) = (host_of(peer).to_owned(), waiting.arrivals);
         let (evict, evicted) = oneshot::channel();
-        waiting
-            .hosts
-            .entry(host.clone())
-            .or_default()
-            .insert(arrival, evict);
+        let of_host = waiting.hosts.entry(host.clone()).or_default();
+        of_host.insert(arrival, evict);
         let ticket = Ticket {
             waiting: Arc::clone(&self.waiting),
             host,

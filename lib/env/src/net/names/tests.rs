@@ -22,22 +22,16 @@ async fn look_up(names: &NameCache, results: &LookUpResults, result: io::Result<
     entry.send_modify(|name| name.resolved_at = None);
     entry.send_if_modified(|name| names.start_look_up(NAME, name, &entry));
     results.send(result).unwrap();
-    entry
-        .subscribe()
-        .wait_for(|name| name.running_since.is_none())
-        .await
-        .unwrap();
+    let is_done = |name: &NameEntry| name.running_since.is_none();
+    entry.subscribe().wait_for(is_done).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_look_up_outlives_its_callers_and_serves_the_next_caller() {
     let (names, results) = names();
     for _ in 0..2 {
-        assert!(
-            tokio::time::timeout(SLOW_AFTER, names.resolve(NAME))
-                .await
-                .is_err()
-        );
+        let resolved = tokio::time::timeout(SLOW_AFTER, names.resolve(NAME)).await;
+        assert!(resolved.is_err());
     }
     let result = async { results.send(Ok(host(1))).unwrap() };
     assert!(tokio::join!(biased; names.finish_first_look_ups(), result).0);

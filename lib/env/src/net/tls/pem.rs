@@ -126,11 +126,8 @@ impl PemFile {
                 unix_seconds: valid_until(&certificate),
             })
         };
-        self.certificates()
-            .unwrap_or_default()
-            .iter()
-            .filter_map(expiry)
-            .collect()
+        let certificates = self.certificates().unwrap_or_default();
+        certificates.iter().filter_map(expiry).collect()
     }
 
     pub(super) fn error(&self, error: impl ToString) -> io::Error {
@@ -169,12 +166,7 @@ pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'
 
 /// Returns the certificate's expiry, in seconds since 1970.
 pub(super) fn valid_until(certificate: &X509Certificate<'_>) -> u64 {
-    certificate
-        .validity()
-        .not_after
-        .timestamp()
-        .try_into()
-        .unwrap_or(0)
+    u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0)
 }
 
 fn file_error(path: &Path, error: impl ToString) -> io::Error {

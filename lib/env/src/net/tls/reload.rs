@@ -69,10 +69,7 @@ impl<C: Send + Sync + 'static> Credentials<C> {
             let Some(credentials) = watched.upgrade() else {
                 return;
             };
-            let error = credentials
-                .load_settled_change()
-                .err()
-                .map(|error| error.to_string());
+            let error = credentials.load_settled_change().err().map(|e| e.to_string());
             if error.is_some() && error != logged {
                 tracing::error!(
                     error,

@@ -1,4 +1,4 @@
-//! An established TLS connection, which another thread can close when its peer is no longer trusted.
+//! Wraps an established TLS connection, so that another thread can close it when its peer is no longer trusted.
 
 use super::explain::explain;
 use super::pem::{parse, valid_until};
@@ -45,12 +45,8 @@ impl Peer {
 
     pub(super) fn is_expired_client(&self, now: UnixTime) -> bool {
         let first_expiry = || {
-            let expiries = self
-                .chain
-                .iter()
-                .filter_map(parse)
-                .map(|certificate| valid_until(&certificate));
-            expiries.min().unwrap_or(0)
+            let certificates = self.chain.iter().filter_map(parse);
+            certificates.map(|c| valid_until(&c)).min().unwrap_or(0)
         };
         self.server_name.is_none() && now.as_secs() > *self.valid_until.get_or_init(first_expiry)
     }

@@ -1,5 +1,7 @@
 //! Tests client mode, in which a replay writes to a *target* server as an ordinary client, without REPLICAOF. The target must stay equal to
 //! the journal, even if processes are killed (docs/guides/client-mode.md).
+//!
+//! The modules below this file test access to the target, loading a base, master-only effects and filters.
 
 mod access;
 mod base;
@@ -11,8 +13,8 @@ use crate::support::client_mode::{
 };
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Random, Server, assert_catches, connect, ensure, eventually, exec, query,
-    run_commands, stock_server, wait_for_log, wait_for_value, write_all_types,
+    DevCluster, Options, Random, Server, assert_catches, assert_contains, connect, ensure, eventually, exec,
+    query, run_commands, stock_server, wait_for_log, wait_for_value, write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -107,7 +109,7 @@ struct Coverage {
 async fn round(cluster: &DevCluster, random: &mut Random, kills: u64) -> Coverage {
     let first = Feed::new(cluster, Server::start(&[]).await);
     let base_feed = Feed::new(cluster, Server::start(&[]).await);
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     write_all_types(&mut client).await;
     let mut writers = Writers::start(cluster, random.below(1 << 30), false);
     let mut commands = 0;
@@ -179,12 +181,7 @@ async fn round(cluster: &DevCluster, random: &mut Random, kills: u64) -> Coverag
 async fn a_target_equals_the_master_however_often_replay_is_killed() {
     let kills = number_from_env("CLIENT_MODE_KILLS").unwrap_or(KILLS);
     let mut random = Random::new(seed(), 0);
-    let at_once = ["--repl-diskless-sync-delay", "0"].map(|arg| ("replica", arg.to_owned()));
-    let options = Options {
-        args: at_once.into(),
-        ..Options::default()
-    };
-    let mut cluster = DevCluster::start(options).await;
+    let mut cluster = DevCluster::start(Options::default().no_sync_delay()).await;
     let (began, mut all, mut left) = (std::time::Instant::now(), Coverage::default(), kills);
     while left > 0 {
         // Compare the targets regularly, because a later FLUSHALL would hide earlier mistakes.
@@ -225,22 +222,17 @@ async fn a_target_equals_the_master_however_often_the_connection_breaks() {
     let seed = seed();
     let mut cluster = cluster().await;
     let feed = Feed::new(&cluster, Server::start(&[]).await);
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     let writers = Writers::start(&cluster, seed, false);
     let replay = feed.start(&[]);
     let (mut target, mut random) = (feed.server.connect().await, Random::new(seed, 0));
     for _ in 0..KILLS {
         tokio::time::sleep(Duration::from_millis(600 + random.below(200))).await;
-        let kill = redis::cmd("CLIENT")
-            .arg(&["KILL", "TYPE", "normal", "SKIPME", "yes"])
-            .to_owned();
-        let _: i64 = kill.query_async(&mut target).await.unwrap();
+        let _: i64 = query(&mut target, ("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")).await;
     }
     let sent = writers.stop().await;
     expire_short_ttls(&mut client).await;
-    let (code, status, _) = cluster
-        .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
-        .await;
+    let (code, status, _) = cluster.admin(&["status"]).await;
     let shown = format!("into-{}", feed.server.address());
     assert!(code == 0 && status.contains(&shown), "{status}");
     let begun = count_start_offsets(&replay.log());
@@ -262,7 +254,7 @@ fn catches_a_position_that_is_written_separately_from_the_data() {
 #[tokio::test]
 async fn h20_effects_applied_after_a_keys_expiry_give_the_same_result() {
     let mut cluster = cluster().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     run_commands(
         &mut client,
         "SET cnt 5 PX 300|INCR cnt|PERSIST cnt|SET session s PX 300|PEXPIRE session 5000000|SET gone g PX 300|\
@@ -273,8 +265,7 @@ async fn h20_effects_applied_after_a_keys_expiry_give_the_same_result() {
     tokio::time::sleep(Duration::from_millis(200)).await;
     expire_short_ttls(&mut client).await;
     let feed = Feed::new(&cluster, Server::start(&[]).await);
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(succeeded, "{log}");
+    feed.assert_succeeds(&["--until-tail"]).await;
     let mut target = feed.server.connect().await;
     assert_eq!(get(&mut target, "cnt").await.as_deref(), Some("6"));
     assert_eq!(get(&mut target, "kept").await.as_deref(), Some("m"));
@@ -296,23 +287,13 @@ fn catches_h20_expiries_that_are_not_deferred() {
     );
 }
 
-async fn field_a(feed: &Feed) -> Option<u64> {
-    let mut get = redis::cmd("HGET");
-    let get = get.arg(&["h", "a"]);
-    get.query_async(&mut feed.server.connect().await).await.unwrap()
-}
-
 #[tokio::test]
 async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
     for name in ["redis-8.2.3", "valkey-9.1.2"] {
         let program = stock_server(name);
-        let options = Options {
-            replicas: 0,
-            server: Some(program.clone()),
-            ..Options::default()
-        };
+        let options = Options::default().replicas(0).server(&program);
         let mut cluster = DevCluster::start(options).await;
-        let mut client = connect(cluster.port("proxy-1")).await;
+        let mut client = cluster.connect("proxy-1").await;
         run_commands(
             &mut client,
             "HSET h a 1 b 2 c 3 d 4|HPEXPIRE h 300 FIELDS 2 a b|HINCRBY h a 5|HPEXPIRE h 5000000 FIELDS 1 a|\
@@ -323,7 +304,8 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
         let feed = Feed::new(&cluster, Server::start_debuggable(&program, &[]).await);
         let (succeeded, log) = feed.run(&["--until-tail"]).await;
         assert!(succeeded, "{name}: {log}");
-        assert_eq!(field_a(&feed).await, Some(6), "{name}");
+        let field: Option<u64> = query(&mut feed.server.connect().await, ("HGET", "h", "a")).await;
+        assert_eq!(field, Some(6), "{name}");
         // Repeat the check with random commands. The replays apply them both while the clients write and afterwards.
         let writers = Writers::start(&cluster, seed(), true);
         for _ in 0..5 {
@@ -341,7 +323,7 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
         .await;
         expire_short_ttls(&mut client).await;
         feed.assert_equal_at_the_end(&cluster).await;
-        let of_master = field_expiry_times(&mut connect(cluster.port("master-1")).await).await;
+        let of_master = field_expiry_times(&mut cluster.connect("master-1").await).await;
         let of_target = field_expiry_times(&mut feed.server.connect().await).await;
         assert_eq!(of_master, of_target, "{name}");
         let h = of_target
@@ -361,7 +343,7 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
 #[tokio::test]
 async fn only_a_single_replay_moves_a_targets_position() {
     let mut cluster = cluster().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     run_commands(&mut client, "SET k 1").await;
     let first = feed.start(&[]);
@@ -387,21 +369,17 @@ async fn only_a_single_replay_moves_a_targets_position() {
 #[tokio::test]
 async fn a_target_is_never_fed_again_after_an_effect_fails() {
     let mut cluster = cluster().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     run_commands(&mut client, "LPUSH l a").await;
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(succeeded, "{log}");
+    feed.assert_succeeds(&["--until-tail"]).await;
     // Another client writes to the target.
     let mut target = feed.server.connect().await;
     run_commands(&mut target, "DEL l|SET l mine").await;
     run_commands(&mut client, "LPUSH l secret-value").await;
     let (succeeded, log) = feed.run(&[]).await;
     assert!(!succeeded);
-    assert!(
-        log.contains("LPUSH before ") && log.contains("WRONGTYPE"),
-        "{log}"
-    );
+    assert_contains(&log, &["LPUSH before ", "WRONGTYPE"]);
     assert!(!log.contains("secret-value"), "{log}");
     let (succeeded, log) = feed.run(&["--until-tail"]).await;
     assert!(!succeeded);
@@ -412,17 +390,13 @@ async fn a_target_is_never_fed_again_after_an_effect_fails() {
 #[tokio::test]
 async fn a_database_that_the_target_lacks_is_noticed_before_anything_is_written() {
     let mut cluster = cluster().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     let feed = Feed::new(&cluster, Server::start(&["--databases", "4"]).await);
     run_commands(&mut client, "SELECT 3|SET k v").await;
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(succeeded, "{log}");
+    feed.assert_succeeds(&["--until-tail"]).await;
     run_commands(&mut client, "SELECT 5|SET wrong 1").await;
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(
-        !succeeded && log.contains("SELECT 5") && log.contains("out of range"),
-        "{log}"
-    );
+    feed.assert_fails(&["--until-tail"], &["SELECT 5", "out of range"])
+        .await;
     let mut target = feed.server.connect().await;
     for db in 0..4 {
         run_commands(&mut target, &format!("SELECT {db}")).await;
@@ -437,7 +411,7 @@ async fn a_database_that_the_target_lacks_is_noticed_before_anything_is_written(
 #[tokio::test]
 async fn a_target_with_foreign_data_is_left_unchanged() {
     let mut cluster = cluster().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     run_commands(&mut client, "SET k v").await;
     for (setup, refusal) in [
         ("SELECT 7|SET mine 1", "it holds 1 keys and no position"),
@@ -456,26 +430,19 @@ async fn a_target_with_foreign_data_is_left_unchanged() {
     let mut target = feed.server.connect().await;
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     exec(&mut target, ("FUNCTION", "LOAD", library)).await;
-    let (succeeded, log) = feed.run(&[]).await;
-    assert!(!succeeded && log.contains("function libraries"), "{log}");
+    feed.assert_fails(&[], &["function libraries"]).await;
 
     // A user writes a key with the same name as the replay's position key. The replay stops before that write, and explains how to
     // continue.
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     run_commands(&mut client, "SET before 1|SET redoubt:position users|SET after 1").await;
-    let (succeeded, log) = feed.run(&[]).await;
-    assert!(
-        !succeeded && log.contains("SET before") && log.contains("--position-key"),
-        "{log}"
-    );
+    feed.assert_fails(&[], &["SET before", "--position-key"]).await;
     let mut target = feed.server.connect().await;
     assert_eq!(get(&mut target, "before").await.as_deref(), Some("1"));
     assert_eq!(get(&mut target, "after").await, None);
     run_commands(&mut target, "RENAME redoubt:position redoubt:other").await;
-    let (succeeded, log) = feed
-        .run(&["--until-tail", "--position-key", "redoubt:other"])
+    feed.assert_succeeds(&["--until-tail", "--position-key", "redoubt:other"])
         .await;
-    assert!(succeeded, "{log}");
     assert_eq!(
         get(&mut target, "redoubt:position").await.as_deref(),
         Some("users")

@@ -1,5 +1,7 @@
 //! Service resumes automatically after a master is killed, alone or with its proxy. The restarted server receives the journal up to its
 //! tail and is promoted under a new epoch. No write that was acknowledged or read is lost.
+//!
+//! The modules below this file test further failovers: two cells, Sentinel, HAProxy, stale reads and the length of outages.
 
 mod haproxy;
 mod no_acked_write_lost;
@@ -8,9 +10,8 @@ mod returning_cell;
 mod sentinel;
 mod stale_reads;
 
-use redoubt_client::Description;
 use redoubt_tests::{
-    DevCluster, Options, PausePoint, Random, TokenWriters, assert_catches, connect, ensure, eventually,
+    DevCluster, Options, PausePoint, Random, TokenWriters, assert_catches, ensure, env_number, eventually,
     info_field, wait_equal,
 };
 use redoubt_types::Epoch;
@@ -23,17 +24,12 @@ const SOON: Duration = Duration::from_secs(10);
 /// The time allowed for a server to restart, receive the journal and be promoted, on two shared cores.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn describe_journal(cluster: &DevCluster) -> Description {
-    let journal = cluster.journal();
-    journal.describe(SOON).await.expect("the journal answers")
-}
-
 async fn epoch(cluster: &DevCluster) -> Epoch {
-    describe_journal(cluster).await.writer.epoch.expect("a writer")
+    cluster.describe(SOON).await.writer.epoch.expect("a writer")
 }
 
 async fn run_id(cluster: &DevCluster) -> String {
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     info_field(&mut master, "server", "run_id").await
 }
 
@@ -92,13 +88,7 @@ async fn suspend_quorum(cluster: &DevCluster, tokens: &TokenWriters, duration: D
     if duration.is_zero() {
         return Vec::new();
     }
-    let leader = cluster.leader().await;
-    let journals = cluster.components_of_kind("journal");
-    let followers: Vec<String> = journals
-        .into_iter()
-        .map(|j| j.name)
-        .filter(|name| *name != leader)
-        .collect();
+    let followers = cluster.other_nodes(&cluster.leader().await);
     for node in &followers {
         cluster.signal(node, Signal::STOP);
     }
@@ -127,7 +117,7 @@ async fn kill_and_wait(
     quorum_gone: Duration,
 ) -> Duration {
     tokens.wait_for_progress(100, RECOVERY_TIMEOUT).await;
-    let (before, run_before) = (describe_journal(cluster).await, run_id(cluster).await);
+    let (before, run_before) = (cluster.describe(SOON).await, run_id(cluster).await);
     let outage_timer = OutageTimer::start(tokens.counter());
     let stopped = suspend_quorum(cluster, tokens, quorum_gone).await;
     let killed: Vec<u32> = victim.names().iter().map(|name| cluster.kill(name)).collect();
@@ -139,7 +129,7 @@ async fn kill_and_wait(
     }
     let epoch_before = before.writer.epoch;
     eventually("a new epoch", RECOVERY_TIMEOUT, || async {
-        let now = describe_journal(cluster).await.writer.epoch;
+        let now = cluster.describe(SOON).await.writer.epoch;
         ensure(now > epoch_before, format!("{now:?}"))
     })
     .await;
@@ -147,7 +137,7 @@ async fn kill_and_wait(
     tokens.wait_for_progress(100, RECOVERY_TIMEOUT).await;
     let outage = outage_timer.end().await;
 
-    let (after, run_after) = (describe_journal(cluster).await, run_id(cluster).await);
+    let (after, run_after) = (cluster.describe(SOON).await, run_id(cluster).await);
     let session = after.writer.session.expect("a session");
     assert_eq!(
         session.run_id.to_string(),
@@ -159,7 +149,7 @@ async fn kill_and_wait(
         after.writer.epoch,
         "the epoch serves without having named its server"
     );
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
     assert_eq!(
         after.lineage.last().replid.to_string(),
@@ -192,10 +182,10 @@ async fn assert_nothing_missing(cluster: &DevCluster, tokens: TokenWriters) {
         outcome.acked_count(),
         outcome.broken
     );
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     outcome.assert_kept_by(&mut proxy).await;
-    let mut master = connect(cluster.port("master-1")).await;
-    wait_equal(&mut master, &mut connect(cluster.port("replica-1")).await).await;
+    let mut master = cluster.connect("master-1").await;
+    wait_equal(&mut master, &mut cluster.connect("replica-1").await).await;
     let fresh = cluster.rebuild_new_server().await;
     let mut fresh = fresh.connect().await;
     outcome.assert_kept_by(&mut fresh).await;
@@ -246,7 +236,7 @@ async fn kill_proxy_before_the_lineage_record(
     pause: &PausePoint,
 ) {
     const HELD: &str = "held before the lineage record";
-    let before = describe_journal(cluster).await;
+    let before = cluster.describe(SOON).await;
     let (held_before, run_before) = (
         cluster.log("proxy-1").matches(HELD).count(),
         run_id(cluster).await,
@@ -258,7 +248,7 @@ async fn kill_proxy_before_the_lineage_record(
         ensure(held, "the proxy is not there yet")
     })
     .await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let (promoted, replid) = (
         info_field(&mut master, "server", "run_id").await,
         info_field(&mut master, "replication", "master_replid").await,
@@ -266,7 +256,7 @@ async fn kill_proxy_before_the_lineage_record(
     assert_ne!(promoted, run_before);
     assert_eq!(info_field(&mut master, "replication", "role").await, "master");
     assert_eq!(
-        describe_journal(cluster).await.lineage,
+        cluster.describe(SOON).await.lineage,
         before.lineage,
         "the lineage knows it already"
     );
@@ -277,7 +267,7 @@ async fn kill_proxy_before_the_lineage_record(
     tokens.wait_for_progress(100, RECOVERY_TIMEOUT).await;
 
     assert!(tokens.acked() > acked);
-    let after = describe_journal(cluster).await;
+    let after = cluster.describe(SOON).await;
     let session = after.writer.session.expect("a session");
     assert_eq!(
         session.run_id.to_string(),
@@ -336,8 +326,8 @@ enum Round {
 
 /// Returns `count` random rounds. The same seed gives the same rounds (splitmix64).
 fn random_rounds(seed: u64, count: usize) -> Vec<Round> {
-    let mut dice = Random::new(seed, 0);
-    let mut next = |below| dice.below(below);
+    let mut rng = Random::new(seed, 0);
+    let mut next = |below| rng.below(below);
     let mut round = || {
         let victim = match next(4) {
             0 => Victim::Master,
@@ -354,16 +344,8 @@ fn random_rounds(seed: u64, count: usize) -> Vec<Round> {
 /// Set `REDOUBT_TEST_SEED` to repeat a run.
 #[tokio::test]
 async fn a_random_mix_of_kills_loses_nothing() {
-    let given = std::env::var("REDOUBT_TEST_SEED").ok();
-    let seed = given.map_or_else(
-        || {
-            std::time::UNIX_EPOCH
-                .elapsed()
-                .expect("a clock after 1970")
-                .as_nanos() as u64
-        },
-        |s| s.parse().expect("REDOUBT_TEST_SEED is a number"),
-    );
+    let seed = env_number("REDOUBT_TEST_SEED")
+        .unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64);
     println!("REDOUBT_TEST_SEED={seed}");
     let pause = PausePoint::new("pause_before_lineage");
     let options = Options::default().bugs(pause.planted()).restart("200ms");

@@ -1,4 +1,6 @@
 //! Tests TLS between Redoubt's programs, and the permissions that each certificate grants.
+//!
+//! The modules below this file test the other parts of security, such as passwords, secrets, limits and the record of admin actions.
 
 mod admin_actions;
 mod between_cells;
@@ -16,8 +18,8 @@ use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, TlsNet};
 use redoubt_security::{Authority, Caller, ClusterTls, Pem, Role, Subject};
 use redoubt_tests::{
-    DevCluster, Options, certificate, client_config, connect, eventually, exec, query, redoubt_with_env,
-    words_of,
+    DevCluster, Options, assert_contains, certificate, client_config, ensure, eventually, exec, free_port,
+    query, redoubt_with_env, words_of,
 };
 use redoubt_types::{HolderId, JournalName};
 use std::path::Path;
@@ -126,7 +128,7 @@ fn sign_certificate(dir: &Path, role: Role, days_ago: i64) -> ClusterTls {
 async fn tls_grants_each_role_its_permissions_and_refuses_strangers() {
     let cluster = DevCluster::start(Options::default().tls(true)).await;
     let endpoints = cluster.endpoints().join(",");
-    let mut redis = connect(cluster.port("proxy-1")).await;
+    let mut redis = cluster.connect("proxy-1").await;
     let set: String = query(&mut redis, ("SET", "k", "v")).await;
     assert_eq!(set, "OK");
 
@@ -141,10 +143,7 @@ async fn tls_grants_each_role_its_permissions_and_refuses_strangers() {
         let attempt = client(cluster.endpoints(), tls);
         let acquired = attempt.acquire(me, "x", lease, Duration::from_secs(2)).await;
         let why = acquired.expect_err("it may not write").to_string();
-        assert!(
-            why.contains(cert_name) && why.contains("the role writer"),
-            "{why}"
-        );
+        assert_contains(&why, &[cert_name, "the role writer"]);
     }
     // An agent has a cell's certificate. It may read the operator's journal, but only an admin may write to that journal.
     let state = JournalName::parse("operator").unwrap();
@@ -273,13 +272,8 @@ async fn certificates_reload_and_a_cell_cannot_pose_as_a_node() {
     copy_file(&new.cluster_cert, &old.cluster_cert);
     eventually("a word that the files are no pair", SOON, || async {
         shown().await?;
-        match cluster
-            .log("journal-1")
-            .contains("what was read before is used on")
-        {
-            true => Ok(()),
-            false => Err("none".to_owned()),
-        }
+        let log = cluster.log("journal-1");
+        ensure(log.contains("what was read before is used on"), "none".to_owned())
     })
     .await;
     assert_eq!(shown().await.unwrap(), "node");
@@ -315,7 +309,7 @@ async fn a_server_with_tls_replication_is_fed_by_its_replay() {
     let authority = redoubt_tests::Authority::new(dir.path(), "replicas");
     let (cert, key) = authority.sign("replay");
     let (own_cert, own_key) = authority.sign("replica");
-    let (ca, port) = (authority.ca(), redoubt_tests::free_port());
+    let (ca, port) = (authority.ca(), free_port());
     let (listen, endpoints) = (format!("127.0.0.1:{port}"), cluster.endpoints().join(","));
     let tls = format!("--tls-listen {listen} --tls-cert {cert} --tls-key {key} --tls-client-ca {ca}");
     let tls = words_of(&tls);
@@ -333,7 +327,7 @@ async fn a_server_with_tls_replication_is_fed_by_its_replay() {
     let shown = ["--tls-cert-file", &own_cert, "--tls-key-file", &own_key];
     let args = [&follow[..], &shown[..]].concat();
     let server = redoubt_tests::Server::start_program(Path::new("redis-server"), &args).await;
-    let mut redis = connect(cluster.port("proxy-1")).await;
+    let mut redis = cluster.connect("proxy-1").await;
     exec(&mut redis, ("SET", "over", "tls")).await;
     eventually("the replica has it", SOON, || async {
         let value: Option<String> = query(&mut server.connect().await, ("GET", "over")).await;

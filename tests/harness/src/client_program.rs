@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-/// Returns the path of `relative_path` among the libraries that `make clients` installs. They are in `REDOUBT_CLIENTS_DIR`, or in `clients` next to
-/// this test's profile directory.
+/// Returns the path of `relative_path` among the libraries that `make clients` installs. They are in `REDOUBT_CLIENTS_DIR`, or in `clients`
+/// next to this test's profile directory.
 fn installed_path(relative_path: &str) -> PathBuf {
     let dir = std::env::var_os("REDOUBT_CLIENTS_DIR").map_or_else(
         || {

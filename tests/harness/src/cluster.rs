@@ -1,11 +1,15 @@
 //! Runs a whole cluster under `redoubt dev up`.
 
 use crate::program::{binary, kill, scratch_servers};
-use crate::{client_config, ensure, succeeded};
-use redoubt_client::Client;
+use crate::{
+    Outcome, RawClient, Server, client_config, connect, ensure, eventually, free_base, succeeded, wait_equal,
+};
+use redis::aio::MultiplexedConnection;
+use redoubt_client::{Client, Description};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use redoubt_types::Epoch;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -93,6 +97,22 @@ impl Options {
         self.args.push((kind, arg.into()));
         self
     }
+
+    /// Adds several arguments, separated by spaces, for the components of one kind.
+    pub fn flags(self, kind: &'static str, line: &str) -> Options {
+        line.split(' ').fold(self, |options, arg| options.arg(kind, arg))
+    }
+
+    /// Makes the replicas send their RDB at once. By default, a compaction waits while its replica delays the RDB for further receivers.
+    pub fn no_sync_delay(self) -> Options {
+        self.flags("replica", "--repl-diskless-sync-delay 0")
+    }
+
+    /// Sets the server executable.
+    pub fn server(mut self, program: impl Into<PathBuf>) -> Options {
+        self.server = Some(program.into());
+        self
+    }
 }
 
 /// One process of the cluster, as cluster.json describes it.
@@ -124,7 +144,7 @@ pub struct DevCluster {
     port_base: u16,
     options: Options,
     supervisor: Option<Child>,
-    _temp_dir: Option<tempfile::TempDir>,
+    _temp_dir: tempfile::TempDir,
 }
 
 impl DevCluster {
@@ -134,10 +154,10 @@ impl DevCluster {
         let dir = temp_dir.path().join("cluster");
         let mut cluster = DevCluster {
             dir,
-            port_base: crate::free_base(),
+            port_base: free_base(),
             options,
             supervisor: None,
-            _temp_dir: Some(temp_dir),
+            _temp_dir: temp_dir,
         };
         cluster.up().await;
         cluster
@@ -157,12 +177,8 @@ impl DevCluster {
             .args(["dev", "up", "--dir"])
             .arg(&self.dir)
             .args(["--port-base", &self.port_base.to_string()]);
-        command.args([
-            "--journals",
-            &options.journals.to_string(),
-            "--replicas",
-            &options.replicas.to_string(),
-        ]);
+        command.args(["--journals", &options.journals.to_string()]);
+        command.args(["--replicas", &options.replicas.to_string()]);
         if options.cells > 1 {
             command.args(["--cells", &options.cells.to_string()]);
         }
@@ -187,7 +203,7 @@ impl DevCluster {
         let stale: Vec<u32> = self.components().iter().flatten().filter_map(|c| c.pid).collect();
         // Store the child first, so that dropping this handle kills it even if the cluster never becomes healthy.
         self.supervisor = Some(command.spawn().expect("redoubt dev up starts"));
-        crate::eventually("a healthy cluster", Duration::from_secs(90), || {
+        eventually("a healthy cluster", Duration::from_secs(90), || {
             if let Some(Ok(Some(status))) = self.supervisor.as_mut().map(Child::try_wait) {
                 panic!("redoubt dev up ended with {status}:\n{}", self.supervisor_log());
             }
@@ -222,11 +238,8 @@ impl DevCluster {
 
     /// Returns all components of a kind.
     pub fn components_of_kind(&self, kind: &str) -> Vec<Component> {
-        self.components()
-            .expect("cluster.json is there")
-            .into_iter()
-            .filter(|c| c.kind == kind)
-            .collect()
+        let all = self.components().expect("cluster.json is there");
+        all.into_iter().filter(|c| c.kind == kind).collect()
     }
 
     /// Returns the port of the component called `name`.
@@ -236,6 +249,36 @@ impl DevCluster {
             .rsplit_once(':')
             .and_then(|(_, p)| p.parse().ok())
             .expect("host:port")
+    }
+
+    /// Connects to the component called `name`.
+    pub async fn connect(&self, name: &str) -> MultiplexedConnection {
+        connect(self.port(name)).await
+    }
+
+    /// Returns the names of all journal nodes except `name`.
+    pub fn other_nodes(&self, name: &str) -> Vec<String> {
+        let names = self.components_of_kind("journal").into_iter().map(|c| c.name);
+        names.filter(|other| other != name).collect()
+    }
+
+    /// Sends a signal to every journal node.
+    pub fn signal_nodes(&self, signal: Signal) {
+        for node in self.components_of_kind("journal") {
+            self.signal(&node.name, signal);
+        }
+    }
+
+    /// Returns the journal's description, which must arrive `within` the timeout.
+    pub async fn describe(&self, within: Duration) -> Description {
+        let described = self.journal().describe(within).await;
+        described.expect("the journal answers")
+    }
+
+    /// Waits until the master and the replica hold the same data.
+    pub async fn wait_for_replica(&self) {
+        let mut replica = self.connect("replica-1").await;
+        wait_equal(&mut self.connect("master-1").await, &mut replica).await;
     }
 
     /// Returns a component's log.
@@ -252,8 +295,8 @@ impl DevCluster {
     }
 
     /// Returns a raw client of `proxy-1` that has written `k`.
-    pub async fn client_with_key(&self, within: Duration) -> crate::RawClient {
-        let mut client = crate::RawClient::connect(self.port("proxy-1")).await;
+    pub async fn client_with_key(&self, within: Duration) -> RawClient {
+        let mut client = RawClient::connect(self.port("proxy-1")).await;
         client.exchange(&[b"SET", b"k", b"v"], "+OK\r\n", within).await;
         client
     }
@@ -279,38 +322,34 @@ impl DevCluster {
     /// Waits for a leader and returns its name.
     pub async fn leader(&self) -> String {
         let client = self.journal();
-        crate::eventually("a leader", Duration::from_secs(20), || async {
-            let leader = client
-                .describe(Duration::from_secs(5))
-                .await
+        eventually("a leader", Duration::from_secs(20), || async {
+            let described = client.describe(Duration::from_secs(5)).await;
+            let leader = described
                 .ok()
-                .and_then(|d| d.leader);
-            let leader = leader.ok_or_else(|| "no node knows a leader".to_owned())?;
-            let found = self
-                .components_of_kind("journal")
-                .into_iter()
-                .find(|c| c.address == leader && c.pid.is_some());
-            found
-                .map(|c| c.name)
-                .ok_or_else(|| format!("{leader} is not one of ours"))
+                .and_then(|d| d.leader)
+                .ok_or("no node knows a leader")?;
+            let mut nodes = self.components_of_kind("journal").into_iter();
+            let found = nodes
+                .find(|c| c.address == leader && c.pid.is_some())
+                .map(|c| c.name);
+            found.ok_or_else(|| format!("{leader} is not one of ours"))
         })
         .await
     }
 
     /// Sends a signal to a component's process; returns its process id.
-    pub fn signal(&self, name: &str, signal: rustix::process::Signal) -> u32 {
+    pub fn signal(&self, name: &str, signal: Signal) -> u32 {
         let pid = self
             .component(name)
             .pid
             .unwrap_or_else(|| panic!("{name} is dead"));
-        let raw = rustix::process::Pid::from_raw(pid as i32).expect("a process id");
-        rustix::process::kill_process(raw, signal).unwrap_or_else(|e| panic!("{name} (pid {pid}): {e}"));
+        let raw = Pid::from_raw(pid as i32).expect("a process id");
+        kill_process(raw, signal).unwrap_or_else(|e| panic!("{name} (pid {pid}): {e}"));
         pid
     }
 
     /// Suspends two of the three nodes, or resumes them if `stopped` is false.
     pub fn set_quorum_stopped(&self, stopped: bool) {
-        use rustix::process::Signal;
         for name in ["journal-1", "journal-2"] {
             self.signal(name, if stopped { Signal::STOP } else { Signal::CONT });
         }
@@ -318,19 +357,18 @@ impl DevCluster {
 
     /// Returns the epoch of the journal's writer, if there is one.
     pub async fn epoch(&self) -> Option<Epoch> {
-        let described = self.journal().describe(Duration::from_secs(10)).await;
-        described.expect("the journal answers").writer.epoch
+        self.describe(Duration::from_secs(10)).await.writer.epoch
     }
 
     /// Waits until the server of the component `name` has the same data as `server`.
-    pub async fn wait_equal_to(&self, server: &crate::Server, name: &str) {
+    pub async fn wait_equal_to(&self, server: &Server, name: &str) {
         let mut conn = server.connect().await;
-        crate::wait_equal(&mut conn, &mut crate::connect(self.port(name)).await).await;
+        wait_equal(&mut conn, &mut connect(self.port(name)).await).await;
     }
 
     /// Sends SIGKILL to a component and returns its process id.
     pub fn kill(&self, name: &str) -> u32 {
-        self.signal(name, rustix::process::Signal::KILL)
+        self.signal(name, Signal::KILL)
     }
 
     /// Kills all of `names` in quick succession, and waits until the supervisor has restarted them.
@@ -343,7 +381,7 @@ impl DevCluster {
 
     /// Waits until `name` runs with a process id other than `old_pid`.
     pub async fn wait_for_restart(&self, name: &str, old_pid: u32) {
-        crate::eventually(&format!("a restart of {name}"), Duration::from_secs(30), || {
+        eventually(&format!("a restart of {name}"), Duration::from_secs(30), || {
             let pid = self.component(name).pid;
             std::future::ready(ensure(pid.is_some_and(|p| p != old_pid), format!("pid {pid:?}")))
         })
@@ -366,9 +404,7 @@ impl DevCluster {
     /// # Panics
     /// When the compaction fails or takes more than a minute.
     pub async fn compact(&self) {
-        let endpoints = self.endpoints().join(",");
-        let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
-        succeeded(self.redoubt(&compact).await);
+        succeeded(self.admin(&["compact", "--timeout", "60s"]).await);
     }
 
     /// Runs `redoubt dev start` or `redoubt dev stop` for a component.
@@ -390,35 +426,31 @@ impl DevCluster {
         self.wipe(name).await;
         let address = self.component(name).address;
         let journal = self.journal();
-        crate::eventually("the empty node", Duration::from_secs(30), || {
+        eventually("the empty node", Duration::from_secs(30), || {
             journal.identify(&address)
         })
         .await;
-        let endpoints = self.endpoints().join(",");
-        let replace = ["member", "replace", "--endpoints", &endpoints, name, &address];
-        succeeded(self.redoubt(&replace).await);
+        succeeded(self.admin(&["member", "replace", name, &address]).await);
     }
 
     /// Runs `redoubt rebuild` into an empty server.
-    pub async fn rebuild_into(&self, target: &crate::Server) {
-        let endpoints = self.endpoints().join(",");
-        let args = ["rebuild", "--endpoints", &endpoints, "--into", &target.address()];
-        let (code, out, err) = self.redoubt(&args).await;
+    pub async fn rebuild_into(&self, target: &Server) {
+        let (code, out, err) = self.admin(&["rebuild", "--into", &target.address()]).await;
         assert_eq!(code, 0, "redoubt rebuild: {out}{err}");
     }
 
     /// Starts a server from the cluster's executable, and rebuilds it from the journal alone over a replication link.
-    pub async fn rebuild_new_server(&self) -> crate::Server {
+    pub async fn rebuild_new_server(&self) -> Server {
         let fresh = match &self.options.server {
-            Some(program) => crate::Server::start_debuggable(program, &[]).await,
-            None => crate::Server::start(&[]).await,
+            Some(program) => Server::start_debuggable(program, &[]).await,
+            None => Server::start(&[]).await,
         };
         self.rebuild_into(&fresh).await;
         fresh
     }
 
     /// Asserts that a server rebuilt from the journal alone holds every acknowledged write in `outcome` exactly once.
-    pub async fn assert_nothing_lost(&self, outcome: &crate::Outcome) {
+    pub async fn assert_nothing_lost(&self, outcome: &Outcome) {
         let fresh = self.rebuild_new_server().await;
         outcome.assert_kept_by(&mut fresh.connect().await).await;
     }
@@ -426,9 +458,8 @@ impl DevCluster {
     /// Shuts the cluster down cleanly and waits until it has stopped.
     pub async fn down(&mut self) {
         let mut child = self.supervisor.take().expect("the supervisor runs");
-        if let Some(pid) = child.id().and_then(|p| rustix::process::Pid::from_raw(p as i32)) {
-            rustix::process::kill_process(pid, rustix::process::Signal::INT)
-                .expect("the supervisor can be signalled");
+        if let Some(pid) = child.id().and_then(|p| Pid::from_raw(p as i32)) {
+            kill_process(pid, Signal::INT).expect("the supervisor can be signalled");
         }
         let status = tokio::time::timeout(Duration::from_secs(90), child.wait()).await;
         let status = status

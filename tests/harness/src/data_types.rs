@@ -1,5 +1,6 @@
 //! Writes data of every type.
 
+use crate::{exec, try_exec};
 use redis::aio::MultiplexedConnection;
 
 /// Runs `commands`. A `|` separates the commands, and whitespace separates their arguments.
@@ -8,15 +9,9 @@ use redis::aio::MultiplexedConnection;
 /// When the server refuses a command.
 pub async fn run_commands(conn: &mut MultiplexedConnection, commands: &str) {
     for line in commands.split('|') {
-        let mut words = line.split_whitespace();
-        let mut command = redis::cmd(words.next().expect("a command"));
-        words.for_each(|w| {
-            command.arg(w);
-        });
-        command
-            .exec_async(conn)
-            .await
-            .unwrap_or_else(|e| panic!("{line}: {e}"));
+        let words: Vec<_> = line.split_whitespace().collect();
+        let result = try_exec(conn, words).await;
+        result.unwrap_or_else(|e| panic!("{line}: {e}"));
     }
 }
 
@@ -33,14 +28,8 @@ pub async fn write_all_types(conn: &mut MultiplexedConnection) {
     )
     .await;
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
-    let mut load = redis::cmd("FUNCTION");
-    load.arg("LOAD").arg("REPLACE").arg(library);
-    load.exec_async(conn).await.expect("FUNCTION LOAD");
+    exec(conn, ("FUNCTION", "LOAD", "REPLACE", library)).await;
     let script = "redis.call('SET', KEYS[1], redis.call('TIME')[1])";
-    let mut eval = redis::cmd("EVAL");
-    eval.arg(script).arg(1).arg("script");
-    eval.exec_async(conn).await.expect("EVAL");
-    let mut set = redis::cmd("SET");
-    set.arg("large").arg(vec![b'x'; 3 << 20]);
-    set.exec_async(conn).await.expect("SET");
+    exec(conn, ("EVAL", script, 1, "script")).await;
+    exec(conn, ("SET", "large", vec![b'x'; 3 << 20])).await;
 }

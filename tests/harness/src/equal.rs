@@ -5,8 +5,8 @@
 //! the same offset.
 
 use crate::try_query;
-use redis::Value;
 use redis::aio::MultiplexedConnection;
+use redis::{RedisResult, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ struct Key {
     stream: Value,
 }
 
-async fn take_snapshot(conn: &mut MultiplexedConnection) -> redis::RedisResult<DatasetSnapshot> {
+async fn take_snapshot(conn: &mut MultiplexedConnection) -> RedisResult<DatasetSnapshot> {
     let digest = try_query(conn, ("DEBUG", "DIGEST")).await?;
     let functions = try_query(conn, ("FUNCTION", "DUMP")).await?;
     let mut keys = BTreeMap::new();
@@ -116,11 +116,9 @@ fn without_local_fields(value: Value) -> Value {
 pub async fn differences(
     a: &mut MultiplexedConnection,
     b: &mut MultiplexedConnection,
-) -> redis::RedisResult<Vec<String>> {
-    Ok(list_differences(
-        &take_snapshot(a).await?,
-        &take_snapshot(b).await?,
-    ))
+) -> RedisResult<Vec<String>> {
+    let (a, b) = (take_snapshot(a).await?, take_snapshot(b).await?);
+    Ok(list_differences(&a, &b))
 }
 
 /// Returns at most ten differences between two servers that ran the same commands at slightly different times. Timestamps may differ by the
@@ -131,7 +129,7 @@ pub async fn differences(
 pub async fn differences_ignoring_times(
     a: &mut MultiplexedConnection,
     b: &mut MultiplexedConnection,
-) -> redis::RedisResult<Vec<String>> {
+) -> RedisResult<Vec<String>> {
     const EXPIRY_DIFFERENCE_MS_MAX: u64 = 120_000;
     let libraries = (libraries(a).await?, libraries(b).await?);
     let (mut a, mut b) = (take_snapshot(a).await?, take_snapshot(b).await?);
@@ -155,19 +153,13 @@ pub async fn differences_ignoring_times(
 }
 
 /// Returns the names and code of all function libraries.
-async fn libraries(conn: &mut MultiplexedConnection) -> redis::RedisResult<Vec<String>> {
-    let mut list = redis::cmd("FUNCTION");
-    let list: Vec<BTreeMap<String, Value>> = list.arg("LIST").arg("WITHCODE").query_async(conn).await?;
-    let mut libraries: Vec<String> = list
-        .iter()
-        .map(|library| {
-            format!(
-                "{:?} {:?}",
-                library.get("library_name"),
-                library.get("library_code")
-            )
-        })
-        .collect();
+async fn libraries(conn: &mut MultiplexedConnection) -> RedisResult<Vec<String>> {
+    let list: Vec<BTreeMap<String, Value>> = try_query(conn, ("FUNCTION", "LIST", "WITHCODE")).await?;
+    let mut libraries = Vec::new();
+    for library in list {
+        let (name, code) = (library.get("library_name"), library.get("library_code"));
+        libraries.push(format!("{name:?} {code:?}"));
+    }
     libraries.sort_unstable();
     Ok(libraries)
 }

@@ -1,7 +1,8 @@
 //! Reads the journal's bytes, and writes to it without a proxy.
 
 use bytes::BytesMut;
-use redoubt_client::{AppendStart, Client, ClientConfig, Session, TailEvent, WriterError};
+use redoubt_client::{AppendStart, Client, ClientConfig, Grant, Session, TailEvent, WriterError};
+use redoubt_env::Env;
 use redoubt_resp::stream::{StreamScanner, encode_command};
 use redoubt_types::{HolderId, JournalName, LineageStep, Offset, ReplId, RunId, WallTime};
 use std::time::Duration;
@@ -105,5 +106,20 @@ pub fn client_config(endpoints: Vec<String>, journal: &str) -> ClientConfig {
         endpoints,
         journal: JournalName::parse(journal).expect("a journal's name"),
         cluster: None,
+    }
+}
+
+/// Returns a new client of `journal` at `endpoints`, without TLS.
+pub fn journal_client(endpoints: &[String], journal: &str) -> Client {
+    Client::new(Env::real(), client_config(endpoints.to_vec(), journal))
+}
+
+/// Returns the start for a writer that continues the journal's newest replid at the tail of `grant`.
+pub fn append_start(grant: &Grant) -> AppendStart {
+    AppendStart {
+        epoch: grant.epoch,
+        replid: grant.lineage.last().replid,
+        start: grant.position.tail,
+        chain: grant.position.tail_chain,
     }
 }

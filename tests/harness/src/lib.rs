@@ -49,7 +49,9 @@ pub use dataset::{format_time, server_summary, summary};
 pub use disk::{find_in_dir, find_on_node, flip_bit};
 pub use equal::{assert_equal, differences, differences_ignoring_times, wait_equal};
 pub use forward::Forward;
-pub use journal::{client_config, contains, read_journal_bytes, tail_of, take_over_and_write};
+pub use journal::{
+    append_start, client_config, contains, journal_client, read_journal_bytes, tail_of, take_over_and_write,
+};
 pub use linearizability::{Operation, RegisterAction, is_linearizable};
 pub use namespace::{in_private_network, isolated, run_again};
 pub use node_set::NodeSet;
@@ -64,7 +66,7 @@ pub use redoubt_env::ports::{free_address, free_base, free_port};
 pub use redoubt_test_server::REDIS_SERVER;
 pub use restore::{assert_any_moment_is_restored, assert_restored, restore};
 pub use scrape::Scrape;
-pub use server::{Server, config_set, connect, info_field, try_connect, try_connect_as};
+pub use server::{Server, config_set, connect, info_field, master_offset, try_connect, try_connect_as};
 pub use usage::Usage;
 pub use versions::{bloom_module, stock_server};
 pub use waits::{
@@ -73,7 +75,6 @@ pub use waits::{
 };
 pub use writers::{Outcome, TokenWriters};
 
-use std::future::Future;
 use std::time::{Duration, Instant};
 
 /// Calls `check` repeatedly until it succeeds.
@@ -110,4 +111,12 @@ pub fn env_number(name: &str) -> Option<u64> {
 /// When `condition` is false.
 pub fn ensure<E>(condition: bool, error: E) -> Result<(), E> {
     if condition { Ok(()) } else { Err(error) }
+}
+
+/// Asserts that `text` contains all of `parts`.
+#[track_caller]
+pub fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing in: {text}");
+    }
 }

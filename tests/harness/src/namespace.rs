@@ -37,7 +37,8 @@ pub fn in_private_network() -> bool {
 
 /// Runs the calling test again, as the last arguments of the command that `wrapper` builds. `wrapper` receives a scratch directory.
 ///
-/// Returns that directory in the inner run. The outer run gets `None` once the inner run has ended. Call it first, on the test's own thread.
+/// Returns that directory in the inner run. The outer run gets `None` once the inner run has ended. Call it first, on the test's own
+/// thread.
 pub fn run_again(wrapper: impl FnOnce(&Path) -> Command) -> Option<PathBuf> {
     if let Some(dir) = env::var_os(SCRATCH).map(PathBuf::from) {
         fs::write(dir.join("entered"), "").unwrap();

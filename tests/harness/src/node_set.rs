@@ -1,8 +1,7 @@
 //! Three journal nodes that carry many journals. They have no supervisor, so the test restarts them itself.
 
-use crate::{Program, client_config, eventually, free_address, free_base, redoubt};
+use crate::{Program, eventually, free_address, free_base, journal_client, redoubt};
 use redoubt_client::Client;
-use redoubt_env::Env;
 use redoubt_proto::v1::{self, catalog_client::CatalogClient};
 use redoubt_types::{JournalName, Quota};
 use std::collections::BTreeMap;
@@ -76,10 +75,8 @@ impl NodeSet {
 
     /// Returns the directory of a running node's copy of a journal.
     pub async fn copy_dir(&self, node: usize, journal: &str) -> PathBuf {
-        match eventually("a listed journal", SOON, || self.listed_journal(node, journal))
-            .await
-            .number
-        {
+        let listed = eventually("a listed journal", SOON, || self.listed_journal(node, journal)).await;
+        match listed.number {
             0 => self.data_dir(node),
             number => self.data_dir(node).join(format!("journals/{journal}.{number}")),
         }
@@ -101,28 +98,13 @@ impl NodeSet {
         let (name, data) = (NodeSet::name(node), self.data_dir(node));
         let (metrics, peers) = (self.metrics_address(node), self.endpoints());
         let mut args = vec!["--name", &name, "--dir", data.to_str().expect("a path")];
-        args.extend([
-            "--listen",
-            self.address(node),
-            "--metrics",
-            &metrics,
-            "--peers",
-            &peers,
-        ]);
+        args.extend(["--listen", self.address(node)]);
+        args.extend(["--metrics", &metrics, "--peers", &peers]);
         args.extend(self.flags.split_whitespace());
-        let bugs = [(
-            "REDOUBT_PLANTED_BUGS",
-            format!(
-                "slow_disk={0}/slow,h04_cuts_only_where_a_file_begins={0}/cuts",
-                self.dir().display()
-            ),
-        )];
-        self.programs[node] = Some(Program::start_with_env(
-            &bugs,
-            "redoubt-journal",
-            &args,
-            &data.with_extension("log"),
-        ));
+        let dir = self.dir().display();
+        let bugs = format!("slow_disk={dir}/slow,h04_cuts_only_where_a_file_begins={dir}/cuts");
+        let (env, log) = ([("REDOUBT_PLANTED_BUGS", bugs)], data.with_extension("log"));
+        self.programs[node] = Some(Program::start_with_env(&env, "redoubt-journal", &args, &log));
     }
 
     /// Kills a node.
@@ -182,12 +164,12 @@ impl NodeSet {
 
     /// Returns a new client of a journal.
     pub fn client(&self, journal: &str) -> Client {
-        client(&self.addresses, journal)
+        journal_client(&self.addresses, journal)
     }
 
     /// Returns a new client whose tails read only this node's copy.
     pub fn client_at(&self, node: usize, journal: &str) -> Client {
-        client(&self.addresses[node..=node], journal)
+        journal_client(&self.addresses[node..=node], journal)
     }
 
     /// Creates journals without a quota, and waits until they serve.
@@ -239,11 +221,8 @@ impl NodeSet {
     /// # Errors
     /// When the node does not list it.
     pub async fn listed_journal(&self, node: usize, journal: &str) -> Result<v1::ListedJournal, String> {
-        let found = self
-            .list(node)
-            .await?
-            .into_iter()
-            .find(|listed| listed.name == journal);
+        let mut all = self.list(node).await?.into_iter();
+        let found = all.find(|listed| listed.name == journal);
         found.ok_or_else(|| format!("node {node} does not list {journal}"))
     }
 
@@ -321,8 +300,4 @@ impl NodeSet {
 
 fn parse(journal: &str) -> JournalName {
     JournalName::parse(journal).expect("a journal's name")
-}
-
-fn client(endpoints: &[String], journal: &str) -> Client {
-    Client::new(Env::real(), client_config(endpoints.to_vec(), journal))
 }

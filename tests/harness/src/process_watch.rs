@@ -40,7 +40,8 @@ impl ProcessWatch {
         }
     }
 
-    /// Asserts that the component `name` has not restarted, and never grew by more than `growth_bytes_max` bytes. Returns its growth as text.
+    /// Asserts that the component `name` has not restarted, and never grew by more than `growth_bytes_max` bytes. Returns its growth as
+    /// text.
     ///
     /// # Panics
     /// When it restarted or grew too much.
@@ -63,8 +64,8 @@ impl ProcessWatch {
         format!("{name} {} KiB", growth >> 10)
     }
 
-    /// Asserts that no component has restarted, and that no Redoubt process ever grew by more than `growth_bytes_max` bytes. Returns their growth
-    /// as text.
+    /// Asserts that no component has restarted, and that no Redoubt process ever grew by more than `growth_bytes_max` bytes. Returns their
+    /// growth as text.
     ///
     /// # Panics
     /// When a component restarted or grew too much.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::Instant;
 
 /// A RESP connection without a client library.
 pub struct RawClient {
@@ -59,12 +60,9 @@ impl RawClient {
     /// # Panics
     /// When the peer does not close it in time.
     pub async fn read_until_closed(&mut self, timeout: Duration, context: &str) -> Vec<u8> {
-        let (mut received, end) = (Vec::new(), tokio::time::Instant::now() + timeout);
+        let (mut received, end) = (Vec::new(), Instant::now() + timeout);
         loop {
-            match self
-                .read(end.saturating_duration_since(tokio::time::Instant::now()))
-                .await
-            {
+            match self.read(end.saturating_duration_since(Instant::now())).await {
                 Some(bytes) if bytes.is_empty() => return received,
                 Some(bytes) => received.extend_from_slice(&bytes),
                 None => panic!(
@@ -139,6 +137,14 @@ impl RawClient {
     pub async fn exchange(&mut self, args: &[&[u8]], wanted: &str, timeout: Duration) {
         self.send(args).await;
         self.expect(wanted, timeout).await;
+    }
+
+    /// Subscribes to a first channel over RESP2, and expects the confirmation.
+    pub async fn subscribe(&mut self, channel: &str, timeout: Duration) {
+        let len = channel.len();
+        let confirmation = format!("*3\r\n$9\r\nsubscribe\r\n${len}\r\n{channel}\r\n:1\r\n");
+        self.send(&[b"SUBSCRIBE", channel.as_bytes()]).await;
+        self.expect(&confirmation, timeout).await;
     }
 
     /// Asserts that the peer closes the connection before the timeout, without sending a byte.

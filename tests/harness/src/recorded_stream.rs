@@ -1,6 +1,6 @@
 //! Keeps a copy of the whole stream from its first byte, so that a test can replay it independently of Redoubt.
 
-use crate::ensure;
+use crate::{REDIS_SERVER, ensure, exec};
 use bytes::BytesMut;
 use redoubt_client::{Client, TailEvent};
 use redoubt_rdb::empty_rdb;
@@ -87,6 +87,11 @@ impl RecordedStream {
         .await;
     }
 
+    /// Like [`RecordedStream::replay_into_new_server`], with the default server.
+    pub async fn replay_until(&self, until: u64) -> ReplayedServer {
+        self.replay_into_new_server(Path::new(REDIS_SERVER), until).await
+    }
+
     /// Starts an empty server from `program` and feeds it the stream up to `until`, as a stock master would. Only the bytes come from
     /// Redoubt, not the code that sends them. The server remains a replica, and its master sends nothing more.
     pub async fn replay_into_new_server(&self, program: &Path, until: u64) -> ReplayedServer {
@@ -103,9 +108,7 @@ impl RecordedStream {
         });
         let server = crate::Server::start_debuggable(program, &[]).await;
         let mut conn = server.connect().await;
-        let mut replicaof = redis::cmd("REPLICAOF");
-        replicaof.arg("127.0.0.1").arg(port);
-        replicaof.exec_async(&mut conn).await.expect("REPLICAOF");
+        exec(&mut conn, ("REPLICAOF", "127.0.0.1", port)).await;
         crate::eventually("a replay from the first byte", REPLAY_TIMEOUT, || async {
             let mut conn = conn.clone();
             let link_status = crate::info_field(&mut conn, "replication", "master_link_status").await;

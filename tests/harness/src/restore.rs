@@ -5,19 +5,9 @@ use std::path::Path;
 
 /// Runs `redoubt restore` into a new file. `flag` is the flag that selects the moment, such as `--to-offset`, and `value` is its value.
 pub async fn restore(cluster: &DevCluster, flag: &str, value: &str, file: &Path) -> (i32, String, String) {
-    let (endpoints, file) = (cluster.endpoints().join(","), file.to_string_lossy().into_owned());
-    let args = [
-        "restore",
-        "--endpoints",
-        &endpoints,
-        flag,
-        value,
-        "--rdb",
-        &file,
-        "--redis-server",
-        REDIS_SERVER,
-    ];
-    cluster.redoubt(&args).await
+    let mut args = vec!["restore", flag, value, "--redis-server", REDIS_SERVER];
+    args.extend(["--rdb", file.to_str().expect("a path")]);
+    cluster.admin(&args).await
 }
 
 /// Restores five random points at or after `oldest` into `dir`, by offset, txid and time. Asserts that each result equals a replay from the
@@ -61,9 +51,7 @@ pub async fn assert_restored(
     let (code, out, err) = result;
     assert_eq!(code, 0, "{what}: {out}{err}");
     assert!(out.contains(&format!("up to offset {end} ")), "{what}: {out}");
-    let replayed = recording
-        .replay_into_new_server(Path::new(REDIS_SERVER), end)
-        .await;
+    let replayed = recording.replay_until(end).await;
     let (restored, expected) = (summary(file), server_summary(&replayed.server).await);
     assert_eq!(
         (restored.digest, restored.keys),

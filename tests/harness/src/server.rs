@@ -119,3 +119,9 @@ pub async fn info_field(conn: &mut MultiplexedConnection, section: &str, field: 
     line.unwrap_or_else(|| panic!("INFO {section} has no {field}: {text}"))
         .to_owned()
 }
+
+/// Returns a server's `master_repl_offset`.
+pub async fn master_offset(conn: &mut MultiplexedConnection) -> u64 {
+    let offset = info_field(conn, "replication", "master_repl_offset").await;
+    offset.parse().expect("an offset")
+}

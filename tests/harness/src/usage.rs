@@ -26,13 +26,8 @@ impl Usage {
             };
             let maps =
                 std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("the process runs");
-            let kib = maps.lines().find_map(|line| {
-                line.strip_prefix("Pss:")?
-                    .strip_suffix("kB")?
-                    .trim()
-                    .parse::<u64>()
-                    .ok()
-            });
+            let pss = maps.lines().find_map(|line| line.strip_prefix("Pss:"));
+            let kib = pss.and_then(|pss| pss.strip_suffix("kB")?.trim().parse::<u64>().ok());
             sum.memory_bytes += kib.expect("a line for Pss") << 10;
             sum.threads += count("task");
             sum.open_files += count("fd");

@@ -1,7 +1,7 @@
 //! Clients that append unique numbers (*tokens*) to lists, and read the lists. They remember which tokens were acknowledged or read.
 //!
-//! The clients run at full speed while a test waits for [`TokenWriters::wait_for_progress`], and for a moment afterwards. So writes are in flight if the
-//! test then causes a fault. At other times the clients send one command per tick and leave the CPU to other tests.
+//! The clients run at full speed while a test waits for [`TokenWriters::wait_for_progress`], and for a moment afterwards. So writes are in
+//! flight if the test then causes a fault. At other times the clients send one command per tick and leave the CPU to other tests.
 
 use crate::{ensure, query, try_query};
 use redis::aio::MultiplexedConnection;
@@ -48,23 +48,11 @@ impl Outcome {
                 "{list} holds tokens twice or out of order: {stored:?}"
             );
             let stored: BTreeSet<u64> = stored.into_iter().collect();
-            let none = Vec::new();
-            let lost: Vec<&u64> = self
-                .acked
-                .get(list)
-                .unwrap_or(&none)
-                .iter()
-                .filter(|t| !stored.contains(t))
-                .collect();
+            let acked = self.acked.get(list).into_iter().flatten();
+            let lost: Vec<_> = acked.filter(|t| !stored.contains(t)).collect();
             assert!(lost.is_empty(), "{list}: acknowledged and lost: {lost:?}");
-            let none = BTreeSet::new();
-            let dirty: Vec<&u64> = self
-                .seen
-                .get(list)
-                .unwrap_or(&none)
-                .iter()
-                .filter(|t| !stored.contains(t))
-                .collect();
+            let seen = self.seen.get(list).into_iter().flatten();
+            let dirty: Vec<_> = seen.filter(|t| !stored.contains(t)).collect();
             assert!(dirty.is_empty(), "{list}: seen by a reader and lost: {dirty:?}");
         }
     }
@@ -89,6 +77,11 @@ struct Shared {
 }
 
 impl Shared {
+    fn record_seen(&self, list: &str, tokens: Vec<u64>) {
+        let seen = &mut self.outcome.lock().unwrap().seen;
+        seen.entry(list.to_owned()).or_default().extend(tokens);
+    }
+
     /// Waits for the next tick, unless the clients run at full speed. All clients wake together, so their writes share a journal entry.
     async fn wait_for_tick(&self) {
         if *self.full_speed_until.lock().unwrap() < Instant::now() {
@@ -198,9 +191,6 @@ async fn write(shared: Arc<Shared>, list: String) {
             outcome.outage = outcome.outage.max(since);
             outcome.acked.entry(list.clone()).or_default().push(token);
         }
-        if shared.stop.load(Ordering::SeqCst) {
-            return;
-        }
     }
 }
 
@@ -209,26 +199,12 @@ async fn read(shared: Arc<Shared>, list: String) {
         while !shared.stop.load(Ordering::SeqCst) {
             shared.wait_for_tick().await;
             let newest: redis::RedisResult<Vec<u64>> = try_query(&mut conn, ("LRANGE", &list, -3, -1)).await;
-            match newest {
-                Ok(newest) => {
-                    shared
-                        .outcome
-                        .lock()
-                        .unwrap()
-                        .seen
-                        .entry(list.clone())
-                        .or_default()
-                        .extend(newest);
-                    tokio::time::sleep(Duration::from_millis(2)).await;
-                }
-                Err(_) => {
-                    shared.broken.fetch_add(1, Ordering::SeqCst);
-                    break;
-                }
-            }
-        }
-        if shared.stop.load(Ordering::SeqCst) {
-            return;
+            let Ok(newest) = newest else {
+                shared.broken.fetch_add(1, Ordering::SeqCst);
+                break;
+            };
+            shared.record_seen(&list, newest);
+            tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
 }

@@ -3,7 +3,7 @@
 use redoubt_tests::{
     ClientProgram, DevCluster, Options, Program, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
     assert_restored, connect, eventually, flip_bit, format_time, free_address, run_commands, succeeded,
-    summary, tail_of, wait_equal, write_all_types,
+    summary, tail_of, wait_equal, words_of, write_all_types,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,21 +11,13 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(60);
 
 fn options(url: &str) -> Options {
-    let args = [
-        ("journal", "--segment-bytes=65536"),
-        ("journal", "--archive"),
-        ("journal", url),
-        ("replica", "--repl-diskless-sync-delay"),
-        ("replica", "0"),
-        ("replay", "--archive"),
-        ("replay", url),
-        ("replay", "--archive-every"),
-        ("replay", "1s"),
-    ];
-    Options {
-        args: args.map(|(kind, arg)| (kind, arg.to_owned())).to_vec(),
-        ..Options::default()
-    }
+    let options = Options::default()
+        .no_sync_delay()
+        .flags("journal", "--segment-bytes=65536 --archive")
+        .arg("journal", url);
+    options
+        .flags("replay", "--archive-every 1s --archive")
+        .arg("replay", url)
 }
 
 /// Waits until the archive reaches `offset` and has at least `bases` bases. Returns the output of `redoubt archive list`.
@@ -96,17 +88,8 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
         };
         let file = dir.path().join(format!("{n}.rdb"));
         let rdb = file.to_string_lossy().into_owned();
-        let args = [
-            "restore",
-            "--archive",
-            &url,
-            to,
-            &value,
-            "--rdb",
-            &rdb,
-            "--redis-server",
-            REDIS_SERVER,
-        ];
+        let mut args = vec!["restore", "--archive", &url, to, &value];
+        args.extend(["--rdb", &rdb, "--redis-server", REDIS_SERVER]);
         let result = cluster.redoubt(&args).await;
         assert_restored(&recording, &format!("{to} {value}"), result, &file, end).await;
     }
@@ -114,7 +97,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     assert!(out.lines().count() >= transactions.len(), "all of it can be read");
 
     // Replay as an ordinary client, as needed for a server that does not allow REPLICAOF.
-    let target = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
+    let target = Server::start(&[]).await;
     let into = format!("redis://{}", target.address());
     let log = dir.path().join("replay.log");
     for args in [
@@ -128,9 +111,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     }
     let mut conn = target.connect().await;
     run_commands(&mut conn, "DEL redoubt:position").await;
-    let replayed = recording
-        .replay_into_new_server(Path::new(REDIS_SERVER), tail)
-        .await;
+    let replayed = recording.replay_until(tail).await;
     let mut expected = replayed.server.connect().await;
     run_commands(&mut expected, "REPLICAOF NO ONE").await;
     wait_equal(&mut conn, &mut expected).await;
@@ -172,36 +153,17 @@ async fn a_store_without_conditional_writes_has_a_single_writer() {
         ..options(url)
     };
     let mut cluster = DevCluster::start(options).await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     write_all_types(&mut client).await;
     let endpoints = cluster.endpoints().join(",");
     let (listen, compact_dir) = (free_address(), cluster.dir.to_string_lossy().into_owned());
-    let args = [
-        "--listen",
-        &listen,
-        "--endpoints",
-        &endpoints,
-        "--fold-dir",
-        &compact_dir,
-        "--name",
-        "second",
-        "--archive",
-        url,
-        "--archive-every",
-        "1s",
-    ];
+    let line = format!(
+        "--listen {listen} --endpoints {endpoints} --fold-dir {compact_dir} --name second --archive {url} --archive-every 1s"
+    );
+    let args = words_of(&line);
     let log = cluster.dir.with_extension("second.log");
     let second = Program::start_with_env(&env, "redoubt-replay", &args, &log);
-    let tail = async || {
-        cluster
-            .journal()
-            .describe(SOON)
-            .await
-            .unwrap()
-            .position
-            .tail
-            .get()
-    };
+    let tail = async || tail_of(&cluster.journal(), SOON).await.get();
     wait_for_archive(&cluster, url, tail().await, 0).await;
     let (_, out, err) = cluster.redoubt(&["status", "--endpoints", &endpoints]).await;
     assert!(out.contains("standby"), "{out}{err}");
@@ -221,7 +183,7 @@ async fn an_archive_in_s3_is_written_and_read() {
     let url = "s3://archive/redis/one";
     let options = Options { env, ..options(url) };
     let mut cluster = DevCluster::start(options).await;
-    write_all_types(&mut connect(cluster.port("proxy-1")).await).await;
+    write_all_types(&mut cluster.connect("proxy-1").await).await;
     let endpoints = cluster.endpoints().join(",");
     succeeded(cluster.redoubt(&["compact", "--endpoints", &endpoints]).await);
     let tail = tail_of(&cluster.journal(), SOON).await.get();
@@ -229,15 +191,8 @@ async fn an_archive_in_s3_is_written_and_read() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let restore = async |source: [&str; 2], rdb: &str| {
-        let args = [
-            "restore",
-            source[0],
-            source[1],
-            "--to-offset",
-            &tail.to_string(),
-            "--rdb",
-            rdb,
-        ];
+        let offset = tail.to_string();
+        let args = [&["restore", "--to-offset", &offset, "--rdb", rdb][..], &source].concat();
         succeeded(cluster.redoubt(&args).await);
         summary(Path::new(rdb))
     };

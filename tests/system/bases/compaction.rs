@@ -3,9 +3,9 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Program, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
+    DevCluster, Options, Program, Random, RecordedStream, Server, TokenWriters,
     assert_any_moment_is_restored, assert_catches, assert_equal, connect, ensure, env_number, eventually,
-    info_field, run_commands, succeeded, try_query, wait_equal, words_of, write_all_types,
+    info_field, journal_client, run_commands, succeeded, try_query, wait_equal, words_of, write_all_types,
 };
 use redoubt_types::{Base, BaseName};
 use std::path::Path;
@@ -30,18 +30,8 @@ const SHORT_LIVED: Duration = Duration::from_secs(3);
 
 /// Returns options for a cluster that compacts often. `retain` is the nodes' retention flag.
 fn options(retain: &str) -> Options {
-    let journal = |arg: &str| ("journal", arg.to_owned());
-    Options {
-        args: vec![
-            journal(retain),
-            journal(&format!("--fold-at-bytes={COMPACT_AT_BYTES}")),
-            journal("--segment-bytes=262144"),
-            // Without this, each compaction would wait while the replica delays its RDB for further receivers.
-            ("replica", "--repl-diskless-sync-delay".to_owned()),
-            ("replica", "0".to_owned()),
-        ],
-        ..Options::default()
-    }
+    let flags = format!("{retain} --fold-at-bytes={COMPACT_AT_BYTES} --segment-bytes=262144");
+    Options::default().flags("journal", &flags).no_sync_delay()
 }
 
 /// A load that writes keys of all types until it is dropped, so that compaction sees varied data.
@@ -81,41 +71,19 @@ async fn write(conn: &mut MultiplexedConnection, first: u32) -> redis::RedisResu
 
 fn add_round(pipe: &mut redis::Pipeline, n: u32) {
     let key = |kind: &str| format!("{kind}:{}", n % KEYS);
-    pipe.cmd("SET")
-        .arg(key("s"))
-        .arg(format!("{n}-").repeat(VALUE_BYTES / 8))
-        .ignore();
-    pipe.cmd("SET")
-        .arg(key("t"))
-        .arg(n)
-        .arg("EX")
-        .arg(10_000)
-        .ignore();
-    pipe.cmd("HSET").arg(key("h")).arg(n % 7).arg(n).ignore();
-    pipe.cmd("ZADD").arg(key("z")).arg(n).arg(n % 5).ignore();
-    pipe.cmd("LPUSH")
-        .arg(key("l"))
-        .arg(n)
-        .cmd("LTRIM")
-        .arg(key("l"))
-        .arg(0)
-        .arg(9)
-        .ignore();
+    let value = format!("{n}-").repeat(VALUE_BYTES / 8);
+    pipe.cmd("SET").arg((key("s"), value)).ignore();
+    pipe.cmd("SET").arg((key("t"), n, "EX", 10_000)).ignore();
+    pipe.cmd("HSET").arg((key("h"), n % 7, n)).ignore();
+    pipe.cmd("ZADD").arg((key("z"), n, n % 5)).ignore();
+    pipe.cmd("LPUSH").arg((key("l"), n));
+    pipe.cmd("LTRIM").arg((key("l"), 0, 9)).ignore();
     pipe.cmd("XADD")
-        .arg(key("x"))
-        .arg("MAXLEN")
-        .arg(5)
-        .arg("*")
-        .arg("f")
-        .arg(n)
+        .arg((key("x"), "MAXLEN", 5, "*", "f", n))
         .ignore();
     // Some keys are deleted and some expire, possibly during a compaction.
-    pipe.cmd("SET")
-        .arg(key("gone"))
-        .arg(n)
-        .arg("PX")
-        .arg(1 + n % SHORT_LIVED.as_millis() as u32)
-        .ignore();
+    let ttl_ms = 1 + n % SHORT_LIVED.as_millis() as u32;
+    pipe.cmd("SET").arg((key("gone"), n, "PX", ttl_ms)).ignore();
     pipe.cmd("DEL").arg(format!("h:{}", (n * 7) % KEYS)).ignore();
 }
 
@@ -138,7 +106,7 @@ fn largest_disk_usage(cluster: &DevCluster) -> u64 {
 }
 
 async fn base(cluster: &DevCluster) -> Option<Base> {
-    cluster.journal().describe(SOON).await.unwrap().base
+    cluster.describe(SOON).await.base
 }
 
 /// Waits for a base that is not `old`.
@@ -190,7 +158,7 @@ fn rounds() -> u32 {
 async fn a_compacted_journal_stays_bounded_and_equals_a_full_replay() {
     let retain = format!("--retain-bytes={}", 3 * COMPACT_AT_BYTES);
     let mut cluster = DevCluster::start(options(&retain)).await;
-    let recorded_stream = RecordedStream::start(&cluster.journal());
+    let recording = RecordedStream::start(&cluster.journal());
     let port = cluster.port("proxy-1");
     write_all_types(&mut connect(port).await).await;
     let tokens = TokenWriters::start(port, 4, "fold");
@@ -214,14 +182,14 @@ async fn a_compacted_journal_stays_bounded_and_equals_a_full_replay() {
         "clients and replicas notice nothing"
     );
     // Writes continue while a compaction runs.
-    let bytes = recorded_stream.len();
+    let bytes = recording.len();
     println!("{bytes} bytes were written; nodes have had {sizes:?}");
 
     // Wipe a journal node, add a replica, wipe the other replica, and kill the master.
     cluster.wipe_and_replace(&cluster.leader().await).await;
     let replay = cluster.component("replay-1").address;
     let (host, replay_port) = replay.split_once(':').unwrap();
-    let fresh = Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", host, replay_port]).await;
+    let fresh = Server::start(&["--replicaof", host, replay_port]).await;
     cluster.dev("stop", "replica-1").await;
     for file in std::fs::read_dir(cluster.dir.join("replica-1"))
         .unwrap()
@@ -239,14 +207,12 @@ async fn a_compacted_journal_stays_bounded_and_equals_a_full_replay() {
     drop(load);
     let outcome = tokens.stop().await;
     let mut servers = [
-        connect(cluster.port("master-1")).await,
-        connect(cluster.port("replica-1")).await,
+        cluster.connect("master-1").await,
+        cluster.connect("replica-1").await,
         fresh.connect().await,
     ];
     let tail = wait_until_idle(&cluster, &mut servers).await;
-    let replayed = recorded_stream
-        .replay_into_new_server(Path::new(REDIS_SERVER), tail)
-        .await;
+    let replayed = recording.replay_until(tail).await;
     let mut replayed = replayed.server.connect().await;
     for server in &mut servers[1..] {
         assert_equal(server, &mut replayed).await;
@@ -259,20 +225,12 @@ async fn a_compacted_journal_stays_bounded_and_equals_a_full_replay() {
     assert!(*largest_size < 8 * COMPACT_AT_BYTES, "nodes have {sizes:?} bytes");
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
     let oldest = bases.iter().map(|b| b.at()).find(|at| *at >= beginning);
-    let (dir, seed) = (
-        tempfile::tempdir().unwrap(),
-        redoubt_env::Env::real().random_nonzero(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let seed = redoubt_env::Env::real().random_nonzero();
     println!("seed {seed}, {} bases to restore from", bases.len());
-    let mut dice = Random::new(seed, 0);
-    assert_any_moment_is_restored(
-        &cluster,
-        &recorded_stream,
-        oldest.unwrap().get(),
-        dir.path(),
-        &mut dice,
-    )
-    .await;
+    let mut rng = Random::new(seed, 0);
+    let oldest = oldest.unwrap().get();
+    assert_any_moment_is_restored(&cluster, &recording, oldest, dir.path(), &mut rng).await;
     cluster.down().await;
 }
 
@@ -283,28 +241,15 @@ fn scratch_server_pid(cluster: &DevCluster) -> Option<u32> {
 
 /// Returns the scratch directories that compactions have left behind.
 fn leftover_directories(cluster: &DevCluster) -> Vec<String> {
-    let names = |dir: &Path| -> Vec<String> {
-        let entries = std::fs::read_dir(dir).unwrap().flatten();
-        entries
-            .map(|e| e.file_name().to_string_lossy().into_owned())
-            .collect()
-    };
-    let entries_of_replay = names(&cluster.dir.join("replay-1"));
-    entries_of_replay
-        .into_iter()
-        .filter(|n| n.starts_with("redoubt-scratch"))
-        .collect()
+    let entries = std::fs::read_dir(cluster.dir.join("replay-1")).unwrap();
+    let names = entries.flatten().map(|e| e.file_name().display().to_string());
+    names.filter(|n| n.starts_with("redoubt-scratch")).collect()
 }
 
 /// Asserts that every node that claims to hold the journal's base serves all of it, with the right digest.
 async fn assert_bases_are_whole(cluster: &DevCluster) {
     for endpoint in cluster.endpoints() {
-        let config = redoubt_client::ClientConfig {
-            endpoints: vec![endpoint.clone()],
-            journal: Default::default(),
-            cluster: None,
-        };
-        let node = redoubt_client::Client::new(redoubt_env::Env::real(), config);
+        let node = journal_client(std::slice::from_ref(&endpoint), "default");
         let Ok(description) = node.describe_node(&endpoint, false).await else {
             continue;
         };
@@ -335,14 +280,14 @@ fn kills() -> u32 {
 async fn kills_during_compaction_lose_nothing_and_leave_no_files_behind() {
     let mut cluster = DevCluster::start(options("--retain-seconds=0")).await;
     let journal = cluster.journal();
-    let recorded_stream = RecordedStream::start(&journal);
+    let recording = RecordedStream::start(&journal);
     let port = cluster.port("proxy-1");
     write_all_types(&mut connect(port).await).await;
     let tokens = TokenWriters::start(port, 4, "kills");
     let load = Load::start(port);
     let seed = redoubt_env::Env::real().random_nonzero();
     println!("seed {seed}");
-    let mut dice = Random::new(seed, 0);
+    let mut rng = Random::new(seed, 0);
     let mut seen_bases = std::collections::BTreeSet::new();
     for round in 0..kills() {
         let last = base(&cluster).await.map(|b| b.name);
@@ -350,24 +295,17 @@ async fn kills_during_compaction_lose_nothing_and_leave_no_files_behind() {
         // Request a compaction, so that it starts without the pause that follows a failed compaction.
         let _unless_no_leader = journal.compact(SOON).await;
         eventually("a fold that runs", COMPACTION_TIMEOUT, || async {
-            match scratch_server_pid(&cluster) {
-                Some(_) => Ok(()),
-                None => Err("no scratch server runs"),
-            }
+            scratch_server_pid(&cluster).ok_or("no scratch server runs")
         })
         .await;
         tokens.full_speed_for(Duration::from_secs(2));
-        dice.pause(0, 1500).await;
-        let victim = match dice.below(5) {
+        rng.pause(0, 1500).await;
+        let victim = match rng.below(5) {
             0 => "replay-1".to_owned(),
             1 => "scratch".to_owned(),
             2 => "replica-1".to_owned(),
             3 => cluster.leader().await,
-            _ => {
-                let leader = cluster.leader().await;
-                let mut nodes = cluster.components_of_kind("journal").into_iter().map(|c| c.name);
-                nodes.find(|n| *n != leader).unwrap()
-            }
+            _ => cluster.other_nodes(&cluster.leader().await).remove(0),
         };
         println!("round {round}: {victim}");
         if victim == "scratch" {
@@ -389,13 +327,11 @@ async fn kills_during_compaction_lose_nothing_and_leave_no_files_behind() {
     drop(load);
     let outcome = tokens.stop().await;
     let mut servers = [
-        connect(cluster.port("master-1")).await,
-        connect(cluster.port("replica-1")).await,
+        cluster.connect("master-1").await,
+        cluster.connect("replica-1").await,
     ];
     let tail = wait_until_idle(&cluster, &mut servers).await;
-    let replayed = recorded_stream
-        .replay_into_new_server(Path::new(REDIS_SERVER), tail)
-        .await;
+    let replayed = recording.replay_until(tail).await;
     let mut replayed = replayed.server.connect().await;
     outcome.assert_kept_by(&mut replayed).await;
     assert_equal(&mut servers[1], &mut replayed).await;
@@ -418,7 +354,7 @@ async fn the_compact_command_compacts_at_once_and_reports_the_result() {
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
     let (code, out, err) = cluster.redoubt(&compact).await;
     assert_eq!(code, 1, "there is nothing to fold yet: {out}{err}");
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     write_all_types(&mut proxy).await;
     let out = succeeded(cluster.redoubt(&compact).await);
     let base = base(&cluster).await.expect("a base");
@@ -430,7 +366,7 @@ async fn the_compact_command_compacts_at_once_and_reports_the_result() {
 
     // The next compaction detects a replica that a client has changed, names it, and makes it equal again.
     run_commands(&mut proxy, "SET another 1").await;
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut replica = cluster.connect("replica-1").await;
     run_commands(
         &mut replica,
         "CONFIG SET replica-read-only no|SET s tampered|CONFIG SET replica-read-only yes",
@@ -441,7 +377,7 @@ async fn the_compact_command_compacts_at_once_and_reports_the_result() {
     let address = cluster.component("replica-1").address;
     assert!(err.contains(&address) && err.contains("differs"), "{err}");
     assert_eq!(self::base(&cluster).await.map(|b| b.name), Some(base.name));
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     eventually("the replica is equal again", SOON, || async {
         let mut replica = replica.clone();
         let value: String = try_query(&mut replica, ("GET", "s")).await.unwrap_or_default();
@@ -459,7 +395,7 @@ async fn a_differing_replica_of_another_replay_is_reported_and_rebuilt() {
     let cluster = DevCluster::start(options).await;
     let endpoints = cluster.endpoints().join(",");
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     for i in 0..40 {
         run_commands(&mut proxy, &format!("SET k{i} v")).await;
     }
@@ -477,7 +413,7 @@ async fn a_differing_replica_of_another_replay_is_reported_and_rebuilt() {
     succeeded(cluster.redoubt(&compact).await);
     let before = base(&cluster).await.map(|b| b.name);
     run_commands(&mut proxy, "SET another 1").await;
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut replica = cluster.connect("replica-1").await;
     // Slow down the load of the base, so that the test can observe it.
     run_commands(
         &mut replica,
@@ -502,7 +438,7 @@ async fn a_differing_replica_of_another_replay_is_reported_and_rebuilt() {
         })
         .await;
     }
-    wait_equal(&mut replica, &mut connect(cluster.port("master-1")).await).await;
+    wait_equal(&mut replica, &mut cluster.connect("master-1").await).await;
     // The requested compaction is retried automatically.
     next_base(&cluster, before).await;
 }
@@ -528,25 +464,16 @@ fn first_editlog(cluster: &DevCluster, node: &str) -> Option<u32> {
 /// The log gets entries even without writes, because the proxy keeps renewing its lease.
 #[tokio::test]
 async fn an_idle_journal_does_not_grow() {
-    let cluster = DevCluster::start(Options {
-        args: vec![
-            ("journal", "--segment-bytes=8192".to_owned()),
-            ("journal", "--retain-seconds=0".to_owned()),
-            ("proxy", "--lease-ms=1000".to_owned()),
-            // Turn off the master's pings to its replicas, because they would also enter the journal.
-            ("master", "--repl-ping-replica-period".to_owned()),
-            ("master", "3600".to_owned()),
-            ("replica", "--repl-diskless-sync-delay".to_owned()),
-            ("replica", "0".to_owned()),
-        ],
-        ..Options::default()
-    })
-    .await;
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let options = Options::default()
+        .flags("journal", "--segment-bytes=8192 --retain-seconds=0")
+        .arg("proxy", "--lease-ms=1000")
+        // Turn off the master's pings to its replicas, because they would also enter the journal.
+        .flags("master", "--repl-ping-replica-period 3600")
+        .no_sync_delay();
+    let cluster = DevCluster::start(options).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     run_commands(&mut proxy, "SET k v").await;
-    let endpoints = cluster.endpoints().join(",");
-    let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
-    succeeded(cluster.redoubt(&compact).await);
+    cluster.compact().await;
     for node in ["journal-1", "journal-2", "journal-3"] {
         let first = eventually("a first trim", COMPACTION_TIMEOUT, || async {
             first_editlog(&cluster, node).ok_or("none yet")

@@ -3,24 +3,12 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
-    assert_any_moment_is_restored, assert_equal, connect, ensure, eventually, format_time, restore,
+    assert_any_moment_is_restored, assert_equal, connect, ensure, eventually, format_time, on_path, restore,
     run_commands, succeeded, wait_equal, words_of, write_all_types,
 };
-use std::path::Path;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
-
-fn options(journal: &[&str]) -> Options {
-    let mut args: Vec<_> = journal.iter().map(|arg| ("journal", (*arg).to_owned())).collect();
-    for arg in ["--repl-diskless-sync-delay", "0"] {
-        args.push(("replica", arg.to_owned()));
-    }
-    Options {
-        args,
-        ..Options::default()
-    }
-}
 
 /// Writes a batch of keys. Some expire soon, and some are deleted.
 async fn write_some(conn: &mut MultiplexedConnection, from: u32) {
@@ -44,25 +32,23 @@ async fn write_some(conn: &mut MultiplexedConnection, from: u32) {
 
 #[tokio::test]
 async fn a_restore_to_any_offset_txid_or_time_matches_a_full_replay() {
-    let mut cluster = DevCluster::start(options(&["--segment-bytes=65536"])).await;
+    let options = Options::default().arg("journal", "--segment-bytes=65536");
+    let mut cluster = DevCluster::start(options.no_sync_delay()).await;
     let recorded = RecordedStream::start(&cluster.journal());
     let port = cluster.port("proxy-1");
     let mut conn = connect(port).await;
     write_all_types(&mut conn).await;
-    let endpoints = cluster.endpoints().join(",");
+
     let tokens = TokenWriters::start(port, 2, "restore");
     for round in 0..3 {
         write_some(&mut conn, round * 300).await;
-        let (code, out, err) = cluster
-            .redoubt(&["compact", "--endpoints", &endpoints, "--timeout", "60s"])
-            .await;
-        assert_eq!(code, 0, "{out}{err}");
+        cluster.compact().await;
     }
     write_some(&mut conn, 900).await;
     drop(tokens.stop().await);
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
     assert_eq!((bases.len(), beginning.get()), (3, 0), "a day is kept: {bases:?}");
-    let tail = cluster.journal().describe(SOON).await.unwrap().position;
+    let tail = cluster.describe(SOON).await.position;
     recorded.wait_for_offset(tail.tail.get()).await;
     let transactions = recorded.transactions();
     let seed = redoubt_env::Env::real().random_nonzero();
@@ -75,33 +61,14 @@ async fn a_restore_to_any_offset_txid_or_time_matches_a_full_replay() {
     // The restore points range from before the first base to after the last base.
     assert_any_moment_is_restored(&cluster, &recorded, 0, dir.path(), &mut Random::new(seed, 0)).await;
     // Restore into a running server. The restore detaches the server when it has reached the requested offset.
-    let target = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
+    let target = Server::start(&[]).await;
     let (end, _) = transactions[transactions.len() / 2];
-    let args = [
-        "restore",
-        "--endpoints",
-        &endpoints,
-        "--to-offset",
-        &end.to_string(),
-        "--into",
-        &target.address(),
-    ];
-    let out = succeeded(cluster.redoubt(&args).await);
+    let (offset, into) = (end.to_string(), target.address());
+    let args = ["restore", "--to-offset", &offset, "--into", &into];
+    let out = succeeded(cluster.admin(&args).await);
     assert!(out.contains(&format!("offset {end} ")), "{out}");
-    let replayed = recorded
-        .replay_into_new_server(Path::new(REDIS_SERVER), end)
-        .await;
-    let mut detached = connect(
-        replayed
-            .server
-            .address()
-            .rsplit(':')
-            .next()
-            .unwrap()
-            .parse()
-            .unwrap(),
-    )
-    .await;
+    let replayed = recorded.replay_until(end).await;
+    let mut detached = replayed.server.connect().await;
     run_commands(&mut detached, "REPLICAOF NO ONE").await;
     wait_equal(&mut target.connect().await, &mut detached).await;
 
@@ -128,10 +95,8 @@ async fn a_restore_to_any_offset_txid_or_time_matches_a_full_replay() {
         transactions[transactions.len() / 2].1,
     );
     let (code, out, err) = cluster
-        .redoubt(&[
+        .admin(&[
             "tail",
-            "--endpoints",
-            &endpoints,
             "--since",
             &format_time(since),
             "--until",
@@ -152,8 +117,9 @@ async fn a_restore_to_any_offset_txid_or_time_matches_a_full_replay() {
 
 #[tokio::test]
 async fn a_restore_of_trimmed_history_names_the_oldest_point() {
-    let cluster = DevCluster::start(options(&["--segment-bytes=65536", "--retain-seconds=0"])).await;
-    let mut conn = connect(cluster.port("proxy-1")).await;
+    let flags = "--segment-bytes=65536 --retain-seconds=0";
+    let cluster = DevCluster::start(Options::default().no_sync_delay().flags("journal", flags)).await;
+    let mut conn = cluster.connect("proxy-1").await;
     write_some(&mut conn, 0).await;
     succeeded(cluster.admin(&["compact"]).await);
     eventually("what is before the base goes", SOON, || async {
@@ -175,7 +141,7 @@ async fn a_restore_of_trimmed_history_names_the_oldest_point() {
 
 #[tokio::test]
 async fn a_restore_to_before_the_first_write_is_refused() {
-    let mut cluster = DevCluster::start(options(&[])).await;
+    let mut cluster = DevCluster::start(Options::default().no_sync_delay()).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("x.rdb");
     let (long_ago, soon) = ("2020-01-01T00:00:00Z", "2099-01-01T00:00:00Z");
@@ -185,21 +151,13 @@ async fn a_restore_to_before_the_first_write_is_refused() {
         assert!(!file.exists());
     };
     refused("--to-time", soon, "nothing has been written to the journal yet").await;
-    write_some(&mut connect(cluster.port("proxy-1")).await, 0).await;
+    write_some(&mut cluster.connect("proxy-1").await, 0).await;
     refused("--to-time", long_ago, "nothing had been written then").await;
     refused("--to-offset", "1", "nothing had been written then").await;
     let target = Server::start(&[]).await;
-    let (endpoints, into) = (cluster.endpoints().join(","), target.address());
-    let args = [
-        "restore",
-        "--endpoints",
-        &endpoints,
-        "--to-time",
-        long_ago,
-        "--into",
-        &into,
-    ];
-    let (code, _, err) = cluster.redoubt(&args).await;
+    let into = target.address();
+    let args = ["restore", "--to-time", long_ago, "--into", &into];
+    let (code, _, err) = cluster.admin(&args).await;
     assert!(
         code == 1 && err.contains("nothing had been written then"),
         "{err}"
@@ -211,44 +169,35 @@ async fn a_restore_to_before_the_first_write_is_refused() {
 fn relative_server() -> String {
     let here = std::env::current_dir().unwrap();
     let up = "../".repeat(here.components().count() - 1);
-    let server = redoubt_tests::on_path(REDIS_SERVER);
+    let server = on_path(REDIS_SERVER);
     format!("{up}{}", server.strip_prefix("/").unwrap().display())
 }
 
 #[tokio::test]
 async fn a_plain_redis_loads_the_exported_data() {
-    let cluster = DevCluster::start(options(&[])).await;
-    let mut conn = connect(cluster.port("proxy-1")).await;
+    let cluster = DevCluster::start(Options::default().no_sync_delay()).await;
+    let mut conn = cluster.connect("proxy-1").await;
     write_all_types(&mut conn).await;
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
-    let endpoints = cluster.endpoints().join(",");
+
     for (to, name, server) in [
         ("rdb", "out.rdb", REDIS_SERVER),
         ("aof", "out-aof", &relative_server()),
     ] {
         let path = path(name);
-        let args = [
-            "export",
-            "--endpoints",
-            &endpoints,
-            "--to",
-            to,
-            &path,
-            "--redis-server",
-            server,
-        ];
-        succeeded(cluster.redoubt(&args).await);
-        let (code, _, err) = cluster.redoubt(&args).await;
+        let args = ["export", "--to", to, &path, "--redis-server", server];
+        succeeded(cluster.admin(&args).await);
+        let (code, _, err) = cluster.admin(&args).await;
         assert!(code == 1 && err.contains("exists already"), "{err}");
     }
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let home = dir.path().to_string_lossy().into_owned();
     let rdb = ["--dir", &home, "--dbfilename", "out.rdb"];
     let aof = format!("--dir {home} --appendonly yes --appenddirname out-aof --dbfilename none.rdb");
     let aof = words_of(&aof);
     for args in [&rdb[..], &aof[..]] {
-        let plain = Server::start_debuggable(Path::new(REDIS_SERVER), args).await;
+        let plain = Server::start(args).await;
         assert_equal(&mut plain.connect().await, &mut master).await;
         run_commands(&mut plain.connect().await, "SET more 1|DEL more").await;
     }

@@ -2,15 +2,15 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Program, connect, eventually, query, restore, run_commands, succeeded, summary,
-    words_of, write_all_types,
+    DevCluster, Options, Program, eventually, query, restore, run_commands, succeeded, summary, words_of,
+    write_all_types,
 };
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
 
 async fn tail(cluster: &DevCluster) -> String {
-    let journal = cluster.journal().describe(SOON).await.unwrap();
+    let journal = cluster.describe(SOON).await;
     journal.position.tail.to_string()
 }
 
@@ -43,7 +43,7 @@ async fn run_restore(cluster: &DevCluster, offset: &str, flags: &[&str]) -> (i32
 #[tokio::test]
 async fn a_restore_through_the_proxy_brings_back_flushed_keys() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     write_all_types(&mut client).await;
     let before = tail(&cluster).await;
     run_commands(&mut client, "FLUSHALL|SET s new|SET fresh 1").await;
@@ -85,7 +85,7 @@ async fn a_restore_through_the_proxy_brings_back_flushed_keys() {
 #[tokio::test]
 async fn a_killed_restore_can_be_resumed() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     const KEYS: u64 = 60_000;
     for from in (0..KEYS).step_by(5000) {
         let mut pipe = redis::pipe();

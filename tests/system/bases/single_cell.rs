@@ -10,14 +10,7 @@ use std::time::Duration;
 
 async fn single_cell() -> DevCluster {
     let settings = "--repl-diskless-sync-delay 0 --min-replicas-to-write 1";
-    let options = Options {
-        replicas: 0,
-        args: settings
-            .split(' ')
-            .map(|word| ("master", word.to_owned()))
-            .collect(),
-        ..Options::default()
-    };
+    let options = Options::default().replicas(0).flags("master", settings);
     DevCluster::start(options).await
 }
 
@@ -27,7 +20,7 @@ async fn h19_a_single_cell_compacts_while_it_is_written_to() {
     // Restart the replay, so that the running replay process has never fed the master.
     cluster.dev("stop", "replay-1").await;
     cluster.dev("start", "replay-1").await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     write_all_types(&mut client).await;
     let journal = cluster.journal();
     let describe = async || journal.describe(Duration::from_secs(10)).await.unwrap();
@@ -52,7 +45,7 @@ async fn h19_a_single_cell_compacts_while_it_is_written_to() {
         (after.writer.epoch, after.lineage),
         (before.writer.epoch, before.lineage)
     );
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     assert_equal(
         &mut master,
         &mut cluster.rebuild_new_server().await.connect().await,
@@ -63,9 +56,9 @@ async fn h19_a_single_cell_compacts_while_it_is_written_to() {
 #[tokio::test]
 async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
     let cluster = single_cell().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     run_commands(&mut client, "SET k journaled").await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', 'k', 'unreplicated')";
     exec(&mut master, ("EVAL", script, 0)).await;
     let (code, out, err) = cluster.admin(&["compact", "--timeout", "60s"]).await;
@@ -97,19 +90,11 @@ async fn h19_a_single_cell_compacts_a_full_journal_despite_an_uncommitted_write(
     cell.replay.signal(Signal::STOP);
     let mut client = connect(cell.port).await;
     let mut write = redis::pipe();
-    write
-        .cmd("SET")
-        .arg("k")
-        .arg(vec![b'x'; 500_000])
-        .ignore()
-        .cmd("INCR")
-        .arg("count");
+    write.cmd("SET").arg(("k", vec![b'x'; 500_000])).ignore();
+    write.cmd("INCR").arg("count");
     let is_full = || async {
-        let copy = nodes
-            .listed_journal(0, "full")
-            .await?
-            .copy
-            .ok_or("the copy is closed")?;
+        let listed = nodes.listed_journal(0, "full").await?;
+        let copy = listed.copy.ok_or("the copy is closed")?;
         ensure(copy.disk_bytes >= Quota::DISK_BYTES_MIN, format!("{copy:?}"))
     };
     let resumes = async {

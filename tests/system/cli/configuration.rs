@@ -1,5 +1,5 @@
-//! One configuration file serves all programs of a host. The programs validate it and apply it, and docs/setup/configuration.md describes every
-//! key.
+//! One configuration file serves all programs of a host. The programs validate it and apply it, and docs/setup/configuration.md describes
+//! every key.
 
 mod keys;
 

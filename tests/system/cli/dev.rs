@@ -2,8 +2,8 @@
 //! Other tools can rely on cluster.json and on the error messages.
 
 use redoubt_tests::{
-    DevCluster, Options, Server, TokenWriters, assert_catches, connect, ensure, eventually, exec, query,
-    redoubt, run_commands, wait_equal, wait_for_link, write_all_types,
+    DevCluster, Options, Server, TokenWriters, assert_catches, assert_contains, ensure, eventually, exec,
+    free_base, query, redoubt, run_commands, wait_equal, wait_for_link, write_all_types,
 };
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -14,12 +14,11 @@ const SOON: Duration = Duration::from_secs(20);
 /// Asserts that the master and the replica equal `before`, and that the proxy serves this data.
 async fn assert_data_intact(cluster: &DevCluster, before: &Server) {
     let mut before = before.connect().await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     wait_equal(&mut master, &mut before).await;
-    wait_equal(&mut connect(cluster.port("replica-1")).await, &mut before).await;
-    let mut proxy = connect(cluster.port("proxy-1")).await;
-    let mut ttl = redis::cmd("TTL");
-    let ttl: i64 = ttl.arg("ttl").query_async(&mut proxy).await.unwrap();
+    wait_equal(&mut cluster.connect("replica-1").await, &mut before).await;
+    let mut proxy = cluster.connect("proxy-1").await;
+    let ttl: i64 = query(&mut proxy, ("TTL", "ttl")).await;
     assert!((1..=5000).contains(&ttl), "{ttl}");
     let called: i64 = query(&mut proxy, ("FCALL", "f", 0)).await;
     assert_eq!(called, 1);
@@ -51,9 +50,9 @@ fn assert_partial_syncs(cluster: &DevCluster, names: &[&str]) {
 #[tokio::test]
 async fn a_clean_restart_under_load_needs_no_full_sync() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    write_all_types(&mut connect(cluster.port("proxy-1")).await).await;
+    write_all_types(&mut cluster.connect("proxy-1").await).await;
     for round in 0..2 {
-        let mut proxy = connect(cluster.port("proxy-1")).await;
+        let mut proxy = cluster.connect("proxy-1").await;
         run_commands(&mut proxy, "SET short v PX 1500|INCR counter").await;
         // The clients are still writing when the cluster stops.
         let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, &format!("stop{round}"));
@@ -67,15 +66,15 @@ async fn a_clean_restart_under_load_needs_no_full_sync() {
         tokens.wait_for_progress(50, SOON).await;
         let outcome = tokens.stop().await;
         assert_partial_syncs(&cluster, &["master-1", "replica-1"]);
-        let mut proxy = connect(cluster.port("proxy-1")).await;
+        let mut proxy = cluster.connect("proxy-1").await;
         outcome.assert_kept_by(&mut proxy).await;
         let key_exists: bool = query(&mut proxy, ("EXISTS", "short")).await;
         assert!(!key_exists, "a key outlived its time because nobody ran");
         assert_data_intact(&cluster, &cluster.rebuild_new_server().await).await;
     }
-    let mut get = redis::cmd("GET");
-    let mut proxy = connect(cluster.port("proxy-1")).await;
-    let counter: i64 = get.arg("counter").query_async(&mut proxy).await.unwrap();
+
+    let mut proxy = cluster.connect("proxy-1").await;
+    let counter: i64 = query(&mut proxy, ("GET", "counter")).await;
     assert_eq!(counter, 8);
     cluster.down().await;
 }
@@ -88,7 +87,7 @@ fn catches_servers_that_are_stopped_without_a_save() {
 #[tokio::test]
 async fn a_restart_without_writes_changes_nothing() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    write_all_types(&mut connect(cluster.port("proxy-1")).await).await;
+    write_all_types(&mut cluster.connect("proxy-1").await).await;
     let before = cluster.rebuild_new_server().await;
     for _ in 0..2 {
         cluster.down().await;
@@ -102,7 +101,7 @@ async fn a_restart_without_writes_changes_nothing() {
 #[tokio::test]
 async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    write_all_types(&mut connect(cluster.port("proxy-1")).await).await;
+    write_all_types(&mut cluster.connect("proxy-1").await).await;
     for _ in 0..2 {
         let before = cluster.components().unwrap();
         let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "orphans");
@@ -132,9 +131,9 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
         // The orphaned components were also stopped cleanly.
         assert_partial_syncs(&cluster, &["master-1", "replica-1"]);
         outcome
-            .assert_kept_by(&mut connect(cluster.port("proxy-1")).await)
+            .assert_kept_by(&mut cluster.connect("proxy-1").await)
             .await;
-        let mut proxy = connect(cluster.port("proxy-1")).await;
+        let mut proxy = cluster.connect("proxy-1").await;
         exec(&mut proxy, ("DEL", "tokens:orphans:0")).await;
         for w in 1..4 {
             let list = format!("tokens:orphans:{w}");
@@ -228,10 +227,10 @@ async fn cluster_json_lists_the_running_components() {
     .await;
     cluster.wait_for_restart("replay-1", killed).await;
 
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     run_commands(&mut proxy, "SET k v").await;
-    let mut master = connect(cluster.port("master-1")).await;
-    wait_equal(&mut master, &mut connect(cluster.port("replica-1")).await).await;
+    let mut master = cluster.connect("master-1").await;
+    wait_equal(&mut master, &mut cluster.connect("replica-1").await).await;
     cluster.down().await;
 }
 
@@ -242,7 +241,7 @@ async fn a_killed_component_stays_down_if_restarts_are_disabled() {
     cluster.kill("replica-1");
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(cluster.component("replica-1").pid, None);
-    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
+    run_commands(&mut cluster.connect("proxy-1").await, "SET k v").await;
     cluster.dev("start", "replica-1").await;
     wait_for_link(cluster.port("replica-1"), SOON).await;
     cluster.down().await;
@@ -256,10 +255,7 @@ async fn the_supervisor_refuses_invalid_commands_with_an_explanation() {
 
     let (code, _, err) = redoubt(&["dev", "up", "--dir", &dir]).await;
     assert_eq!(code, 1, "{err}");
-    assert!(
-        err.contains(&dir) && err.contains("is in use by process"),
-        "{err}"
-    );
+    assert_contains(&err, &[&dir, "is in use by process"]);
     assert!(err.contains("redoubt dev down"), "it says what to do: {err}");
 
     let (code, _, err) = redoubt(&["dev", "stop", "journal-9", "--dir", &dir]).await;
@@ -268,16 +264,13 @@ async fn the_supervisor_refuses_invalid_commands_with_an_explanation() {
 
     let after = cluster.components().unwrap();
     assert_eq!(format!("{before:?}"), format!("{after:?}"), "nobody was touched");
-    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
+    run_commands(&mut cluster.connect("proxy-1").await, "SET k v").await;
     cluster.down().await;
 
     // No supervisor runs now.
     let (code, _, err) = redoubt(&["dev", "start", "journal-1", "--dir", &dir]).await;
     assert_eq!(code, 1, "{err}");
-    assert!(
-        err.contains("no cluster runs in") && err.contains("redoubt dev up"),
-        "{err}"
-    );
+    assert_contains(&err, &["no cluster runs in", "redoubt dev up"]);
     // The cluster's original settings can't be changed.
     let (code, _, err) = redoubt(&["dev", "up", "--dir", &dir, "--journals", "5"]).await;
     assert_eq!(code, 1, "{err}");
@@ -292,7 +285,7 @@ async fn a_taken_port_is_named_before_anything_is_started() {
         (201, "master-1"),
         (301, "replay-1"),
     ] {
-        let base = redoubt_tests::free_base();
+        let base = free_base();
         let _taken = TcpListener::bind(("127.0.0.1", base + offset)).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("cluster");

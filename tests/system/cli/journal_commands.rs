@@ -6,7 +6,7 @@ use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_tests::{
     Program, Scrape, Server, binary, certificate, client_config, connect, eventually, flip_bit, free_address,
-    free_base, redoubt_with_env,
+    free_base, query, redoubt_with_env, words_of,
 };
 use redoubt_types::HolderId;
 use serde_json::{Value, json};
@@ -135,9 +135,7 @@ impl Drop for TwoMasters {
 }
 
 async fn redis(port: u16, line: &str) -> String {
-    let mut command = redis::Cmd::new();
-    command.arg(Vec::from_iter(line.split(' ')));
-    command.query_async(&mut connect(port).await).await.unwrap()
+    query(&mut connect(port).await, words_of(line)).await
 }
 
 #[tokio::test]
@@ -172,12 +170,8 @@ async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
         ("REDOUBT_JOURNAL", "shard-2".into()),
         ("REDOUBT_CLUSTER", id.into()),
     ]);
-    assert!(
-        !host
-            .assert_prints("bootstrap", 0, "are cluster")
-            .await
-            .contains(id)
-    );
+    let printed = host.assert_prints("bootstrap", 0, "are cluster").await;
+    assert!(!printed.contains(id));
     host.assert_prints("member list", 0, "journal-3").await;
     host.assert_prints("journal list", 0, "proxy-1").await;
     host.assert_prints(
@@ -186,13 +180,10 @@ async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
         "no journal of these nodes",
     )
     .await;
-    assert!(!host.assert_prints("tail", 0, "second").await.contains("first"));
-    assert!(
-        !host
-            .assert_prints("events", 0, "journal shard-2")
-            .await
-            .contains("proxy-1")
-    );
+    let printed = host.assert_prints("tail", 0, "second").await;
+    assert!(!printed.contains("first"));
+    let printed = host.assert_prints("events", 0, "journal shard-2").await;
+    assert!(!printed.contains("proxy-1"));
     host.assert_prints("verify", 0, "journal shard-2").await;
     host.assert_prints("compact", 0, "journal shard-2: ").await;
     for (journal, value) in [("default", "first"), ("shard-2", "second")] {
@@ -213,26 +204,22 @@ async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
         .await;
 
     let delete = "journal delete shard-2 --confirm shard-2";
-    shell
-        .assert_prints("journal delete default --confirm default", 1, "can't be deleted")
-        .await;
-    shell
-        .assert_prints("journal delete shard-2", 1, "nothing was deleted")
-        .await;
-    shell
-        .assert_prints(
+    for (line, code, words) in [
+        ("journal delete default --confirm default", 1, "can't be deleted"),
+        ("journal delete shard-2", 1, "nothing was deleted"),
+        (
             &format!("{delete} --export {dir}/cluster.json"),
             1,
             "nothing was deleted",
-        )
-        .await;
-    shell
-        .assert_prints(
+        ),
+        (
             &format!("{delete} --export {dir}/dump.rdb"),
             0,
             "may be incomplete",
-        )
-        .await;
+        ),
+    ] {
+        shell.assert_prints(line, code, words).await;
+    }
     let exported = Server::start(&["--dir", dir]).await;
     assert_eq!(redis(exported.port, "GET owner").await, "second");
 
@@ -244,12 +231,8 @@ async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
     shell
         .assert_prints("status --journal shard-2", 1, "shard-2")
         .await;
-    assert!(
-        !shell
-            .assert_prints("journal create shard-2", 0, "cluster")
-            .await
-            .contains(id)
-    );
+    let printed = shell.assert_prints("journal create shard-2", 0, "cluster").await;
+    assert!(!printed.contains(id));
     for log in logs {
         cluster.wait_for_text(log, "deleted and created again").await;
     }
@@ -305,11 +288,8 @@ async fn a_limited_certificate_opens_only_its_journals() {
     ann.assert_prints("verify --journal shard-2", 0, "whole").await;
     ann.wait_for_json("status --journal shard-2", |s| s["confirmed"] == true)
         .await;
-    assert!(
-        !ann.assert_prints("journal list", 0, "shard-2")
-            .await
-            .contains("default")
-    );
+    let printed = ann.assert_prints("journal list", 0, "shard-2").await;
+    assert!(!printed.contains("default"));
     ann.assert_prints("status", 1, "--journal").await;
     ann.assert_prints("tail", 1, "admin of shard-2").await;
     ann.assert_prints("journal delete shard-2 --confirm shard-2", 1, "admin of shard-2")
@@ -361,39 +341,29 @@ async fn a_limited_certificate_opens_only_its_journals() {
 async fn all_journals_of_a_directory_are_verified_and_recovered() {
     let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
     let shell = Shell::with_endpoints(&nodes.endpoints());
-    shell
-        .assert_prints("journal create orders --disk-quota 64MiB", 0, "orders")
-        .await;
-    shell
-        .assert_prints("journal create orders carts carts", 0, "orders exists already")
-        .await;
-    shell
-        .assert_prints(
+    for (line, code, words) in [
+        ("journal create orders --disk-quota 64MiB", 0, "orders"),
+        ("journal create orders carts carts", 0, "orders exists already"),
+        (
             "journal create orders --disk-quota 1GiB",
             1,
             "journal quota orders",
-        )
-        .await;
-    shell
-        .assert_prints("journal quota orders --rate-quota 100", 2, "at least 64KiB")
-        .await;
-    shell
-        .assert_prints(
+        ),
+        ("journal quota orders --rate-quota 100", 2, "at least 64KiB"),
+        (
             "journal quota orders --rate-quota 16MiB",
             0,
             "64 MiB and a rate quota of 16 MiB/s",
-        )
-        .await;
-    shell
-        .assert_prints(
+        ),
+        (
             "journal quota orders --disk-quota none",
             0,
             "no disk quota and a rate",
-        )
-        .await;
-    shell
-        .assert_prints("journal quota default --disk-quota 20GiB", 0, "20 GiB")
-        .await;
+        ),
+        ("journal quota default --disk-quota 20GiB", 0, "20 GiB"),
+    ] {
+        shell.assert_prints(line, code, words).await;
+    }
     // A single endpoint is enough to find all nodes.
     let single_endpoint = Shell::with_endpoints(&[nodes.address("n1")]);
     let is_healthy =

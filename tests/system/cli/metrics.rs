@@ -1,6 +1,6 @@
 //! The metrics reflect writes, compactions and kills.
 
-use redoubt_tests::{DevCluster, Options, Scrape, connect, ensure, eventually, query, succeeded};
+use redoubt_tests::{DevCluster, Options, Scrape, ensure, eventually, query, succeeded};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ async fn wait_for_metrics(
 }
 
 async fn write(cluster: &DevCluster, keys: u32) {
-    let mut conn = connect(cluster.port("proxy-1")).await;
+    let mut conn = cluster.connect("proxy-1").await;
     for i in 0..keys {
         let value = "v".repeat(1000);
         let () = query(&mut conn, ("SET", format!("k{i}"), value)).await;
@@ -39,15 +39,7 @@ async fn write(cluster: &DevCluster, keys: u32) {
 
 #[tokio::test]
 async fn metrics_follow_writes_compactions_and_kills() {
-    let args = vec![
-        ("replica", "--repl-diskless-sync-delay".to_owned()),
-        ("replica", "0".to_owned()),
-    ];
-    let cluster = DevCluster::start(Options {
-        args,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().no_sync_delay()).await;
     let leader = cluster.leader().await;
     let replica = cluster.component("replica-1").address;
 

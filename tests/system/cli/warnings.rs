@@ -1,6 +1,6 @@
 //! A cell with an unsafe setting serves, and says so in its log, in `redoubt status` and in its metrics.
 
-use redoubt_tests::{DevCluster, Options, Scrape, config_set, connect, eventually, free_port};
+use redoubt_tests::{DevCluster, Options, Scrape, config_set, eventually, free_port};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -10,18 +10,10 @@ async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() 
     // `TYPE` is renamed to `FUNCTION`, so `FUNCTION DUMP` returns `none`. The proxy finds no known RDB version in that reply.
     let server =
         "--enable-protected-configs local --rename-command FUNCTION other --rename-command TYPE FUNCTION";
-    let mut args: Vec<_> = server
-        .split(' ')
-        .map(|word| ("master", word.to_owned()))
-        .collect();
+    let options = Options::default().replicas(0).flags("master", server);
     // `127.1` is a loopback address, but the proxy treats it as a host name.
-    args.push(("proxy", format!("--stale-reads=127.1:{}", free_port())));
-    let cluster = DevCluster::start(Options {
-        replicas: 0,
-        args,
-        ..Options::default()
-    })
-    .await;
+    let options = options.arg("proxy", format!("--stale-reads=127.1:{}", free_port()));
+    let cluster = DevCluster::start(options).await;
     let warnings = [
         ("it has no password", r#"unsafe{setting="requirepass"}"#),
         (
@@ -31,9 +23,7 @@ async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() 
         ("RDBs can't be read", "rdb_unreadable"),
     ];
     eventually("the warnings in the status", SOON, || async {
-        let (_, status, _) = cluster
-            .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
-            .await;
+        let (_, status, _) = cluster.admin(&["status"]).await;
         let has_all = warnings.iter().all(|(words, _)| status.contains(words));
         has_all.then_some(()).ok_or(status)
     })
@@ -49,5 +39,5 @@ async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() 
         metrics.value(r#"redoubt_proxy_unsafe{setting="enable-module-command"}"#),
         0.0
     );
-    config_set(&mut connect(cluster.port("proxy-1")).await, "timeout", "0").await;
+    config_set(&mut cluster.connect("proxy-1").await, "timeout", "0").await;
 }

@@ -1,9 +1,10 @@
-//! Tests that a replay in client mode reaches its target server with a password, an ACL user, TLS or a Unix socket (docs/guides/client-mode.md).
+//! Tests that a replay in client mode reaches its target server with a password, an ACL user, TLS or a Unix socket
+//! (docs/guides/client-mode.md).
 
 use crate::support::client_mode::Feed;
 use redoubt_tests::{
-    Authority, DevCluster, Options, Server, assert_equal, connect, free_base, query, run_commands,
-    try_connect_as, wait_for_log_with_all, words_of, write_all_types,
+    Authority, DevCluster, Options, Server, assert_equal, free_base, query, run_commands, try_connect_as,
+    wait_for_log_with_all, words_of, write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -16,13 +17,8 @@ const RIGHTS: &str = "~* &* -@all +@write +multi +exec +watch +get +select +info
 
 #[tokio::test]
 async fn a_target_is_reached_by_password_acl_user_tls_or_unix_socket() {
-    let at_once = ["--repl-diskless-sync-delay", "0"].map(|arg| ("replica", arg.to_owned()));
-    let options = Options {
-        args: at_once.into(),
-        ..Options::default()
-    };
-    let mut cluster = DevCluster::start(options).await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut cluster = DevCluster::start(Options::default().no_sync_delay()).await;
+    let mut client = cluster.connect("proxy-1").await;
     write_all_types(&mut client).await;
     cluster.compact().await;
 
@@ -43,8 +39,7 @@ async fn a_target_is_reached_by_password_acl_user_tls_or_unix_socket() {
     let plain = server.address();
     let mut feed = Feed::new(&cluster, server);
 
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(!succeeded && log.contains("NOAUTH"), "{log}");
+    feed.assert_fails(&["--until-tail"], &["NOAUTH"]).await;
     let (succeeded, log) = feed
         .set_url(&format!("redis://:wrong-one@{plain}"))
         .run(&["--until-tail"])
@@ -83,8 +78,7 @@ async fn a_target_is_reached_by_password_acl_user_tls_or_unix_socket() {
     let replay = feed.start(&with_ca(&foreign_ca));
     wait_for_log_with_all(&["can't be reached", "certificate"], SOON, || replay.log()).await;
     replay.kill().await;
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(!succeeded && log.contains("--into-ca"), "{log}");
+    feed.assert_fails(&["--until-tail"], &["--into-ca"]).await;
 
     let (succeeded, log) = feed
         .set_url(&format!("redis://{login}{plain}"))
@@ -93,6 +87,6 @@ async fn a_target_is_reached_by_password_acl_user_tls_or_unix_socket() {
     assert!(succeeded, "{log}");
     let mut target = try_connect_as(feed.server.port, "", PASSWORD).await.unwrap();
     run_commands(&mut target, "DEL redoubt:position").await;
-    assert_equal(&mut connect(cluster.port("master-1")).await, &mut target).await;
+    assert_equal(&mut cluster.connect("master-1").await, &mut target).await;
     cluster.down().await;
 }

@@ -1,8 +1,10 @@
-//! Tests that, in client mode, an empty target server starts from the journal's base if the journal has been trimmed (docs/guides/client-mode.md).
+//! Tests that, in client mode, an empty target server starts from the journal's base if the journal has been trimmed
+//! (docs/guides/client-mode.md).
 
 use crate::support::client_mode::{Feed, POSITION_KEY, expire_short_ttls, field_expiry_times};
 use redoubt_tests::{
-    DevCluster, Options, Server, connect, eventually, query, run_commands, stock_server, write_all_types,
+    DevCluster, Options, Server, assert_contains, eventually, query, run_commands, stock_server,
+    write_all_types,
 };
 use redoubt_types::Offset;
 use std::path::{Path, PathBuf};
@@ -12,23 +14,15 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Starts a cluster that retains no history before its base.
 async fn cluster(server: Option<PathBuf>) -> DevCluster {
-    let args = [
-        ("journal", "--retain-seconds=0"),
-        ("journal", "--segment-bytes=65536"),
-        ("replica", "--repl-diskless-sync-delay"),
-        ("replica", "0"),
-    ];
-    let options = Options {
-        server,
-        args: args.map(|(kind, arg)| (kind, arg.to_owned())).into(),
-        ..Options::default()
-    };
-    DevCluster::start(options).await
+    let options = Options::default()
+        .flags("journal", "--retain-seconds=0 --segment-bytes=65536")
+        .no_sync_delay();
+    DevCluster::start(Options { server, ..options }).await
 }
 
 /// Compacts the journal and waits until it is trimmed. It first writes padding, because the log is trimmed only between two editlogs.
 async fn compact_and_trim(cluster: &DevCluster) {
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     for _ in 0..20 {
         run_commands(&mut client, &format!("SET pad {}", "x".repeat(20_000))).await;
     }
@@ -57,7 +51,7 @@ async fn an_empty_target_begins_from_the_journals_base() {
         };
         let has_field_expiry = name != "redis-7.0";
         let mut cluster = cluster(has_field_expiry.then(|| program.clone())).await;
-        let mut client = connect(cluster.port("proxy-1")).await;
+        let mut client = cluster.connect("proxy-1").await;
         write_all_types(&mut client).await;
         run_commands(
             &mut client,
@@ -92,7 +86,7 @@ async fn an_empty_target_begins_from_the_journals_base() {
         );
         feed.assert_equal_at_the_end(&cluster).await;
         if has_field_expiry {
-            let of_master = field_expiry_times(&mut connect(cluster.port("master-1")).await).await;
+            let of_master = field_expiry_times(&mut cluster.connect("master-1").await).await;
             assert_eq!(
                 of_master,
                 field_expiry_times(&mut feed.server.connect().await).await,
@@ -115,7 +109,7 @@ async fn an_empty_target_begins_from_the_journals_base() {
 #[tokio::test]
 async fn a_target_behind_the_trim_is_refused_and_a_half_loaded_target_is_never_detached() {
     let mut cluster = cluster(None).await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     write_all_types(&mut client).await;
     let old = Feed::new(
         &cluster,
@@ -127,11 +121,8 @@ async fn a_target_behind_the_trim_is_refused_and_a_half_loaded_target_is_never_d
         run_commands(&mut client, &format!("SET k{n} {n}")).await;
     }
     compact_and_trim(&cluster).await;
-    let (succeeded, log) = old.run(&["--until-tail"]).await;
-    assert!(
-        !succeeded && log.contains("Empty it (FLUSHALL, FUNCTION FLUSH)"),
-        "{log}"
-    );
+    old.assert_fails(&["--until-tail"], &["Empty it (FLUSHALL, FUNCTION FLUSH)"])
+        .await;
 
     // At 20 commands per second, the kill happens while the replay loads the base.
     let feed = Feed::new(&cluster, Server::start(&[]).await);
@@ -141,21 +132,14 @@ async fn a_target_behind_the_trim_is_refused_and_a_half_loaded_target_is_never_d
     replay.kill().await;
     let mut target = feed.server.connect().await;
     let position: String = query(&mut target, ("GET", POSITION_KEY)).await;
-    assert!(
-        position.contains(" offset=0 ") && position.contains(" stage=loading:"),
-        "{position}"
-    );
-    let (succeeded, log) = feed.run(&["--let-go"]).await;
-    assert!(
-        !succeeded && log.contains("a part of the journal's base"),
-        "{log}"
-    );
+    assert_contains(&position, &[" offset=0 ", " stage=loading:"]);
+    feed.assert_fails(&["--let-go"], &["a part of the journal's base"])
+        .await;
 
     // A new compaction replaces that base before the replay resumes, so the replay must remove the partly loaded data.
     run_commands(&mut client, "DEL k7 s|FUNCTION FLUSH|SET new 1").await;
     compact_and_trim(&cluster).await;
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(succeeded, "{log}");
+    feed.assert_succeeds(&["--until-tail"]).await;
     feed.assert_equal_at_the_end(&cluster).await;
     cluster.down().await;
 }

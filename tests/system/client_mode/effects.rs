@@ -1,10 +1,10 @@
-//! //! Tests client mode, in which the replay writes to a target server as an ordinary client. It must handle binary names and values, and
+//! Tests client mode, in which the replay writes to a target server as an ordinary client. It must handle binary names and values, and
 //! also effects that a server normally accepts only from its master.
 
 use crate::support::client_mode::{Feed, field_expiry_times};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, REDIS_SERVER, Server, connect, query, run_commands, stock_server, wait_for_log,
+    DevCluster, Options, REDIS_SERVER, Server, exec, query, run_commands, stock_server, wait_for_log,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,12 +12,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(20);
 
 async fn cluster(server: &Path) -> DevCluster {
-    let options = Options {
-        replicas: 0,
-        server: Some(server.to_owned()),
-        ..Options::default()
-    };
-    DevCluster::start(options).await
+    DevCluster::start(Options::default().replicas(0).server(server)).await
 }
 
 /// Trims streams in every possible way. Approximate trimming removes whole nodes, so its result depends on the server's node layout.
@@ -59,11 +54,7 @@ async fn write_bytes(conn: &mut MultiplexedConnection) {
         &[b"ZADD", b"z", b"1", odd],
         &[b"SET", other, odd, b"EX", b"5000"],
     ] {
-        let mut command = redis::Cmd::new();
-        args.iter().for_each(|arg| {
-            command.arg(*arg);
-        });
-        command.exec_async(conn).await.unwrap();
+        exec(conn, args).await;
     }
 }
 
@@ -75,7 +66,7 @@ async fn master_only_effects_have_the_same_result_on_a_target() {
         stock_server("valkey-9.1.2"),
     ] {
         let mut cluster = cluster(&server).await;
-        let mut client = connect(cluster.port("proxy-1")).await;
+        let mut client = cluster.connect("proxy-1").await;
         trim_streams(&mut client).await;
         write_bytes(&mut client).await;
         let fields_expire = server != Path::new(REDIS_SERVER);
@@ -86,16 +77,14 @@ async fn master_only_effects_have_the_same_result_on_a_target() {
             )
             .await;
             let dump: Vec<u8> = query(&mut client, ("DUMP", "h1")).await;
-            let mut restore = redis::cmd("RESTORE");
-            restore.arg("h2").arg(6_000_000).arg(dump).arg("REPLACE");
-            restore.exec_async(&mut client).await.unwrap();
+            exec(&mut client, ("RESTORE", "h2", 6_000_000, dump, "REPLACE")).await;
             run_commands(&mut client, "HINCRBY h2 b 5").await;
             crate::support::client_mode::expire_short_ttls(&mut client).await;
         }
         let feed = Feed::new(&cluster, Server::start_debuggable(&server, &[]).await);
         feed.assert_equal_at_the_end(&cluster).await;
         if fields_expire {
-            let master_times = field_expiry_times(&mut connect(cluster.port("master-1")).await).await;
+            let master_times = field_expiry_times(&mut cluster.connect("master-1").await).await;
             let target_times = field_expiry_times(&mut feed.server.connect().await).await;
             assert_eq!(master_times, target_times, "{}", server.display());
         }
@@ -106,7 +95,7 @@ async fn master_only_effects_have_the_same_result_on_a_target() {
 #[tokio::test]
 async fn the_replay_retries_while_the_target_refuses_writes() {
     let mut cluster = cluster(&PathBuf::from(REDIS_SERVER)).await;
-    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
+    run_commands(&mut cluster.connect("proxy-1").await, "SET k v").await;
     let feed = Feed::new(&cluster, Server::start(&["--min-replicas-to-write", "1"]).await);
     let replay = feed.start(&["--until-tail"]);
     wait_for_log("trying again: NOREPLICAS", SOON, || replay.log()).await;

@@ -1,9 +1,10 @@
-//! With a filter in client mode, the included keys equal the master's, even if commands also touch excluded keys (docs/guides/client-mode.md).
+//! With a filter in client mode, the included keys equal the master's, even if commands also touch excluded keys
+//! (docs/guides/client-mode.md).
 
 use crate::support::client_mode::{Feed, POSITION_KEY, expire_short_ttls, write_random_commands};
 use redoubt_tests::{
-    DevCluster, Options, Server, connect, differences_ignoring_times, exec, query, run_commands,
-    stock_server, words_of, write_all_types,
+    DevCluster, Options, Server, differences_ignoring_times, exec, query, run_commands, stock_server,
+    words_of, write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,12 +16,7 @@ const INCLUDED_PREFIXES: [&str; 5] = ["s", "t", "l", "h", "x"];
 
 /// Starts a cluster with a replica, which compaction needs.
 async fn cluster() -> DevCluster {
-    let at_once = ["--repl-diskless-sync-delay", "0"].map(|arg| ("replica", arg.to_owned()));
-    let options = Options {
-        args: at_once.into(),
-        ..Options::default()
-    };
-    DevCluster::start(options).await
+    DevCluster::start(Options::default().no_sync_delay()).await
 }
 
 async fn delete_excluded_keys(server: &Server) {
@@ -40,13 +36,13 @@ async fn delete_excluded_keys(server: &Server) {
 #[tokio::test]
 async fn included_keys_equal_those_of_the_master() {
     let mut cluster = cluster().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     write_all_types(&mut client).await;
     let stop = Arc::new(AtomicBool::new(false));
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
     let writer = tokio::spawn(write_random_commands(
-        connect(cluster.port("proxy-1")).await,
+        cluster.connect("proxy-1").await,
         seed,
         false,
         Arc::clone(&stop),
@@ -77,10 +73,8 @@ async fn included_keys_equal_those_of_the_master() {
     all.assert_equal_at_the_end(&cluster).await;
     delete_excluded_keys(&all.server).await;
     for feed in [&first, &late] {
-        let (succeeded, log) = feed.run(&filter_args).await;
-        assert!(succeeded, "{log}");
-        let (succeeded, log) = feed.run(&["--let-go"]).await;
-        assert!(succeeded, "{log}");
+        feed.assert_succeeds(&filter_args).await;
+        feed.assert_succeeds(&["--let-go"]).await;
         run_commands(&mut feed.server.connect().await, &format!("DEL {POSITION_KEY}")).await;
         // This comparison allows for Redis and Valkey, which dump functions in different format versions.
         let (mut one, mut other) = (all.server.connect().await, feed.server.connect().await);
@@ -93,7 +87,7 @@ async fn included_keys_equal_those_of_the_master() {
 #[tokio::test]
 async fn a_key_derived_from_an_excluded_key_stops_the_replay_until_compaction() {
     let mut cluster = cluster().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     run_commands(
         &mut client,
         "MSET in:1 a out:1 b|RENAME in:1 out:2|SET in:2 c|SUNIONSTORE out:3 in:4|RENAME out:1 in:3|SET in:2 d",
@@ -104,11 +98,8 @@ async fn a_key_derived_from_an_excluded_key_stops_the_replay_until_compaction() 
     let mut target = feed.server.connect().await;
     let get =
         async |key: &str| -> Option<String> { query(&mut feed.server.connect().await, ("GET", key)).await };
-    let (succeeded, log) = feed.run(&filter_args).await;
-    assert!(
-        !succeeded && log.contains("RENAME before") && log.contains("redoubt compact"),
-        "{log}"
-    );
+    feed.assert_fails(&filter_args, &["RENAME before", "redoubt compact"])
+        .await;
     assert_eq!(
         (get("in:1").await, get("in:2").await),
         (None, Some("c".to_owned()))
@@ -116,26 +107,22 @@ async fn a_key_derived_from_an_excluded_key_stops_the_replay_until_compaction() 
     assert_eq!((get("out:2").await, get("in:3").await), (None, None));
     cluster.compact().await;
     run_commands(&mut target, "FLUSHALL").await;
-    let (succeeded, log) = feed.run(&filter_args).await;
-    assert!(succeeded, "{log}");
+    feed.assert_succeeds(&filter_args).await;
     assert_eq!(
         (get("in:3").await, get("in:2").await),
         (Some("b".to_owned()), Some("d".to_owned()))
     );
     let keys: u64 = query(&mut target, "DBSIZE").await;
     assert_eq!(keys, 3, "these two and the position");
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(
-        !succeeded && log.contains("it was fed with the filter only-prefix:in:"),
-        "{log}"
-    );
+    feed.assert_fails(&["--until-tail"], &["it was fed with the filter only-prefix:in:"])
+        .await;
     cluster.down().await;
 }
 
 #[tokio::test]
 async fn filtered_commands_are_skipped_and_the_target_remembers_the_filter() {
     let mut cluster = cluster().await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    let mut client = cluster.connect("proxy-1").await;
     run_commands(
         &mut client,
         "SET zero 1|SELECT 1|SET one 1|SELECT 2|SET two 1|FLUSHDB|SET two 2|SELECT 0|SET last 1",
@@ -150,8 +137,7 @@ async fn filtered_commands_are_skipped_and_the_target_remembers_the_filter() {
     let args = words_of("--until-tail --only-db 1 --only-db 2 --skip-command FLUSHDB");
     let limited = [&args[..], &["--publish", "--max-commands-per-second", "40"]].concat();
     let began = std::time::Instant::now();
-    let (succeeded, log) = feed.run(&limited).await;
-    assert!(succeeded, "{log}");
+    feed.assert_succeeds(&limited).await;
     println!("took {:?}", began.elapsed());
     let mut keys = Vec::new();
     for db in 0..3 {
@@ -167,10 +153,10 @@ async fn filtered_commands_are_skipped_and_the_target_remembers_the_filter() {
             vec!["two".to_owned()]
         ]
     );
-    let (succeeded, log) = feed.run(&["--until-tail"]).await;
-    assert!(
-        !succeeded && log.contains("it was fed with the filter only-db:1,only-db:2,skip-command:flushdb"),
-        "{log}"
-    );
+    feed.assert_fails(
+        &["--until-tail"],
+        &["it was fed with the filter only-db:1,only-db:2,skip-command:flushdb"],
+    )
+    .await;
     cluster.down().await;
 }

@@ -1,6 +1,8 @@
 //! Tests HAProxy in front of two cells, with the configuration from docs/setup/high-availability.md.
 
-use redoubt_tests::{DevCluster, Options, Program, ensure, eventually, free_port, try_connect, try_query};
+use redoubt_tests::{
+    DevCluster, Options, Program, ensure, eventually, free_port, on_path, try_connect, try_query,
+};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -65,7 +67,7 @@ async fn haproxy_follows_the_cell_that_serves() {
     let file = dir.path().join("haproxy.cfg");
     std::fs::write(&file, configuration(&cluster, port)).unwrap();
     let args = ["-db", "-f", &file.to_string_lossy()];
-    let program = redoubt_tests::on_path("haproxy");
+    let program = on_path("haproxy");
     let haproxy = Program::start(program.to_str().unwrap(), &args, &dir.path().join("haproxy.log"));
     let first = increment(port).await;
     let endpoints = cluster.endpoints().join(",");

@@ -1,6 +1,6 @@
 //! The proxy and all journal nodes die at once. Each acknowledged write survives exactly once, and the master needs no full sync.
 
-use redoubt_tests::{DevCluster, Options, Outcome, TokenWriters, assert_catches, connect, info_field};
+use redoubt_tests::{DevCluster, Options, Outcome, TokenWriters, assert_catches, info_field};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -12,7 +12,7 @@ const JOURNAL_AND_PROXY: [&str; 4] = ["journal-1", "journal-2", "journal-3", "pr
 
 /// Returns the master's run_id and replid.
 async fn master_identity(cluster: &DevCluster) -> (String, String) {
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let run_id = info_field(&mut master, "server", "run_id").await;
     (
         run_id,
@@ -30,7 +30,7 @@ async fn assert_kept(cluster: &DevCluster, outcome: &Outcome) {
     );
     cluster.assert_nothing_lost(outcome).await;
     outcome
-        .assert_kept_by(&mut connect(cluster.port("master-1")).await)
+        .assert_kept_by(&mut cluster.connect("master-1").await)
         .await;
 }
 

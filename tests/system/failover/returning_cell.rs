@@ -1,6 +1,8 @@
 //! A former master becomes a replica again, after the proxy has saved the writes that never reached the journal.
 
-use redoubt_tests::{DevCluster, Options, RawClient, Server, connect, eventually, stock_server, wait_equal};
+use redoubt_tests::{
+    DevCluster, Options, RawClient, Server, connect, eventually, query, stock_server, wait_equal, words_of,
+};
 use rustix::process::Signal;
 use std::future::ready;
 use std::time::Duration;
@@ -9,24 +11,16 @@ const SOON: Duration = Duration::from_secs(60);
 const KEPT: &str = "its dataset is kept there";
 
 async fn run(port: u16, line: &str) -> redis::Value {
-    let mut command = redis::Cmd::new();
-    command.arg(line.split(' ').collect::<Vec<_>>());
-    command.query_async(&mut connect(port).await).await.unwrap()
+    query(&mut connect(port).await, words_of(line)).await
 }
 
 #[tokio::test]
 async fn a_former_masters_unjournaled_writes_are_saved_despite_failed_demotions() {
     // This server sends a hash field's time to live only to a replica that has announced its version.
     let valkey = stock_server("valkey-9.1.2");
-    let cluster = DevCluster::start(Options {
-        cells: 2,
-        replicas: 0,
-        server: Some(valkey.clone()),
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0).server(&valkey)).await;
     run(cluster.port("proxy-1"), "SET acknowledged 1").await;
-    let proxy = cluster.journal().describe(SOON).await.unwrap().writer.holder_name;
+    let proxy = cluster.describe(SOON).await.writer.holder_name;
     let other = if proxy == "proxy-1" { "proxy-2" } else { "proxy-1" };
     let server_of = |proxy: &str| cluster.port(&proxy.replace("proxy", "master"));
     let former = server_of(&proxy);
@@ -105,7 +99,7 @@ async fn a_busy_master_is_replaced_only_after_the_release_deadline() {
         .arg("proxy", "--release-deadline-ms=1000");
     let cluster = DevCluster::start(options).await;
     run(cluster.port("proxy-1"), "CONFIG SET busy-reply-threshold 600000").await;
-    let proxy = cluster.journal().describe(SOON).await.unwrap().writer.holder_name;
+    let proxy = cluster.describe(SOON).await.writer.holder_name;
     let mut script = RawClient::connect(cluster.port(&proxy)).await;
     script.send(&[b"EVAL", b"while true do end", b"0"]).await;
     let log = eventually("the end of the session", SOON, || async {
@@ -146,9 +140,5 @@ async fn a_master_that_hangs_is_replaced_and_returns_as_a_replica() {
 
     cluster.signal(&hung, Signal::CONT);
     let master = cluster.port(&other.replace("proxy", "master"));
-    wait_equal(
-        &mut connect(master).await,
-        &mut connect(cluster.port(&hung)).await,
-    )
-    .await;
+    wait_equal(&mut connect(master).await, &mut cluster.connect(&hung).await).await;
 }

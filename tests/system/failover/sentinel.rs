@@ -8,7 +8,7 @@ mod site;
 mod stock;
 
 use redis::sentinel::Sentinel;
-use redoubt_tests::{DevCluster, Options, RawClient, eventually};
+use redoubt_tests::{DevCluster, Options, RawClient, ensure, eventually};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,10 +27,7 @@ async fn hand_over(cluster: &DevCluster) {
     let endpoints = cluster.endpoints().join(",");
     eventually("a handover", TIMEOUT, || async {
         let (code, out, err) = cluster.redoubt(&["failover", "--endpoints", &endpoints]).await;
-        match code {
-            0 => Ok(()),
-            _ => Err(format!("{out}{err}")),
-        }
+        ensure(code == 0, format!("{out}{err}"))
     })
     .await;
 }

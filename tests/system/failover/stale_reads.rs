@@ -1,8 +1,6 @@
 //! Reads from a standby cell may be stale, but are never older than the bound and never show data that could still be lost.
 
-use redoubt_tests::{
-    DevCluster, Options, RawClient, connect, eventually, exec, query, try_connect, try_query,
-};
+use redoubt_tests::{DevCluster, Options, RawClient, eventually, exec, query, try_connect, try_query};
 use rustix::process::Signal;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -14,7 +12,7 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the numbers of the serving cell and of the standby.
 async fn cells(cluster: &DevCluster) -> [String; 2] {
-    let writer = cluster.journal().describe(SOON).await.unwrap().writer.holder_name;
+    let writer = cluster.describe(SOON).await.writer.holder_name;
     match &*writer {
         "proxy-1" => ["1", "2"],
         _ => ["2", "1"],
@@ -35,7 +33,7 @@ async fn send_command(port: u16, command: &[&[u8]]) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_of_a_replica_is_never_older_than_its_bound() {
     let mut cluster = DevCluster::start(Options::default().cells(2)).await;
-    let mut master = connect(cluster.port("proxy-1")).await;
+    let mut master = cluster.connect("proxy-1").await;
     exec(&mut master, ("SET", "n", 0)).await;
     let [serving, standby] = cells(&cluster).await;
     let (master_port, replica_port) = (port(&cluster, &serving), port(&cluster, &standby));

@@ -1,10 +1,10 @@
 //! Tests H1 and H3 with real processes: only one writer may append, and a transaction larger than any buffer stays atomic.
 
 use futures_util::future::join_all;
-use redoubt_client::{AppendError, AppendStart, Grant, Position, WriterError};
+use redoubt_client::{AppendError, Grant, Position, WriterError};
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    DevCluster, Options, RawClient, TokenWriters, assert_catches, connect, eventually, query,
+    DevCluster, Options, RawClient, TokenWriters, append_start, assert_catches, eventually, query,
     read_journal_bytes, wait_equal,
 };
 use redoubt_types::{HolderId, WallTime};
@@ -50,8 +50,8 @@ async fn assert_unfinished(cluster: &DevCluster) {
 async fn assert_all_kept(cluster: &DevCluster, tokens: TokenWriters) {
     let outcome = tokens.stop().await;
     assert!(outcome.acked_count() > 0);
-    let mut master = connect(cluster.port("master-1")).await;
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut master = cluster.connect("master-1").await;
+    let mut replica = cluster.connect("replica-1").await;
     wait_equal(&mut master, &mut replica).await;
     let fresh = cluster.rebuild_new_server().await;
     let mut fresh = fresh.connect().await;
@@ -85,7 +85,7 @@ async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
     // The server still runs and has the value, so the new proxy captures it from there.
     cluster.wait_for_restart("proxy-1", killed).await;
     tokens.wait_for_progress(20, Duration::from_secs(90)).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let held: usize = query(&mut master, ("STRLEN", "big")).await;
     assert_eq!(held, BYTES);
     assert_eq!(cluster.full_syncs(), full_syncs, "a live master was fed anew");
@@ -131,7 +131,7 @@ async fn h03_a_huge_transaction_stays_atomic_when_its_writer_dies_midway() {
     cluster.wait_for_restart("proxy-1", proxy).await;
     cluster.wait_for_restart("master-1", master).await;
     tokens.wait_for_progress(20, Duration::from_secs(90)).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let held: usize = query(&mut master, ("LLEN", "huge")).await;
     assert_eq!(held, 0, "a part of a transaction is there");
     let position = position(&cluster).await;
@@ -212,12 +212,7 @@ async fn h01_a_race_for_the_epoch_has_a_single_winner() {
     }
     // An earlier epoch may no longer write, even at the right offset.
     let old = &epochs[0];
-    let start = AppendStart {
-        epoch: old.epoch,
-        replid: old.lineage.last().replid,
-        start: old.position.tail,
-        chain: old.position.tail_chain,
-    };
+    let start = append_start(old);
     let mut bytes = bytes::BytesMut::new();
     encode_command(&[b"SET", b"stolen", b"1"], &mut bytes);
     let mut appender = journal.appender(start);

@@ -4,9 +4,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Forward, Options, PausePoint, Program, RawClient, Server, assert_catches, connect, ensure,
-    eventually, exec, info_field, try_connect, try_exec, try_query, wait_equal, wait_for_key,
-    wait_for_log_with_all,
+    DevCluster, Forward, Options, PausePoint, Program, RawClient, Server, assert_catches, ensure, eventually,
+    exec, free_port, info_field, try_connect, try_exec, try_query, wait_for_key, wait_for_log_with_all,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -33,7 +32,7 @@ async fn set(server: &mut MultiplexedConnection, key: &str, bytes: usize) {
 
 /// Waits until `key` is on the replica, which proves that it is in the journal.
 async fn wait_until_journaled(cluster: &DevCluster, key: &str) {
-    wait_for_key(&connect(cluster.port("replica-1")).await, key, SOON).await;
+    wait_for_key(&cluster.connect("replica-1").await, key, SOON).await;
 }
 
 /// Waits until the proxy serves again by itself, `key` holds `value`, and master and replica are equal.
@@ -47,8 +46,7 @@ async fn wait_for_service(cluster: &DevCluster, key: &str, value: &str) {
         redis::RedisResult::Ok(())
     })
     .await;
-    let mut replica = connect(cluster.port("replica-1")).await;
-    wait_equal(&mut connect(cluster.port("master-1")).await, &mut replica).await;
+    cluster.wait_for_replica().await;
 }
 
 async fn replicaof(server: &mut MultiplexedConnection, host: &str, port: &str) {
@@ -91,14 +89,14 @@ async fn h09_a_server_demoted_and_promoted_from_outside_releases_nothing() {
     );
     let mut cluster = cluster_with(&[&barrier, &attach], Vec::new()).await;
     let mut client = cluster.client_with_key(SOON).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
     // The barrier alone must detect the change. The role change also cuts the capture link, so keep the proxy from reconnecting that link.
     barrier.hold();
     attach.hold();
     client.send(&[b"SET", b"held", b"1"]).await;
     wait_until_journaled(&cluster, "held").await;
-    let unused_port = redoubt_tests::free_port().to_string();
+    let unused_port = free_port().to_string();
     replicaof(&mut master, "127.0.0.1", &unused_port).await;
     replicaof(&mut master, "NO", "ONE").await;
     assert_eq!(info_field(&mut master, "replication", "role").await, "master");
@@ -133,7 +131,7 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     let lease = vec![("proxy", "--lease-ms=20000".to_owned())];
     let mut cluster = cluster_with(&[&barrier, &attach], lease).await;
     let mut client = cluster.client_with_key(SOON).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let other = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
     let mut elsewhere = other.connect().await;
     set(&mut elsewhere, "seed", 1).await;
@@ -195,7 +193,7 @@ async fn h09_a_redirected_upstream_address_never_shows_another_servers_data() {
     cluster.dev("stop", "proxy-1").await;
     // Start a proxy whose upstream address can be pointed at another server.
     let forward = Forward::start(cluster.port("master-1")).await;
-    let (port, logs) = (redoubt_tests::free_port(), tempfile::tempdir().unwrap());
+    let (port, logs) = (free_port(), tempfile::tempdir().unwrap());
     let (listen, upstream) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", forward.port));
     let (endpoints, replay) = (
         cluster.endpoints().join(","),
@@ -263,7 +261,7 @@ async fn h25_a_master_amid_a_failover_gives_no_barrier_offset() {
     let one_thread = vec![("proxy", "--threads=1".to_owned())];
     let mut cluster = cluster_with(&[&barrier, &attach], one_thread).await;
     let mut client = cluster.client_with_key(SOON).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     barrier.hold();
     attach.hold();
     client.send(&[b"SET", b"held", b"1"]).await;

@@ -2,7 +2,7 @@
 //! does not end the session.
 
 use redoubt_tests::{
-    DevCluster, Options, RawClient, TokenWriters, assert_catches, config_set, connect, contains, eventually,
+    DevCluster, Options, RawClient, TokenWriters, assert_catches, config_set, contains, eventually,
     info_field, query, read_journal_bytes, try_connect, try_query,
 };
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ async fn start_cluster_with_dedicated_connections() -> DevCluster {
 
 async fn start_cluster_with(options: Options) -> DevCluster {
     let cluster = DevCluster::start(options).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     config_set(&mut master, "busy-reply-threshold", "20").await;
     cluster
 }
@@ -49,7 +49,7 @@ async fn wait_until_busy(master: redis::aio::MultiplexedConnection) {
 async fn start_script(cluster: &DevCluster, key: &[u8]) -> (RawClient, Instant) {
     let mut scripts = RawClient::connect(cluster.port("proxy-1")).await;
     scripts.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
-    let master = connect(cluster.port("master-1")).await;
+    let master = cluster.connect("master-1").await;
     let began = Instant::now();
     scripts
         .send(&[b"EVAL", SCRIPT.as_bytes(), b"1", key, b"told"])
@@ -106,16 +106,10 @@ fn catches_a_busy_server_that_is_taken_for_gone() {
 async fn h25_a_busy_scripts_message_waits_for_the_scripts_effects() {
     let mut cluster = start_cluster().await;
     let mut subscriber = RawClient::connect(cluster.port("proxy-1")).await;
-    subscriber.send(&[b"SUBSCRIBE", b"news"]).await;
-    subscriber
-        .expect("*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n", SOON)
-        .await;
+    subscriber.subscribe("news", SOON).await;
     // This is the hazard: the server sends the message long before the script ends.
     let mut direct = RawClient::connect(cluster.port("master-1")).await;
-    direct.send(&[b"SUBSCRIBE", b"news"]).await;
-    direct
-        .expect("*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n", SOON)
-        .await;
+    direct.subscribe("news", SOON).await;
 
     let message = "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$4\r\ntold\r\n";
     let (mut scripts, began) = start_script(&cluster, b"effect").await;
@@ -222,7 +216,7 @@ async fn h11_a_capture_link_killed_from_outside_goes_on_at_the_next_byte() {
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "h11");
     tokens.wait_for_progress(100, SOON).await;
     let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     for _ in 0..5 {
         let killed: u64 = query(&mut master, ("CLIENT", "KILL", "TYPE", "replica")).await;
         assert_eq!(killed, 1, "capture is the master's only replica");
@@ -234,8 +228,7 @@ async fn h11_a_capture_link_killed_from_outside_goes_on_at_the_next_byte() {
     assert_eq!(cluster.epoch().await, before, "the session ended");
     assert_eq!(cluster.full_syncs(), full_syncs);
     assert_eq!(info_field(&mut master, "stats", "sync_full").await, "0");
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -249,7 +242,7 @@ fn catches_a_cut_that_ends_the_session() {
 
 /// Starts an endless script through the proxy, as `redis-cli` would.
 async fn start_endless_script(cluster: &DevCluster) -> RawClient {
-    let master = connect(cluster.port("master-1")).await;
+    let master = cluster.connect("master-1").await;
     let mut script = RawClient::connect(cluster.port("proxy-1")).await;
     script.send(&[b"EVAL", b"while true do end", b"0"]).await;
     wait_until_busy(master).await;

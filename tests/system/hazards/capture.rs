@@ -3,8 +3,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, PausePoint, RawClient, TokenWriters, assert_catches, config_set, connect, ensure,
-    eventually, exec, info_field, query, wait_equal,
+    DevCluster, Options, PausePoint, RawClient, TokenWriters, assert_catches, config_set, ensure, eventually,
+    exec, info_field, master_offset, query, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
@@ -18,13 +18,8 @@ async fn cut_capture(cluster: &DevCluster, master: &mut MultiplexedConnection) {
     assert_eq!(killed, 1, "capture is the master's only replica");
     eventually("the master has no replica", SOON, || async {
         let mut master = master.clone();
-        match info_field(&mut master, "replication", "connected_slaves")
-            .await
-            .as_str()
-        {
-            "0" => Ok(()),
-            n => Err(n.to_owned()),
-        }
+        let count = info_field(&mut master, "replication", "connected_slaves").await;
+        ensure(count == "0", count)
     })
     .await;
 }
@@ -46,7 +41,7 @@ async fn h13_a_backlog_overrun_during_a_capture_cut_causes_a_full_sync() {
     let tokens = TokenWriters::start(port, 2, "overrun");
     tokens.wait_for_progress(50, SOON).await;
     let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     // Read a value that will be lost. The read's barrier is delayed.
     let mut reader = RawClient::connect(port).await;
     reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
@@ -76,9 +71,9 @@ async fn h13_a_backlog_overrun_during_a_capture_cut_causes_a_full_sync() {
         full_syncs + 1,
         "the server is fed anew, once"
     );
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut replica = cluster.connect("replica-1").await;
     let outcome = tokens.stop().await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let lost: u64 = query(&mut master, ("EXISTS", "after", "direct:9")).await;
     assert_eq!(lost, 0, "what no journal has is still there");
     // The proxy enlarged the backlog before it served again.
@@ -108,25 +103,23 @@ async fn h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "burst");
     tokens.wait_for_progress(50, SOON).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     // All keys expire at the same moment, and none is removed before the test allows it.
     exec(&mut master, ("DEBUG", "SET-ACTIVE-EXPIRE", 0)).await;
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     let script =
         "for n = 1, 10000 do redis.call('SET', 'due:' .. ARGV[1] .. ':' .. n, 'x', 'PXAT', ARGV[2]) end";
     let due = std::time::SystemTime::now() + Duration::from_secs(12);
     let due_ms = due.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64;
     for n in 0..KEYS / 10_000 {
-        let mut eval = redis::cmd("EVAL");
-        eval.arg(script).arg(0).arg(n).arg(due_ms);
-        eval.exec_async(&mut proxy).await.unwrap();
+        exec(&mut proxy, ("EVAL", script, 0, n, due_ms)).await;
     }
     let key_count: usize = query(&mut master, "DBSIZE").await;
     assert!(
         key_count >= KEYS,
         "this machine is too slow for this test: {key_count}"
     );
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut replica = cluster.connect("replica-1").await;
     eventually("all of them on the replica", SOON, || async {
         let mut replica = replica.clone();
         let key_count: usize = query(&mut replica, "DBSIZE").await;
@@ -134,10 +127,7 @@ async fn h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync() {
     })
     .await;
     let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
-    let offset: u64 = info_field(&mut master, "replication", "master_repl_offset")
-        .await
-        .parse()
-        .unwrap();
+    let offset: u64 = master_offset(&mut master).await;
 
     cut_capture(&cluster, &mut master).await;
     let left = due
@@ -152,10 +142,7 @@ async fn h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync() {
         ensure(key_count < 100, format!("{key_count} keys"))
     })
     .await;
-    let now: u64 = info_field(&mut master, "replication", "master_repl_offset")
-        .await
-        .parse()
-        .unwrap();
+    let now: u64 = master_offset(&mut master).await;
     println!("{} bytes of deletions while capture was cut", now - offset);
     assert!(now - offset > 5 << 20, "that was no burst");
     cluster.signal("proxy-1", Signal::CONT);

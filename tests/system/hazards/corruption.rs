@@ -2,11 +2,12 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, TokenWriters, assert_catches, assert_equal, connect, eventually, exec, flip_bit,
-    read_journal_bytes, succeeded, wait_equal, wait_for_log_with_all, wait_until_confirmed,
+    DevCluster, Options, TokenWriters, assert_catches, assert_contains, assert_equal, contains, eventually,
+    exec, find_on_node, flip_bit, read_journal_bytes, succeeded, try_connect, wait_equal,
+    wait_for_log_with_all, wait_until_confirmed,
 };
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -28,21 +29,18 @@ async fn write_values(proxy: &mut MultiplexedConnection) {
 /// Finds value `n` on the disk of `node`. Returns the file and a position in the middle of the value.
 fn place_of(cluster: &DevCluster, node: &str, n: usize) -> (PathBuf, u64) {
     // The first bytes are unique, so they are enough for the search.
-    let (path, at) = redoubt_tests::find_on_node(cluster, node, &value(n)[..64]);
+    let (path, at) = find_on_node(cluster, node, &value(n)[..64]);
     (path, at + 5000)
 }
 
 #[tokio::test]
 async fn h07_a_record_that_rots_on_one_disk_is_read_from_another() {
-    let options = Options {
-        // With a tiny cache, almost all reads go to the disk.
-        args: vec![("journal", "--cache-bytes=65536".to_owned())],
-        ..Options::default()
-    };
+    // With a tiny cache, almost all reads go to the disk.
+    let options = Options::default().arg("journal", "--cache-bytes=65536");
     let mut cluster = DevCluster::start(options).await;
-    write_values(&mut connect(cluster.port("proxy-1")).await).await;
-    let mut master = connect(cluster.port("master-1")).await;
-    let mut replica = connect(cluster.port("replica-1")).await;
+    write_values(&mut cluster.connect("proxy-1").await).await;
+    let mut master = cluster.connect("master-1").await;
+    let mut replica = cluster.connect("replica-1").await;
     wait_equal(&mut master, &mut replica).await;
     let before = read_journal_bytes(&cluster.journal()).await;
     // Corrupt a different record on each node, so that every reader must switch nodes.
@@ -62,10 +60,7 @@ async fn h07_a_record_that_rots_on_one_disk_is_read_from_another() {
         std::fs::remove_file(&dump).expect("a file");
     }
     cluster.dev("start", "replica-1").await;
-    let mut replica = eventually("the replica", SOON, || {
-        redoubt_tests::try_connect(cluster.port("replica-1"))
-    })
-    .await;
+    let mut replica = eventually("the replica", SOON, || try_connect(cluster.port("replica-1"))).await;
     wait_equal(&mut master, &mut replica).await;
     let has_logged_damage = |node: &str| cluster.log(node).contains("can't be read any more");
     assert!(
@@ -85,6 +80,10 @@ fn catches_reads_that_are_not_verified() {
     );
 }
 
+fn byte_at(path: &Path, at: u64) -> u8 {
+    std::fs::read(path).unwrap()[at as usize]
+}
+
 /// Waits until a quorum confirms the node's tail.
 async fn wait_until_node_confirms(cluster: &DevCluster, address: &str) {
     wait_until_confirmed(&cluster.journal(), address, Duration::from_secs(20)).await;
@@ -93,7 +92,7 @@ async fn wait_until_node_confirms(cluster: &DevCluster, address: &str) {
 #[tokio::test]
 async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_leader() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     write_values(&mut proxy).await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h07");
     tokens.wait_for_progress(50, SOON).await;
@@ -109,11 +108,7 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
     for (node, n) in nodes[1..].iter().zip([30, 60]) {
         let (path, at) = place_of(&cluster, &node.name, n);
         flip_bit(&path, at);
-        let mut byte = [0];
-        std::fs::File::open(&path)
-            .unwrap()
-            .read_exact_at(&mut byte, at)
-            .unwrap();
+        let byte = byte_at(&path, at);
         rotten.push((path, at, byte));
         cluster
             .redoubt(&["dev", "start", &node.name, "--dir", &dir])
@@ -132,12 +127,7 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
         }
     }
     for (path, at, byte) in rotten {
-        let mut now = [0];
-        std::fs::File::open(&path)
-            .unwrap()
-            .read_exact_at(&mut now, at)
-            .unwrap();
-        assert_eq!(now, byte, "a byte of a segment was written twice");
+        assert_eq!(byte_at(&path, at), byte, "a byte of a segment was written twice");
         assert!(path.with_file_name("patch-0000000001").exists());
     }
     tokens.wait_for_progress(50, Duration::from_secs(20)).await;
@@ -147,13 +137,9 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
     let all = read_journal_bytes(&cluster.journal()).await;
     for n in [30, 60] {
         let value = value(n);
-        assert!(
-            all.windows(value.len()).any(|w| w == value),
-            "value {n} is missing"
-        );
+        assert!(contains(&all, &value), "value {n} is missing");
     }
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -168,7 +154,7 @@ fn catches_rot_that_is_cut_off_as_if_it_were_torn() {
 #[tokio::test]
 async fn verify_distinguishes_intact_damaged_and_unchecked_directories() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    write_values(&mut connect(cluster.port("proxy-1")).await).await;
+    write_values(&mut cluster.connect("proxy-1").await).await;
     let node = cluster.components_of_kind("journal").remove(0);
     let data = cluster.dir.join(&node.name).join("data");
     let path = data.to_string_lossy().into_owned();
@@ -201,10 +187,7 @@ async fn verify_distinguishes_intact_damaged_and_unchecked_directories() {
     let rotten = std::fs::read(&editlog).unwrap();
     let (code, out, err) = verify(&path).await;
     assert!(code == 1 && err.contains("damaged in 2 places"), "{code} {err}");
-    assert!(
-        out.contains("copies in vote is damaged") && out.contains("is damaged at byte"),
-        "{out}"
-    );
+    assert_contains(&out, &["copies in vote is damaged", "is damaged at byte"]);
     assert!(
         std::fs::read(&editlog).unwrap() == rotten,
         "verify changed something"
@@ -221,7 +204,7 @@ async fn verify_distinguishes_intact_damaged_and_unchecked_directories() {
 async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
     let options = Options::default().arg("journal", "--scrub-every=1");
     let mut cluster = DevCluster::start(options).await;
-    write_values(&mut connect(cluster.port("proxy-1")).await).await;
+    write_values(&mut cluster.connect("proxy-1").await).await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h07");
     tokens.wait_for_progress(50, SOON).await;
     // Corrupt the leader and a follower at the same time, in different places.
@@ -261,7 +244,7 @@ async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
 #[tokio::test]
 async fn verify_makes_every_running_node_read_all_its_data() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    write_values(&mut connect(cluster.port("proxy-1")).await).await;
+    write_values(&mut cluster.connect("proxy-1").await).await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "verify");
     let endpoints = cluster.endpoints().join(",");
     let verify = async || {
@@ -315,7 +298,6 @@ async fn verify_makes_every_running_node_read_all_its_data() {
     cluster.dev("stop", &node.name).await;
     let (code, report, err) = verify().await;
     assert_eq!(code, 2, "{report} {err}");
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }

@@ -22,16 +22,11 @@ async fn with_bad_disks_and_args(bug: &str, node_args: &[&str]) -> (DevCluster, 
     let switch = temp_dir.path().join("switch");
     let bugs: &'static str = format!("{bug}={}", switch.display()).leak();
     // Use small sizes, so that the disks fill up soon.
-    let small = ["--segment-bytes=1048576", "--reserve-bytes=8388608"];
-    let options = Options {
-        bugs,
-        args: small
-            .iter()
-            .chain(node_args)
-            .map(|arg| ("journal", (*arg).to_owned()))
-            .collect(),
-        ..Options::default()
-    };
+    let small = "--segment-bytes=1048576 --reserve-bytes=8388608";
+    let options = Options::default().bugs(bugs).flags("journal", small);
+    let options = node_args
+        .iter()
+        .fold(options, |all, &arg| all.arg("journal", arg));
     (DevCluster::start(options).await, switch, temp_dir)
 }
 
@@ -49,7 +44,7 @@ async fn write_big(proxy: &mut MultiplexedConnection, n: u32) -> redis::RedisRes
 
 /// Writes until the node's log contains `message`.
 async fn write_until(cluster: &DevCluster, node: &str, message: &str) {
-    let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     for n in 0..400 {
         if cluster.log(node).contains(message) {
             return;
@@ -78,8 +73,7 @@ async fn h04_a_leader_whose_disk_is_full_hands_over_and_data_goes_on() {
     assert_eq!(cluster.component(&leader).pid, pid, "it did not stay up");
     std::fs::remove_file(&switch).unwrap();
     wait_for_log("there is room on the disk again", SOON, || cluster.log(&leader)).await;
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -90,9 +84,9 @@ async fn h04_with_a_full_majority_writes_wait_and_the_lease_is_renewed() {
     tokens.wait_for_progress(200, SOON).await;
     let names = ["journal-1", "journal-2", "journal-3"];
     let pids = pids_of(&cluster, &names);
-    let epoch = cluster.journal().describe(SOON).await.unwrap().writer.epoch;
+    let epoch = cluster.describe(SOON).await.writer.epoch;
     std::fs::write(&switch, &pids).unwrap();
-    let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     // These writes get no reply once the journal is full.
     let filler = tokio::spawn(async move {
         for n in 0..400 {
@@ -106,9 +100,9 @@ async fn h04_with_a_full_majority_writes_wait_and_the_lease_is_renewed() {
     }
     // Wait longer than the lease lasts. No write is acknowledged, but the lease is still renewed and the log is still readable.
     tokio::time::sleep(Duration::from_secs(12)).await;
-    let before = cluster.journal().describe(SOON).await.unwrap();
+    let before = cluster.describe(SOON).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let after = cluster.journal().describe(SOON).await.unwrap();
+    let after = cluster.describe(SOON).await;
     assert_eq!(before.position.tail, after.position.tail, "data was admitted");
     assert!(after.confirmed, "the quorum is gone");
     assert_eq!(after.writer.epoch, epoch, "the lease was lost");
@@ -117,8 +111,7 @@ async fn h04_with_a_full_majority_writes_wait_and_the_lease_is_renewed() {
     std::fs::remove_file(&switch).unwrap();
     tokens.wait_for_progress(200, SOON).await;
     filler.abort();
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -171,7 +164,7 @@ async fn wait_for_new_log_message(
 #[tokio::test]
 async fn h04_h07_a_disk_rots_one_fills_up_and_a_node_is_killed_in_turn_under_load() {
     let (mut cluster, switch, _keep) = with_bad_disks_and_args("full_disk", &["--scrub-every=1"]).await;
-    let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     let word = b"[stands nowhere else]".repeat(100);
     exec(&mut proxy, ("SET", "word", &word)).await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "turn");

@@ -2,8 +2,7 @@
 
 use crate::proxy::caches::caching_client;
 use redoubt_tests::{
-    DevCluster, Options, PausePoint, RawClient, config_set, connect, eventually, info_field,
-    take_over_and_write,
+    DevCluster, Options, PausePoint, RawClient, config_set, eventually, info_field, take_over_and_write,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -12,7 +11,7 @@ const SOON: Duration = Duration::from_secs(10);
 
 /// Returns a caching client, a subscriber, a blocked client and an ordinary client.
 async fn clients(cluster: &DevCluster) -> [RawClient; 4] {
-    let (port, mut master) = (cluster.port("proxy-1"), connect(cluster.port("master-1")).await);
+    let (port, mut master) = (cluster.port("proxy-1"), cluster.connect("master-1").await);
     // Turn off the master's pings, because appending a PING to the journal would renew the lease.
     config_set(&mut master, "repl-ping-replica-period", "3600").await;
     let (mut subscriber, mut blocked, mut ordinary) = tokio::join!(
@@ -20,10 +19,7 @@ async fn clients(cluster: &DevCluster) -> [RawClient; 4] {
         RawClient::connect(port),
         RawClient::connect(port)
     );
-    subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
-    subscriber
-        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
-        .await;
+    subscriber.subscribe("c", SOON).await;
     ordinary.exchange(&[b"SELECT", b"1"], "+OK\r\n", SOON).await;
     blocked.send(&[b"BLPOP", b"list", b"0"]).await;
     eventually("a blocked client", SOON, || async {
@@ -38,10 +34,8 @@ async fn clients(cluster: &DevCluster) -> [RawClient; 4] {
 async fn h30_a_cell_without_nodes_closes_caching_subscribed_and_blocked_clients() {
     let cluster = DevCluster::start(Options::default().replicas(0)).await;
     let [mut cache, mut subscriber, mut blocked, mut ordinary] = clients(&cluster).await;
-    let nodes = cluster.components_of_kind("journal");
-    for node in &nodes {
-        cluster.signal(&node.name, Signal::STOP);
-    }
+
+    cluster.signal_nodes(Signal::STOP);
     cache.assert_closed_without_data(SOON, "a caching client").await;
     subscriber.assert_closed_without_data(SOON, "a subscriber").await;
     blocked.assert_closed_without_data(SOON, "a blocked client").await;
@@ -50,9 +44,7 @@ async fn h30_a_cell_without_nodes_closes_caching_subscribed_and_blocked_clients(
     late.send(&[b"CLIENT", b"TRACKING", b"ON"]).await;
     late.assert_silent(Duration::from_secs(1), "it has cached nothing, so it waits")
         .await;
-    for node in &nodes {
-        cluster.signal(&node.name, Signal::CONT);
-    }
+    cluster.signal_nodes(Signal::CONT);
     late.expect("+OK\r\n", SOON).await;
     ordinary.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
 }

@@ -3,8 +3,8 @@
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_tests::{
-    DevCluster, Options, PausePoint, RawClient, assert_catches, config_set, connect, eventually,
-    take_over_and_write, try_connect, try_query, wait_equal, wait_for_log_with_all,
+    DevCluster, Options, PausePoint, RawClient, assert_catches, config_set, eventually, take_over_and_write,
+    try_connect, try_query, wait_for_log_with_all,
 };
 use redoubt_types::JournalName;
 use rustix::process::Signal;
@@ -31,7 +31,7 @@ async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
     let port = cluster.port("proxy-1");
     // Keep the server's offset constant while the proxy is suspended. The read then depends on nothing uncommitted, and only the lease
     // keeps it back.
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     config_set(&mut master, "repl-ping-replica-period", "3600").await;
     let mut reader = RawClient::connect(port).await;
     reader.send(&[b"SET", b"k", b"old"]).await;
@@ -43,10 +43,8 @@ async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
     take_over_and_write(&cluster.journal(), b"k", b"new").await;
     // Suspend the nodes, so that the proxy can't learn that a higher epoch has fenced it. It must hold the read, because it can't be sure
     // that it is still the writer.
-    let journals = cluster.components_of_kind("journal");
-    for node in &journals {
-        cluster.signal(&node.name, Signal::STOP);
-    }
+
+    cluster.signal_nodes(Signal::STOP);
     if let Some(clock) = &clock {
         clock.set_clock_behind(proxy, stopped.elapsed());
     }
@@ -54,9 +52,7 @@ async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
     reader
         .assert_silent(Duration::from_secs(3), "a read that may be of the past")
         .await;
-    for node in &journals {
-        cluster.signal(&node.name, Signal::CONT);
-    }
+    cluster.signal_nodes(Signal::CONT);
     reader
         .assert_closed_without_data(Duration::from_secs(20), "a read under an epoch that was fenced")
         .await;
@@ -75,8 +71,7 @@ async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
         redis::RedisResult::Ok(())
     })
     .await;
-    let mut replica = connect(cluster.port("replica-1")).await;
-    wait_equal(&mut connect(cluster.port("master-1")).await, &mut replica).await;
+    cluster.wait_for_replica().await;
     cluster.down().await;
 }
 
@@ -117,11 +112,7 @@ async fn h14_a_leader_that_was_deposed_confirms_no_writer() {
     refused.expect_err("another one writes");
 
     // The old leader does not know about its successor, and no other node can inform it.
-    let others = cluster
-        .components_of_kind("journal")
-        .into_iter()
-        .filter(|n| n.name != leader);
-    let others: Vec<_> = others.map(|node| node.name).collect();
+    let others = cluster.other_nodes(&leader);
     for node in &others {
         cluster.signal(node, Signal::STOP);
     }

@@ -2,7 +2,7 @@
 
 use redoubt_tests::{
     DevCluster, Options, assert_catches, connect, ensure, eventually, exec, info_field, try_connect,
-    try_query, wait_equal,
+    try_query,
 };
 use redoubt_types::{Lineage, Offset};
 use std::time::Duration;
@@ -11,16 +11,12 @@ const SOON: Duration = Duration::from_secs(10);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn lineage(cluster: &DevCluster) -> (Lineage, Offset) {
-    let described = cluster
-        .journal()
-        .describe(SOON)
-        .await
-        .expect("the journal answers");
+    let described = cluster.describe(SOON).await;
     (described.lineage, described.position.tail)
 }
 
 async fn write_key(cluster: &DevCluster, key: &str) {
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     exec(&mut proxy, ("SET", key, "v")).await;
 }
 
@@ -75,11 +71,7 @@ fn count_syncs(cluster: &DevCluster, name: &str) -> (usize, usize) {
 #[tokio::test]
 async fn h15_a_replica_follows_two_promotions_without_another_full_sync() {
     // Turn off the master's pings, which would move the tail. An epoch without writes then has no bytes.
-    let quiet = ["--repl-ping-replica-period", "3600"];
-    let options = Options {
-        args: quiet.map(|arg| ("master", arg.to_owned())).to_vec(),
-        ..Options::default()
-    };
+    let options = Options::default().flags("master", "--repl-ping-replica-period 3600");
     let mut cluster = DevCluster::start(options).await;
     write_and_wait_for_replica(&cluster, "first").await;
     let before = lineage(&cluster).await.0.len();
@@ -112,8 +104,7 @@ async fn h15_a_replica_follows_two_promotions_without_another_full_sync() {
         "{continued} times it continued:\n{}",
         cluster.log("replay-1")
     );
-    let mut replica = connect(cluster.port("replica-1")).await;
-    wait_equal(&mut connect(cluster.port("master-1")).await, &mut replica).await;
+    cluster.wait_for_replica().await;
     cluster.down().await;
 }
 

@@ -3,8 +3,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, PausePoint, assert_catches, connect, ensure, eventually, exec, info_field, query,
-    try_connect, try_exec, wait_equal, wait_for_key, wait_for_log,
+    DevCluster, Options, PausePoint, assert_catches, ensure, eventually, exec, info_field, master_offset,
+    query, try_connect, try_exec, wait_equal, wait_for_key, wait_for_log,
 };
 use std::time::{Duration, Instant};
 
@@ -14,20 +14,12 @@ const MAX_LAG: u64 = 3;
 
 /// Starts a cluster whose master accepts writes only while a replica acknowledges, and sends no pings.
 async fn start(max_lag: u64, bugs: &'static str) -> DevCluster {
-    let settings = [
-        ("--min-replicas-to-write", "1".to_owned()),
-        ("--min-replicas-max-lag", max_lag.to_string()),
-        ("--repl-ping-replica-period", "3600".to_owned()),
-    ];
-    let args = settings
-        .into_iter()
-        .flat_map(|(name, value)| [("master", name.to_owned()), ("master", value)])
-        .chain([("proxy", "--release-deadline-ms=60000".to_owned())]);
-    let options = Options {
-        bugs,
-        args: args.collect(),
-        ..Options::default()
-    };
+    let settings =
+        format!("--min-replicas-to-write 1 --min-replicas-max-lag {max_lag} --repl-ping-replica-period 3600");
+    let options = Options::default()
+        .bugs(bugs)
+        .flags("master", &settings)
+        .arg("proxy", "--release-deadline-ms=60000");
     DevCluster::start(options).await
 }
 
@@ -49,16 +41,11 @@ async fn last_ack(master: &mut MultiplexedConnection) -> (u64, u64) {
     (field("offset"), field("lag"))
 }
 
-async fn master_offset(master: &mut MultiplexedConnection) -> u64 {
-    let offset = info_field(master, "replication", "master_repl_offset").await;
-    offset.parse().expect("an offset")
-}
-
 #[tokio::test]
 async fn h12_a_master_that_requires_replicas_accepts_writes_while_capture_is_up() {
     let mut cluster = start(MAX_LAG, "").await;
     let mut client = cluster.client_with_key(SOON).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     for n in 0..2 {
         // Stay idle for longer than the master's maximum lag. There is nothing to commit meanwhile.
         tokio::time::sleep(Duration::from_secs(MAX_LAG + 1)).await;
@@ -71,7 +58,7 @@ async fn h12_a_master_that_requires_replicas_accepts_writes_while_capture_is_up(
         info_field(&mut master, "replication", "connected_slaves").await,
         "1"
     );
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut replica = cluster.connect("replica-1").await;
     wait_equal(&mut master, &mut replica).await;
     cluster.down().await;
 }
@@ -88,7 +75,7 @@ fn catches_a_capture_that_is_silent_when_idle() {
 async fn h12_capture_never_acknowledges_more_than_is_committed() {
     let mut cluster = start(10, "").await;
     let mut client = cluster.client_with_key(SOON).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let described = cluster.journal().describe(SOON).await.expect("a quorum");
     let committed = described.position.tail.get();
     assert_eq!(committed, master_offset(&mut master).await, "an idle master");
@@ -141,7 +128,7 @@ async fn h12_capture_stops_acknowledging_while_bytes_stay_uncommitted_too_long()
         cluster.client_with_key(SOON).await,
         cluster.client_with_key(SOON).await,
     );
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     cluster.set_quorum_stopped(true);
     first.send(&[b"SET", b"first", b"1"]).await;
     wait_for_key(&master, "first", SOON).await;
@@ -203,7 +190,7 @@ async fn h12_nothing_is_forwarded_while_capture_is_down() {
         cluster.client_with_key(SOON).await,
         cluster.client_with_key(SOON).await,
     );
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     attach.hold();
     exec(&mut master, ("CLIENT", "KILL", "TYPE", "replica")).await;
     wait_for_log("the capture link is cut", SOON, || cluster.log("proxy-1")).await;
@@ -225,7 +212,7 @@ async fn h12_nothing_is_forwarded_while_capture_is_down() {
     attach.release();
     writer.expect("+OK\r\n", SOON).await;
     reader.expect("$1\r\nv\r\n", SOON).await;
-    wait_equal(&mut master, &mut connect(cluster.port("replica-1")).await).await;
+    wait_equal(&mut master, &mut cluster.connect("replica-1").await).await;
     cluster.down().await;
 }
 

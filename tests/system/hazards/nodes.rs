@@ -1,14 +1,12 @@
 //! Tests H6 with real processes: a node that lost its disk is a new node, and a cluster is bootstrapped only once.
 
 use bytes::BytesMut;
-use redoubt_client::{AppendStart, Client};
-use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    Component, DevCluster, Options, Program, Server, TokenWriters, assert_catches, client_config, connect,
-    eventually, read_journal_bytes, redoubt, succeeded, wait_equal,
+    Component, DevCluster, Options, Program, Server, TokenWriters, append_start, assert_catches, eventually,
+    free_address, journal_client, read_journal_bytes, redoubt, succeeded, wait_equal,
 };
 use redoubt_types::{HolderId, WallTime};
 use std::time::{Duration, Instant};
@@ -132,7 +130,7 @@ async fn a_wiped_node_returns_while_a_peer_dies(
     assert_eq!(code, 0, "redoubt rebuild: {out}{err}");
     let mut fresh = fresh.connect().await;
     outcome.assert_kept_by(&mut fresh).await;
-    wait_equal(&mut connect(cluster.port("master-1")).await, &mut fresh).await;
+    wait_equal(&mut cluster.connect("master-1").await, &mut fresh).await;
     cluster.down().await;
 }
 
@@ -205,7 +203,7 @@ fn node(dir: &std::path::Path, name: &str, address: &str) -> Program {
 #[tokio::test]
 async fn h06_an_interrupted_bootstrap_is_completed_with_the_same_identity() {
     let dir = tempfile::tempdir().unwrap();
-    let addresses: Vec<_> = (0..3).map(|_| redoubt_tests::free_address()).collect();
+    let addresses: Vec<_> = (0..3).map(|_| free_address()).collect();
     let names = ["n1", "n2", "n3"];
     let mut nodes: Vec<_> = names
         .iter()
@@ -259,9 +257,7 @@ async fn h06_an_interrupted_bootstrap_is_completed_with_the_same_identity() {
 
 /// Asserts that the nodes form one journal that begins under `replid`. It appends one write, and checks that each node serves it.
 async fn assert_one_journal(addresses: &[String], replid: &str) {
-    let client_of =
-        |endpoints: &[String]| Client::new(Env::real(), client_config(endpoints.to_vec(), "default"));
-    let journal = client_of(addresses);
+    let journal = journal_client(addresses, "default");
     let holder = HolderId::new(7).unwrap();
     let grant = journal
         .acquire(holder, "test", Duration::from_secs(10), Duration::from_secs(30))
@@ -272,19 +268,12 @@ async fn assert_one_journal(addresses: &[String], replid: &str) {
     let mut bytes = BytesMut::new();
     encode_command(&[b"SET", b"k", b"v"], &mut bytes);
     let bytes = bytes.freeze();
-    let mut appender = journal.appender(AppendStart {
-        epoch: grant.epoch,
-        replid: grant.lineage.last().replid,
-        start: grant.position.tail,
-        chain: grant.position.tail_chain,
-    });
+    let mut appender = journal.appender(append_start(&grant));
     appender.push(bytes.clone(), WallTime::from_ms(1));
     appender.next().await.expect("an append");
     for address in addresses {
-        assert!(
-            read_journal_bytes(&client_of(std::slice::from_ref(address))).await == bytes,
-            "{address}"
-        );
+        let node = journal_client(std::slice::from_ref(address), "default");
+        assert!(read_journal_bytes(&node).await == bytes, "{address}");
     }
 }
 

@@ -2,7 +2,7 @@
 //! of any replica.
 
 use redoubt_tests::{
-    DevCluster, Options, TokenWriters, assert_catches, connect, eventually, info_field, wait_equal,
+    DevCluster, Options, TokenWriters, assert_catches, eventually, exec, info_field, wait_equal,
     wait_for_link,
 };
 use rustix::process::Signal;
@@ -20,15 +20,13 @@ async fn start() -> DevCluster {
 /// Cuts every replica's link to its replay. Each replica then asks again for its next byte.
 async fn cut_links(cluster: &DevCluster) {
     for replica in cluster.components_of_kind("replica") {
-        let mut conn = connect(cluster.port(&replica.name)).await;
-        let mut kill = redis::cmd("CLIENT");
-        kill.arg(&["KILL", "TYPE", "master"]);
-        kill.exec_async(&mut conn).await.expect("CLIENT KILL");
+        let mut conn = cluster.connect(&replica.name).await;
+        exec(&mut conn, ("CLIENT", "KILL", "TYPE", "master")).await;
     }
 }
 
 async fn offset_of(cluster: &DevCluster, replica: &str) -> u64 {
-    let mut conn = connect(cluster.port(replica)).await;
+    let mut conn = cluster.connect(replica).await;
     let offset = info_field(&mut conn, "replication", "slave_repl_offset").await;
     offset.parse().expect("an offset")
 }
@@ -45,9 +43,9 @@ async fn wait_for_all_links(cluster: &DevCluster) {
 /// write.
 async fn assert_nothing_lost(cluster: &DevCluster, tokens: TokenWriters) {
     let outcome = tokens.stop().await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     for replica in cluster.components_of_kind("replica") {
-        wait_equal(&mut master, &mut connect(cluster.port(&replica.name)).await).await;
+        wait_equal(&mut master, &mut cluster.connect(&replica.name).await).await;
     }
     let fresh = cluster.rebuild_new_server().await;
     outcome.assert_kept_by(&mut fresh.connect().await).await;
@@ -101,7 +99,7 @@ async fn h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced
         "answered by what one node knows"
     );
     for replica in cluster.components_of_kind("replica") {
-        let mut conn = connect(cluster.port(&replica.name)).await;
+        let mut conn = cluster.connect(&replica.name).await;
         assert_eq!(
             info_field(&mut conn, "replication", "master_link_status").await,
             "down"

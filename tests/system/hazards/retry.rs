@@ -2,7 +2,7 @@
 
 use redoubt_tests::{
     DevCluster, Options, PausePoint, RawClient, assert_catches, connect, contains, ensure, eventually,
-    info_field, read_journal_bytes, tail_of, take_over_and_write, try_connect, try_exec, wait_equal,
+    info_field, query, read_journal_bytes, tail_of, take_over_and_write, try_connect, try_exec, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -31,10 +31,7 @@ async fn client_of(cluster: &DevCluster) -> RawClient {
 }
 
 async fn list_of(port: u16) -> Vec<String> {
-    let mut server = connect(port).await;
-    let mut query = redis::cmd("LRANGE");
-    query.arg(&["list", "0", "-1"]);
-    query.query_async(&mut server).await.expect("LRANGE")
+    query(&mut connect(port).await, ("LRANGE", "list", 0, -1)).await
 }
 
 /// Waits until the server at `port` has `pushed` at the end of the list.
@@ -83,7 +80,7 @@ async fn h02_an_append_with_lost_responses_is_stored_and_acknowledged_once() {
         .assert_silent(Duration::from_secs(2), "a write whose append was not answered")
         .await;
     let tail = tail_of(&cluster.journal(), SOON).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let written = info_field(&mut master, "replication", "master_repl_offset").await;
     assert!(
         tail.get() <= written.parse().expect("an offset"),
@@ -144,9 +141,7 @@ async fn h02_other_bytes_at_the_same_offset_do_not_acknowledge_a_write() {
     renewal.hold();
     tokio::time::sleep(Duration::from_millis(500)).await;
     let nodes = cluster.components_of_kind("journal");
-    for node in &nodes {
-        cluster.signal(&node.name, Signal::STOP);
-    }
+    cluster.signal_nodes(Signal::STOP);
     client.send(&[b"RPUSH", b"list", b"lost"]).await;
     until_pushed(cluster.port("master-1"), "lost").await;
     // The barrier completes while the lease is valid, so only the missing commit keeps the reply back.

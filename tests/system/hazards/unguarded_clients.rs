@@ -41,10 +41,7 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_promotion_closes_direct_c
     let server = cluster.port(&standby.replace("proxy", "master"));
     let (mut reader, mut subscriber) = (RawClient::connect(server).await, RawClient::connect(server).await);
     reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
-    subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
-    subscriber
-        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
-        .await;
+    subscriber.subscribe("c", SOON).await;
     journal.hand_over(Some(standby), SOON).await.unwrap();
     reader
         .assert_closed_without_data(SOON, "a client of the promoted server")

@@ -7,8 +7,8 @@
 use crate::support::second_proxy::Standby;
 use redoubt_client::Session;
 use redoubt_tests::{
-    DevCluster, Options, Server, assert_catches, bloom_module, connect, eventually, info_field, query,
-    redoubt, run_commands, stock_server, try_connect, try_exec, try_query, wait_equal,
+    DevCluster, Options, Server, assert_catches, bloom_module, eventually, info_field, query, redoubt,
+    run_commands, stock_server, try_connect, try_exec, try_query, wait_equal,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -32,7 +32,7 @@ async fn cluster_of(args: &[&str]) -> DevCluster {
 async fn journal_without_a_writer() -> DevCluster {
     let cluster = cluster_of(&["--databases", "32"]).await;
     run_commands(
-        &mut connect(cluster.port("proxy-1")).await,
+        &mut cluster.connect("proxy-1").await,
         "SELECT 30|SET k v|SELECT 0|SET k v",
     )
     .await;
@@ -149,7 +149,7 @@ async fn h17_a_server_without_the_journals_module_is_not_promoted() {
     let module_args = ["--loadmodule", &*module];
     let mut cluster = cluster_of(&module_args).await;
     let add = "BF.RESERVE f 0.01 1000|BF.MADD f a b c|BF.ADD g a|SET k v";
-    run_commands(&mut connect(cluster.port("proxy-1")).await, add).await;
+    run_commands(&mut cluster.connect("proxy-1").await, add).await;
     let recorded = session(&cluster).await.server;
     assert!(recorded.ends_with(", module bf 20802"), "{recorded}");
     // The module's commands give the same result on a replica, after a restart of the master, and in a server rebuilt from the journal
@@ -160,8 +160,8 @@ async fn h17_a_server_without_the_journals_module_is_not_promoted() {
         try_exec(&mut conn, ("BF.ADD", "f", "d")).await
     })
     .await;
-    let mut master = connect(cluster.port("master-1")).await;
-    wait_equal(&mut master, &mut connect(cluster.port("replica-1")).await).await;
+    let mut master = cluster.connect("master-1").await;
+    wait_equal(&mut master, &mut cluster.connect("replica-1").await).await;
     let rebuilt = Server::start(&module_args).await;
     cluster.rebuild_into(&rebuilt).await;
     wait_equal(&mut master, &mut rebuilt.connect().await).await;

@@ -2,7 +2,8 @@
 //! Each input gets a clear error. The cluster under load loses no write, restarts no process and keeps its memory bounded.
 
 use crate::support::raw_journal::{
-    OTHER_CLUSTER, OTHER_ID, RawJournal, SOON, append, assert_refused, entry, refusal_of, set_payload,
+    OTHER_CLUSTER, OTHER_ID, RawJournal, SOON, append, assert_refused, changed, entry, refusal_of,
+    set_payload,
 };
 use redoubt_client::TailError;
 use redoubt_proto::v1;
@@ -28,8 +29,8 @@ async fn tail(journal: &mut JournalClient<Channel>, request: v1::TailRequest) ->
 
 #[tokio::test]
 async fn every_node_refuses_a_tail_from_an_invalid_position() {
-    let mut raw_journal = RawJournal::start().await;
-    let description = raw_journal.describe().await;
+    let mut raw = RawJournal::start().await;
+    let description = raw.describe().await;
     let good = v1::TailRequest {
         start: None,
         cluster_id: description.cluster.to_string(),
@@ -43,41 +44,21 @@ async fn every_node_refuses_a_tail_from_an_invalid_position() {
         (
             "beyond the end, once",
             Reason::BeyondEnd,
-            v1::TailRequest {
-                start: None,
-                follow: false,
-                ..good.clone()
-            },
+            changed(&good, |r| r.follow = false),
         ),
-        (
-            "-1",
-            Reason::BeyondEnd,
-            v1::TailRequest {
-                start: None,
-                from: u64::MAX,
-                ..good.clone()
-            },
-        ),
+        ("-1", Reason::BeyondEnd, changed(&good, |r| r.from = u64::MAX)),
         (
             "another cluster",
             Reason::WrongCluster,
-            v1::TailRequest {
-                start: None,
-                cluster_id: OTHER_CLUSTER.into(),
-                ..good.clone()
-            },
+            changed(&good, |r| r.cluster_id = OTHER_CLUSTER.into()),
         ),
         (
             "another journal",
             Reason::UnknownJournal,
-            v1::TailRequest {
-                start: None,
-                journal: "x".repeat(1 << 20),
-                ..good
-            },
+            changed(&good, |r| r.journal = "x".repeat(1 << 20)),
         ),
     ] {
-        for node in [&mut raw_journal.leader, &mut raw_journal.follower] {
+        for node in [&mut raw.leader, &mut raw.follower] {
             match tail(node, request.clone()).await {
                 Some(Event::Refused(refused)) => assert_refused(case, Some(&refused), reason),
                 other => panic!("a tail from {case}: {other:?}"),
@@ -86,16 +67,14 @@ async fn every_node_refuses_a_tail_from_an_invalid_position() {
     }
     // The client library and the command line report the same error.
     let beyond = description.position.tail.advance(1 << 40);
-    let mut tailer = raw_journal.loaded.cluster.journal().tail(beyond, true);
+    let mut tailer = raw.loaded.cluster.journal().tail(beyond, true);
     match tailer.next().await {
         Err(TailError::BeyondEnd { tail }) => assert!(tail >= description.position.tail && tail < beyond),
         other => panic!("{other:?}"),
     }
-    let endpoints = raw_journal.loaded.cluster.endpoints().join(",");
-    let run_tail = |from: String| {
-        let endpoints = endpoints.clone();
-        async move { redoubt(&["tail", "--endpoints", &endpoints, &format!("--from={from}")]).await }
-    };
+    let endpoints = raw.loaded.cluster.endpoints().join(",");
+    let run_tail =
+        async |from: String| redoubt(&["tail", "--endpoints", &endpoints, &format!("--from={from}")]).await;
     let (code, out, err) = run_tail(beyond.to_string()).await;
     assert_eq!((code, out.as_str()), (1, ""), "{err}");
     assert!(err.contains("beyond the journal's confirmed tail"), "{err}");
@@ -104,16 +83,16 @@ async fn every_node_refuses_a_tail_from_an_invalid_position() {
         assert_eq!(code, 2, "{err}");
         assert!(err.contains("is no offset"), "{err}");
     }
-    let mut from_zero = raw_journal.loaded.cluster.journal().tail(Offset::ZERO, false);
+    let mut from_zero = raw.loaded.cluster.journal().tail(Offset::ZERO, false);
     assert!(from_zero.next().await.is_ok(), "the beginning can be had");
-    raw_journal.assert_unaffected().await;
+    raw.assert_unaffected().await;
 }
 
 #[tokio::test]
 async fn nodes_refuse_peer_requests_for_another_cluster() {
-    let raw_journal = RawJournal::start().await;
-    let description = raw_journal.describe().await;
-    for node in raw_journal.loaded.cluster.components_of_kind("journal") {
+    let raw = RawJournal::start().await;
+    let description = raw.describe().await;
+    for node in raw.loaded.cluster.components_of_kind("journal") {
         let mut cluster = ClusterClient::connect(format!("http://{}", node.address))
             .await
             .unwrap();
@@ -203,12 +182,12 @@ async fn nodes_refuse_peer_requests_for_another_cluster() {
             assert!(!response.message.is_empty());
         }
     }
-    raw_journal.assert_unaffected().await;
+    raw.assert_unaffected().await;
 }
 
 #[tokio::test]
 async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
-    let mut raw_journal = RawJournal::start().await;
+    let mut raw = RawJournal::start().await;
     let large = "x".repeat(GRPC_MESSAGE_BYTES_MAX + 1);
     for _ in 0..4 {
         let request = v1::DescribeRequest {
@@ -216,31 +195,22 @@ async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
             journal: "default".into(),
             confirm: false,
         };
-        let status = raw_journal
-            .leader
-            .describe(request)
-            .await
-            .expect_err("it is too large");
+        let status = raw.leader.describe(request).await.expect_err("it is too large");
         assert_eq!(status.code(), Code::OutOfRange, "{status}");
         assert!(status.message().contains("too large"), "{status}");
 
-        let mut request = raw_journal.valid_append().await;
+        let mut request = raw.valid_append().await;
         set_payload(&mut request, large.clone().into_bytes());
         let requests = futures_util::stream::iter([request]);
-        let mut responses = raw_journal
-            .leader
-            .append(requests)
-            .await
-            .expect("a stream")
-            .into_inner();
+        let mut responses = raw.leader.append(requests).await.expect("a stream").into_inner();
         let status = responses.message().await.expect_err("it is too large");
         assert_eq!(status.code(), Code::OutOfRange, "{status}");
     }
     // Send corrupt entries of the largest accepted size. Together they are larger than any flow-control window.
-    let mut wrong = raw_journal.valid_append().await;
+    let mut wrong = raw.valid_append().await;
     set_payload(&mut wrong, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED]);
     entry(&mut wrong).payload_crc ^= 1;
-    for response in append(&mut raw_journal.leader, vec![wrong; 128]).await {
+    for response in append(&mut raw.leader, vec![wrong; 128]).await {
         assert_eq!(
             refusal_of(&response).map(v1::Refusal::reason),
             Some(Reason::Checksum)
@@ -248,20 +218,14 @@ async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
     }
 
     // Send a message with the wrong field types, and call methods that don't exist.
-    let mut raw = tonic::client::Grpc::new(
-        tonic::transport::Endpoint::from_shared(format!(
-            "http://{}",
-            raw_journal.loaded.cluster.endpoints()[0]
-        ))
-        .unwrap()
-        .connect_lazy(),
-    );
+    let url = format!("http://{}", raw.loaded.cluster.endpoints()[0]);
+    let mut grpc = tonic::client::Grpc::new(Channel::from_shared(url).unwrap().connect_lazy());
     for (path, code) in [
         ("/redoubt.v1.Journal/Describe", Code::Internal),
         ("/redoubt.v1.Journal/Obey", Code::Unimplemented),
         ("/other.v9.Journal/Describe", Code::Unimplemented),
     ] {
-        raw.ready().await.expect("a connection");
+        grpc.ready().await.expect("a connection");
         let report = v1::ReplicaReport {
             address: "a".into(),
             acked: 7,
@@ -270,16 +234,16 @@ async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
         };
         let codec = tonic_prost::ProstCodec::<v1::ReplicaReport, v1::DescribeResponse>::default();
         let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-        let result = raw.unary(tonic::Request::new(report), path.clone(), codec).await;
+        let result = grpc.unary(tonic::Request::new(report), path.clone(), codec).await;
         let status = result.expect_err("it can't be read");
         assert_eq!(status.code(), code, "{path}: {status}");
     }
-    raw_journal.assert_unaffected().await;
+    raw.assert_unaffected().await;
 }
 
 #[tokio::test]
 async fn invalid_http_2_closes_the_connection() {
-    let raw_journal = RawJournal::start().await;
+    let raw = RawJournal::start().await;
     let preface: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let with_preface = |frame: &[u8]| [preface, frame].concat();
     let mut wrong: Vec<Vec<u8>> = vec![
@@ -305,7 +269,7 @@ async fn invalid_http_2_closes_the_connection() {
         wrong.push(with_preface(&noise));
     }
     for node in ["journal-1", "journal-2", "journal-3"] {
-        let port = raw_journal.loaded.cluster.port(node);
+        let port = raw.loaded.cluster.port(node);
         for bytes in &wrong {
             let mut client = RawClient::connect(port).await;
             client.send_bytes(bytes).await;
@@ -317,14 +281,14 @@ async fn invalid_http_2_closes_the_connection() {
     // Open connections that send nothing, or half of a preface.
     let mut silent = Vec::new();
     for i in 0..200 {
-        let mut client = RawClient::connect(raw_journal.loaded.cluster.port("journal-1")).await;
+        let mut client = RawClient::connect(raw.loaded.cluster.port("journal-1")).await;
         if i % 2 == 0 {
             client.send_bytes(&preface[..10]).await;
         }
         silent.push(client);
     }
-    let journal = raw_journal.loaded.cluster.journal();
+    let journal = raw.loaded.cluster.journal();
     eventually("an answer", SOON, || journal.describe(SOON)).await;
     drop(silent);
-    raw_journal.assert_unaffected().await;
+    raw.assert_unaffected().await;
 }

@@ -2,11 +2,14 @@
 //! affected.
 
 use crate::support::raw_journal::{
-    OTHER_CLUSTER, OTHER_ID, RawJournal, SET, append, assert_refused, entry, refusal_of,
+    OTHER_CLUSTER, OTHER_ID, RawJournal, SET, append, assert_refused, changed, entry, refusal_of,
     send_modified_append, set_payload,
 };
 use redoubt_proto::v1;
 use redoubt_proto::v1::Reason;
+use redoubt_proto::v1::Reason::{
+    Checksum, Fenced, Framing, Invalid, LeaseHeld, Lineage, Mismatch, NotLeader, UnknownJournal, WrongCluster,
+};
 use redoubt_tests::assert_catches;
 use redoubt_types::Chain;
 use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_ACCEPTED;
@@ -23,45 +26,35 @@ fn wrong_appends() -> Vec<(&'static str, Reason, Corruption)> {
         (case, reason, Box::new(corrupt))
     }
     vec![
-        wrong("another cluster", Reason::WrongCluster, |r| {
+        wrong("another cluster", WrongCluster, |r| {
             r.cluster_id = OTHER_CLUSTER.into()
         }),
-        wrong("no cluster's name", Reason::WrongCluster, |r| {
+        wrong("no cluster's name", WrongCluster, |r| {
             r.cluster_id = "\u{1}garbage".into()
         }),
-        wrong("another journal", Reason::UnknownJournal, |r| {
-            r.journal = "other".into()
-        }),
-        wrong("no entry", Reason::Invalid, |r| r.entry = None),
-        wrong("no epoch", Reason::Invalid, |r| entry(r).epoch = 0),
-        wrong("an old epoch", Reason::Fenced, |r| entry(r).epoch = 1),
-        wrong("an epoch to come", Reason::Invalid, |r| entry(r).epoch += 1),
-        wrong("the last epoch of all", Reason::Invalid, |r| {
-            entry(r).epoch = u64::MAX
-        }),
-        wrong("a wrong CRC", Reason::Checksum, |r| entry(r).payload_crc ^= 1),
-        wrong("a changed payload", Reason::Checksum, |r| {
+        wrong("another journal", UnknownJournal, |r| r.journal = "other".into()),
+        wrong("no entry", Invalid, |r| r.entry = None),
+        wrong("no epoch", Invalid, |r| entry(r).epoch = 0),
+        wrong("an old epoch", Fenced, |r| entry(r).epoch = 1),
+        wrong("an epoch to come", Invalid, |r| entry(r).epoch += 1),
+        wrong("the last epoch of all", Invalid, |r| entry(r).epoch = u64::MAX),
+        wrong("a wrong CRC", Checksum, |r| entry(r).payload_crc ^= 1),
+        wrong("a changed payload", Checksum, |r| {
             entry(r).payload = SET.to_ascii_uppercase().into();
         }),
-        wrong("another replid", Reason::Lineage, |r| {
-            entry(r).replid = OTHER_ID.into()
-        }),
-        wrong("no replid", Reason::Invalid, |r| entry(r).replid = "xyz".into()),
-        wrong("an offset beyond the end", Reason::Mismatch, |r| {
+        wrong("another replid", Lineage, |r| entry(r).replid = OTHER_ID.into()),
+        wrong("no replid", Invalid, |r| entry(r).replid = "xyz".into()),
+        wrong("an offset beyond the end", Mismatch, |r| {
             entry(r).start += 1 << 40
         }),
-        wrong("an offset before the end", Reason::Mismatch, |r| {
-            entry(r).start -= 1
-        }),
-        wrong("the offset 0", Reason::Mismatch, |r| entry(r).start = 0),
-        wrong("another chain", Reason::Mismatch, |r| entry(r).chain ^= 1),
-        wrong("the empty chain", Reason::Mismatch, |r| {
+        wrong("an offset before the end", Mismatch, |r| entry(r).start -= 1),
+        wrong("the offset 0", Mismatch, |r| entry(r).start = 0),
+        wrong("another chain", Mismatch, |r| entry(r).chain ^= 1),
+        wrong("the empty chain", Mismatch, |r| {
             entry(r).chain = Chain::EMPTY.get()
         }),
-        wrong("an end beyond 2^64", Reason::Invalid, |r| {
-            entry(r).start = u64::MAX
-        }),
-        wrong("a payload that is too large", Reason::Invalid, |r| {
+        wrong("an end beyond 2^64", Invalid, |r| entry(r).start = u64::MAX),
+        wrong("a payload that is too large", Invalid, |r| {
             set_payload(r, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED + 1]);
         }),
     ]
@@ -69,11 +62,11 @@ fn wrong_appends() -> Vec<(&'static str, Reason, Corruption)> {
 
 #[tokio::test]
 async fn an_append_with_an_invalid_field_gets_the_matching_refusal() {
-    let mut raw_journal = RawJournal::start().await;
+    let mut raw = RawJournal::start().await;
     for (case, reason, corrupt) in wrong_appends() {
-        let response = send_modified_append(&mut raw_journal, corrupt).await;
+        let response = send_modified_append(&mut raw, corrupt).await;
         assert_refused(case, refusal_of(&response), reason);
-        if reason == Reason::Mismatch {
+        if reason == Mismatch {
             let at = refusal_of(&response)
                 .and_then(|r| r.position)
                 .expect("a mismatch names the position");
@@ -95,39 +88,28 @@ async fn an_append_with_an_invalid_field_gets_the_matching_refusal() {
     ];
     for (case, payload) in bad_payloads {
         let response = loop {
-            let response = send_modified_append(&mut raw_journal, |r| set_payload(r, payload.to_vec())).await;
-            if refusal_of(&response).is_none_or(|r| r.reason() != Reason::Mismatch) {
+            let response = send_modified_append(&mut raw, |r| set_payload(r, payload.to_vec())).await;
+            if refusal_of(&response).is_none_or(|r| r.reason() != Mismatch) {
                 break response;
             }
         };
-        assert_refused(case, refusal_of(&response), Reason::Framing);
+        assert_refused(case, refusal_of(&response), Framing);
     }
     // A follower refuses an append.
-    let request = raw_journal.valid_append().await;
-    let responses = append(&mut raw_journal.follower, vec![request]).await;
-    assert_refused(
-        "an append to a follower",
-        refusal_of(&responses[0]),
-        Reason::NotLeader,
-    );
+    let request = raw.valid_append().await;
+    let responses = append(&mut raw.follower, vec![request]).await;
+    assert_refused("an append to a follower", refusal_of(&responses[0]), NotLeader);
     // An invalid append does not end the stream for later appends.
-    let (mut wrong, mut old) = (raw_journal.valid_append().await, raw_journal.valid_append().await);
+    let (mut wrong, mut old) = (raw.valid_append().await, raw.valid_append().await);
     entry(&mut wrong).payload_crc ^= 1;
     entry(&mut old).epoch = 1;
-    let responses = append(&mut raw_journal.leader, vec![wrong.clone(), old, wrong]).await;
+    let responses = append(&mut raw.leader, vec![wrong.clone(), old, wrong]).await;
     let reasons: Vec<_> = responses
         .iter()
         .map(|a| refusal_of(a).map(v1::Refusal::reason))
         .collect();
-    assert_eq!(
-        reasons,
-        [
-            Some(Reason::Checksum),
-            Some(Reason::Fenced),
-            Some(Reason::Checksum)
-        ]
-    );
-    raw_journal.assert_unaffected().await;
+    assert_eq!(reasons, [Some(Checksum), Some(Fenced), Some(Checksum)]);
+    raw.assert_unaffected().await;
 }
 
 #[test]
@@ -148,8 +130,8 @@ fn catches_an_unchecked_offset() {
 
 #[tokio::test]
 async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
-    let mut raw_journal = RawJournal::start().await;
-    let d = raw_journal.describe().await;
+    let mut raw = RawJournal::start().await;
+    let d = raw.describe().await;
     let (cluster, epoch) = (d.cluster.to_string(), d.writer.epoch.unwrap().get());
     let holder = d.writer.holder.unwrap().get();
     let long = "x".repeat(1 << 20);
@@ -164,64 +146,33 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
         sent_wall_ms: 1,
     };
     let acquires = [
-        ("a held lease", Reason::LeaseHeld, acquire.clone()),
-        (
-            "no holder",
-            Reason::Invalid,
-            v1::AcquireWriterRequest {
-                holder: 0,
-                ..acquire.clone()
-            },
-        ),
-        (
-            "no lease",
-            Reason::Invalid,
-            v1::AcquireWriterRequest {
-                lease_ms: 0,
-                ..acquire.clone()
-            },
-        ),
+        ("a held lease", LeaseHeld, acquire.clone()),
+        ("no holder", Invalid, changed(&acquire, |r| r.holder = 0)),
+        ("no lease", Invalid, changed(&acquire, |r| r.lease_ms = 0)),
         (
             "an endless lease",
-            Reason::Invalid,
-            v1::AcquireWriterRequest {
-                lease_ms: u64::MAX,
-                ..acquire.clone()
-            },
+            Invalid,
+            changed(&acquire, |r| r.lease_ms = u64::MAX),
         ),
         (
             "a long name",
-            Reason::Invalid,
-            v1::AcquireWriterRequest {
-                holder_name: long.clone(),
-                ..acquire.clone()
-            },
+            Invalid,
+            changed(&acquire, |r| r.holder_name = long.clone()),
         ),
         (
             "another cluster",
-            Reason::WrongCluster,
-            v1::AcquireWriterRequest {
-                cluster_id: OTHER_CLUSTER.into(),
-                ..acquire.clone()
-            },
+            WrongCluster,
+            changed(&acquire, |r| r.cluster_id = OTHER_CLUSTER.into()),
         ),
         (
             "a journal that does not exist",
-            Reason::UnknownJournal,
-            v1::AcquireWriterRequest {
-                journal: "other".into(),
-                ..acquire
-            },
+            UnknownJournal,
+            changed(&acquire, |r| r.journal = "other".into()),
         ),
     ];
     for (case, reason, request) in acquires {
         use v1::acquire_writer_response::Outcome;
-        let response = raw_journal
-            .leader
-            .acquire_writer(request)
-            .await
-            .unwrap()
-            .into_inner();
+        let response = raw.leader.acquire_writer(request).await.unwrap().into_inner();
         let refused = match &response.outcome {
             Some(Outcome::Refused(refused)) => Some(refused),
             _ => None,
@@ -230,11 +181,11 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
     }
 
     for (case, reason, epoch, holder) in [
-        ("an old epoch", Reason::Fenced, 1, holder),
-        ("another holder", Reason::Fenced, epoch, 77),
-        ("an epoch to come", Reason::Invalid, epoch + 1, holder),
-        ("no epoch", Reason::Invalid, 0, holder),
-        ("no holder", Reason::Invalid, epoch, 0),
+        ("an old epoch", Fenced, 1, holder),
+        ("another holder", Fenced, epoch, 77),
+        ("an epoch to come", Invalid, epoch + 1, holder),
+        ("no epoch", Invalid, 0, holder),
+        ("no holder", Invalid, epoch, 0),
     ] {
         let (cluster_id, journal) = (cluster.clone(), "default".to_owned());
         let renew = v1::RenewWriterRequest {
@@ -245,12 +196,7 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
             sent_wall_ms: 1,
             only_confirm: false,
         };
-        let response = raw_journal
-            .leader
-            .renew_writer(renew.clone())
-            .await
-            .unwrap()
-            .into_inner();
+        let response = raw.leader.renew_writer(renew.clone()).await.unwrap().into_inner();
         assert_refused(&format!("renew, {case}"), response.refused.as_ref(), reason);
         let release = v1::ReleaseWriterRequest {
             ended_wall_ms: 0,
@@ -259,12 +205,7 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
             epoch,
             holder,
         };
-        let response = raw_journal
-            .leader
-            .release_writer(release)
-            .await
-            .unwrap()
-            .into_inner();
+        let response = raw.leader.release_writer(release).await.unwrap().into_inner();
         assert_refused(&format!("release, {case}"), response.refused.as_ref(), reason);
     }
 
@@ -275,32 +216,19 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
         server: "redis".into(),
     };
     for (case, reason, session) in [
-        ("missing", Reason::Invalid, None),
-        (
-            "an old epoch",
-            Reason::Fenced,
-            Some(v1::Session {
-                epoch: 1,
-                ..session.clone()
-            }),
-        ),
+        ("missing", Invalid, None),
+        ("an old epoch", Fenced, Some(changed(&session, |r| r.epoch = 1))),
         (
             "no run id",
-            Reason::Invalid,
-            Some(v1::Session {
-                run_id: "x".into(),
-                ..session.clone()
-            }),
+            Invalid,
+            Some(changed(&session, |r| r.run_id = "x".into())),
         ),
         (
             "a long name",
-            Reason::Invalid,
-            Some(v1::Session {
-                server: long.clone(),
-                ..session.clone()
-            }),
+            Invalid,
+            Some(changed(&session, |r| r.server = long.clone())),
         ),
-        ("not at the tail", Reason::Lineage, Some(session)),
+        ("not at the tail", Lineage, Some(session)),
     ] {
         let (cluster_id, journal) = (cluster.clone(), "default".to_owned());
         let request = v1::RecordSessionRequest {
@@ -308,12 +236,7 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
             journal,
             session,
         };
-        let response = raw_journal
-            .leader
-            .record_session(request)
-            .await
-            .unwrap()
-            .into_inner();
+        let response = raw.leader.record_session(request).await.unwrap().into_inner();
         assert_refused(
             &format!("session record, {case}"),
             response.refused.as_ref(),
@@ -327,32 +250,15 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
         epoch,
     };
     for (case, reason, step) in [
-        ("missing", Reason::Invalid, None),
-        (
-            "an old epoch",
-            Reason::Fenced,
-            Some(v1::LineageStep {
-                epoch: 1,
-                ..step.clone()
-            }),
-        ),
-        (
-            "no epoch",
-            Reason::Lineage,
-            Some(v1::LineageStep {
-                epoch: 0,
-                ..step.clone()
-            }),
-        ),
+        ("missing", Invalid, None),
+        ("an old epoch", Fenced, Some(changed(&step, |r| r.epoch = 1))),
+        ("no epoch", Lineage, Some(changed(&step, |r| r.epoch = 0))),
         (
             "no replid",
-            Reason::Invalid,
-            Some(v1::LineageStep {
-                replid: long.clone(),
-                ..step.clone()
-            }),
+            Invalid,
+            Some(changed(&step, |r| r.replid = long.clone())),
         ),
-        ("not at the tail", Reason::Lineage, Some(step)),
+        ("not at the tail", Lineage, Some(step)),
     ] {
         let (cluster_id, journal) = (cluster.clone(), "default".to_owned());
         let request = v1::RecordLineageRequest {
@@ -360,12 +266,7 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
             journal,
             step,
         };
-        let response = raw_journal
-            .leader
-            .record_lineage(request)
-            .await
-            .unwrap()
-            .into_inner();
+        let response = raw.leader.record_lineage(request).await.unwrap().into_inner();
         assert_refused(
             &format!("lineage record, {case}"),
             response.refused.as_ref(),
@@ -394,22 +295,13 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
             replicas,
             ..Default::default()
         };
-        let response = raw_journal
-            .leader
-            .report_replicas(request)
-            .await
-            .unwrap()
-            .into_inner();
-        assert_refused(
-            &format!("report, {case}"),
-            response.refused.as_ref(),
-            Reason::Invalid,
-        );
+        let response = raw.leader.report_replicas(request).await.unwrap().into_inner();
+        assert_refused(&format!("report, {case}"), response.refused.as_ref(), Invalid);
     }
     assert_eq!(
-        raw_journal.describe().await.writer.epoch.unwrap().get(),
+        raw.describe().await.writer.epoch.unwrap().get(),
         epoch,
         "the writer was disturbed"
     );
-    raw_journal.assert_unaffected().await;
+    raw.assert_unaffected().await;
 }

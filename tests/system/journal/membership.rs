@@ -3,12 +3,11 @@
 //! These tests use no server, because the journal nodes alone give this guarantee.
 
 use bytes::BytesMut;
-use redoubt_client::{AppendStart, Client, MemberStanding};
-use redoubt_env::Env;
+use redoubt_client::{Client, MemberStanding};
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    Program, client_config, contains, eventually, find_in_dir, flip_bit, free_address, read_journal_bytes,
-    redoubt, words_of,
+    Program, append_start, assert_catches, assert_contains, contains, ensure, eventually, find_in_dir,
+    flip_bit, free_address, journal_client, read_journal_bytes, redoubt, words_of,
 };
 use redoubt_types::{HolderId, WallTime};
 use std::collections::BTreeMap;
@@ -23,7 +22,7 @@ pub(crate) const SOON: Duration = Duration::from_secs(60);
 const SCRUB_FLAGS: [&str; 1] = ["--scrub-every=1"];
 
 pub(crate) fn client_of(endpoints: &[String]) -> Client {
-    Client::new(Env::real(), client_config(endpoints.to_vec(), "default"))
+    journal_client(endpoints, "default")
 }
 
 /// The test's journal nodes, by name.
@@ -161,21 +160,20 @@ impl Nodes {
                 let address = self.running.get(&s.member.name).map(|(_, address)| address);
                 address == Some(&s.member.address) && s.lacks.is_some_and(|lacks| lacks < 100)
             };
-            match voters == names && member_states.iter().all(is_up_to_date) {
-                true => Ok(()),
-                false => Err(format!("{member_states:?}")),
-            }
+            ensure(
+                voters == names && member_states.iter().all(is_up_to_date),
+                format!("{member_states:?}"),
+            )
         })
         .await;
     }
 
     async fn leader(&self) -> String {
         eventually("a leader", SOON, || async {
-            for (endpoint, status) in client_of(&self.endpoints()).status().await {
+            for (_, status) in client_of(&self.endpoints()).status().await {
                 if status.as_ref().is_ok_and(|s| s.role == "leader") {
                     return Ok(status.unwrap().identity.name);
                 }
-                drop(endpoint);
             }
             Err("nobody leads")
         })
@@ -226,12 +224,7 @@ impl Writer {
             .acquire(holder, "test", Duration::from_secs(3), SOON)
             .await
             .unwrap();
-        let mut appender = journal.appender(AppendStart {
-            epoch: grant.epoch,
-            replid: grant.lineage.last().replid,
-            start: grant.position.tail,
-            chain: grant.position.tail_chain,
-        });
+        let mut appender = journal.appender(append_start(&grant));
         let (stop_flag, acked_values) = (stop.clone(), acked.clone());
         let task = tokio::spawn(async move {
             for n in 0.. {
@@ -355,15 +348,9 @@ async fn a_cluster_grows_and_shrinks_while_processes_are_killed() {
     let (dies, stays) = (others.next().unwrap(), others.next().unwrap());
     let address = nodes.kill(dies).await;
     let error = nodes.member_refused(&["remove", stays]).await;
-    assert!(
-        error.contains("it would cost the quorum") && error.contains(dies),
-        "{error}"
-    );
+    assert_contains(&error, &["it would cost the quorum", dies]);
     let error = nodes.member_refused(&["remove", "nobody"]).await;
-    assert!(
-        error.contains("no member is called nobody") && error.contains(stays),
-        "{error}"
-    );
+    assert_contains(&error, &["no member is called nobody", stays]);
     nodes.start(dies, &address, &[]);
     writer.progress().await;
     let endpoints = nodes.endpoints();
@@ -413,10 +400,7 @@ async fn h06_a_copy_of_a_members_directory_is_not_the_member() {
     let log = nodes.dir.path().join("copy.log");
     assert!(!twin.wait_for_exit(Duration::from_secs(15)).await.success());
     let log_text = std::fs::read_to_string(log).unwrap();
-    assert!(
-        log_text.contains("has a copy of the other's data directory"),
-        "{log_text}"
-    );
+    assert_contains(&log_text, &["has a copy of the other's data directory"]);
     nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
 }
 
@@ -446,7 +430,7 @@ async fn h06_either_a_paused_leader_or_its_copy_exits() {
 
 #[test]
 fn catches_a_copied_directory_that_is_mistaken_for_the_member() {
-    redoubt_tests::assert_catches(
+    assert_catches(
         "h06_a_copy_of_a_members_directory_is_not_the_member",
         "h06_copied_directory",
     );

@@ -1,6 +1,8 @@
 //! Merging editlogs affects no client, even while nodes are written to, read from and killed.
 
-use redoubt_tests::{DevCluster, Options, TokenWriters, eventually, query, read_journal_bytes, succeeded};
+use redoubt_tests::{
+    DevCluster, Options, TokenWriters, ensure, eventually, query, read_journal_bytes, succeeded, try_exec,
+};
 use std::time::Duration;
 
 const NODES: [&str; 3] = ["journal-1", "journal-2", "journal-3"];
@@ -27,21 +29,18 @@ fn count_merged_editlogs(cluster: &DevCluster, node: &str) -> u64 {
 /// Writes until every node has merged `more` further editlogs.
 async fn write_until_merged(cluster: &DevCluster, more: u64) {
     let before = NODES.map(|node| count_merged_editlogs(cluster, node));
-    let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     eventually("merged files", SOON, || async {
         let mut proxy = proxy.clone();
         for n in 0..20 {
-            let set = redis::cmd("SET")
-                .arg(format!("big:{n}"))
-                .arg(vec![b'x'; 30_000])
-                .to_owned();
-            set.exec_async(&mut proxy).await.map_err(|e| e.to_string())?;
+            let set = ("SET", format!("big:{n}"), vec![b'x'; 30_000]);
+            try_exec(&mut proxy, set).await.map_err(|e| e.to_string())?;
         }
         let now = NODES.map(|node| count_merged_editlogs(cluster, node));
-        match before.iter().zip(now).all(|(before, now)| now >= before + more) {
-            true => Ok(()),
-            false => Err(format!("{before:?} and now {now:?}")),
-        }
+        ensure(
+            before.iter().zip(now).all(|(before, now)| now >= before + more),
+            format!("{before:?} and now {now:?}"),
+        )
     })
     .await;
     let _: String = query(&mut proxy, "PING").await;
@@ -60,11 +59,7 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
         "--merge-bytes-per-second=67108864",
         "--scrub-every=1",
     ];
-    let mut cluster = DevCluster::start(Options {
-        args: args.iter().map(|arg| ("journal", (*arg).to_owned())).collect(),
-        ..Options::default()
-    })
-    .await;
+    let mut cluster = DevCluster::start(Options::default().flags("journal", &args.join(" "))).await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "merge");
     // The test kills nodes only after a merge. The writers must still be running then, so that each kill interrupts writes.
     tokens.full_speed_for(6 * SOON);

@@ -2,7 +2,7 @@
 
 use redoubt_tests::{
     DevCluster, Options, ProcessWatch, RawClient, TokenWriters, assert_catches, config_set, ensure,
-    eventually, wait_until_confirmed,
+    eventually, wait_until_confirmed, words_of,
 };
 use redoubt_types::limits::{BACKLOG_BYTES, UNCOMMITTED_BYTES_MAX};
 use std::time::{Duration, Instant};
@@ -23,12 +23,7 @@ async fn a_follower_dies_and_no_connection_closes() {
     let leader = cluster.leader().await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "follower");
     tokens.wait_for_progress(500, SOON).await;
-    let follower = cluster
-        .components_of_kind("journal")
-        .into_iter()
-        .find(|c| c.name != leader)
-        .unwrap()
-        .name;
+    let follower = cluster.other_nodes(&leader).remove(0);
     let killed = cluster.kill(&follower);
     tokens.wait_for_progress(500, SOON).await;
     cluster.wait_for_restart(&follower, killed).await;
@@ -92,8 +87,7 @@ async fn writes_wait_for_a_quorum_and_are_acknowledged_when_it_returns() {
         "a connection that waited less than the deadline was closed"
     );
     cluster.dev("start", "journal-2").await;
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -173,8 +167,7 @@ async fn an_outage_of_more_than_a_minute_under_load_loses_nothing_and_ends_by_it
         watched.assert_bounded(&cluster, "proxy-1", 200 << 20)
     );
     cluster.dev("start", "journal-1").await;
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -183,21 +176,14 @@ async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() 
     // With the long deadline the proxy closes no connection, so all sent data is still pending when the quorum returns. The test also cuts
     // two limits to an eighth of their defaults, so that even a slow machine can exceed them: the proxy's limit on uncommitted bytes, and
     // the server's buffer for the capture link.
-    let args = [
-        "--release-deadline-ms=60000".to_owned(),
-        format!("--uncommitted-bytes-max={}", UNCOMMITTED_BYTES_MAX / 8),
-    ];
-    let args = args.map(|arg| ("proxy", arg)).to_vec();
-    let mut cluster = DevCluster::start(Options {
-        args,
-        ..never_restarts()
-    })
-    .await;
+    let limit = UNCOMMITTED_BYTES_MAX / 8;
+    let flags = format!("--release-deadline-ms=60000 --uncommitted-bytes-max={limit}");
+    let mut cluster = DevCluster::start(never_restarts().flags("proxy", &flags)).await;
     let port = cluster.port("proxy-1");
     let tokens = TokenWriters::start(port, WRITERS, "overrun");
     tokens.wait_for_progress(100, SOON).await;
     let kept = (BACKLOG_BYTES / 8).to_string();
-    let mut master = redoubt_tests::connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     config_set(&mut master, "repl-backlog-size", &kept).await;
     // The server raises this limit to the backlog size if it is lower.
     let output = format!("replica {kept} {kept} 60");
@@ -217,8 +203,7 @@ async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() 
     assert!(!log.contains("the capture link is cut"), "{log}");
     assert_eq!(cluster.full_syncs(), full_syncs, "the master was fed anew");
     cluster.dev("start", "journal-2").await;
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -256,18 +241,12 @@ async fn a_rolling_restart_costs_no_full_sync() {
 async fn a_follower_that_was_away_under_heavy_load_catches_up_and_counts_again() {
     let mut cluster = DevCluster::start(never_restarts()).await;
     let leader = cluster.leader().await;
-    let nodes: Vec<String> = cluster
-        .components_of_kind("journal")
-        .into_iter()
-        .map(|c| c.name)
-        .collect();
-    let mut followers = nodes.into_iter().filter(|n| *n != leader);
+    let mut followers = cluster.other_nodes(&leader).into_iter();
     let (first, second) = (followers.next().unwrap(), followers.next().unwrap());
     let port = cluster.port("proxy-1").to_string();
     let mut load = tokio::process::Command::new("redis-benchmark")
-        .args([
-            "-p", &port, "-t", "set", "-d", "20000", "-c", "20", "-n", "20000", "-q",
-        ])
+        .args(["-p", &port])
+        .args(words_of("-t set -d 20000 -c 20 -n 20000 -q"))
         .stdout(std::process::Stdio::null())
         .kill_on_drop(true)
         .spawn()

@@ -7,24 +7,18 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 
-fn options() -> Options {
-    Options::default()
-        .arg("journal", "--retain-seconds=0")
-        .arg("journal", "--segment-bytes=65536")
-        .arg("replica", "--repl-diskless-sync-delay")
-        .arg("replica", "0")
-}
-
 #[tokio::test]
 async fn h06_a_wiped_node_rejoins_under_a_new_id_after_catching_up() {
-    let mut cluster = DevCluster::start(options()).await;
+    let options = Options::default()
+        .flags("journal", "--retain-seconds=0 --segment-bytes=65536")
+        .no_sync_delay();
+    let mut cluster = DevCluster::start(options).await;
     let port = cluster.port("proxy-1");
     write_all_types(&mut connect(port).await).await;
     let tokens = TokenWriters::start(port, 4, "members");
     tokens.wait_for_progress(500, SOON).await;
     let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&["compact", "--endpoints", &endpoints]).await);
     eventually("the others have trimmed", SOON, || async {
         let (_, beginning) = cluster.journal().bases().await.map_err(|e| e.to_string())?;
         ensure(beginning.get() > 0, "not yet".to_owned())
@@ -32,21 +26,13 @@ async fn h06_a_wiped_node_rejoins_under_a_new_id_after_catching_up() {
     .await;
     // Replace a follower, and then the leader.
     let leader = cluster.leader().await;
-    let follower = cluster
-        .components_of_kind("journal")
-        .into_iter()
-        .map(|c| c.name)
-        .find(|n| *n != leader)
-        .unwrap();
+    let [follower, third]: [String; 2] = cluster.other_nodes(&leader).try_into().unwrap();
     for name in [&follower, &leader] {
         let address = cluster.component(name).address;
         let journal = cluster.journal();
         let before = journal.identify(&address).await.unwrap();
         cluster.wipe(name).await;
-        let after = eventually("the empty node", SOON, || async {
-            journal.identify(&address).await
-        })
-        .await;
+        let after = eventually("the empty node", SOON, || journal.identify(&address)).await;
         assert_ne!(before.node, after.node, "another incarnation");
         assert_eq!(after.cluster, None, "which is of no cluster");
         tokens.wait_for_progress(100, SOON).await;
@@ -69,20 +55,13 @@ async fn h06_a_wiped_node_rejoins_under_a_new_id_after_catching_up() {
         }
     }
     // The two new nodes form a majority.
-    let third = cluster.components_of_kind("journal").into_iter().map(|c| c.name);
-    let third = third
-        .into_iter()
-        .find(|n| *n != leader && *n != follower)
-        .unwrap();
+
     cluster.dev("stop", &third).await;
     tokens.wait_for_progress(200, Duration::from_secs(60)).await;
     cluster.dev("start", &third).await;
     let address = cluster.component(&third).address;
     let journal = cluster.journal();
-    eventually("the third one", SOON, || async {
-        journal.identify(&address).await
-    })
-    .await;
+    eventually("the third one", SOON, || journal.identify(&address)).await;
     let replace = format!("member replace --endpoints {endpoints} {follower} {address}");
     let replace = words_of(&replace);
     let (code, _, err) = cluster.redoubt(&replace).await;

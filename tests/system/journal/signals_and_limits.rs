@@ -1,6 +1,6 @@
 //! A node's process copes with signals, unusable directories, silent connections and a lack of file descriptors.
 
-use redoubt_tests::{Program, eventually, free_address};
+use redoubt_tests::{Program, assert_contains, binary, ensure, eventually, free_address, journal_client};
 use rustix::process::Signal;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -46,10 +46,7 @@ async fn a_node_reports_a_locked_or_unusable_directory() {
     let third = Program::start("redoubt-journal", &args, &log);
     assert!(!third.wait_for_exit(SOON).await.success());
     let output = std::fs::read_to_string(&log).unwrap();
-    assert!(
-        output.contains("could not create") && output.contains("Not a directory"),
-        "{output}"
-    );
+    assert_contains(&output, &["could not create", "Not a directory"]);
 }
 
 #[tokio::test]
@@ -68,10 +65,7 @@ async fn sighup_stops_neither_a_node_nor_a_replay() {
                 false => program.signal(Signal::HUP),
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
-            match program.log().contains("SIGHUP is ignored") {
-                true => Ok(()),
-                false => Err(program.log()),
-            }
+            ensure(program.log().contains("SIGHUP is ignored"), program.log())
         })
         .await;
     }
@@ -114,22 +108,11 @@ async fn a_node_without_file_descriptors_waits_and_recovers() {
     let log = dir.path().join("n1.log");
     // Set both limits, because the node raises the soft limit to the hard one.
     let journal = format!("ulimit -n 64; exec \"$0\" --name n1 --listen {address} --dir {data}",);
-    let binary = std::env::var_os("REDOUBT_BIN_DIR").map_or_else(
-        || {
-            std::env::current_exe()
-                .unwrap()
-                .parent()
-                .unwrap()
-                .parent()
-                .unwrap()
-                .join("redoubt-journal")
-        },
-        |dir| Path::new(&dir).join("redoubt-journal"),
-    );
+
     let out = std::fs::File::create(&log).unwrap();
     let mut node = tokio::process::Command::new("sh")
         .args(["-c", &journal])
-        .arg(binary)
+        .arg(binary("redoubt-journal"))
         .stdout(out.try_clone().unwrap())
         .stderr(out)
         .kill_on_drop(true)
@@ -142,10 +125,7 @@ async fn a_node_without_file_descriptors_waits_and_recovers() {
     }
     eventually("a word about it", SOON, || async {
         let output = std::fs::read_to_string(&log).unwrap();
-        match output.contains("no connection can be accepted") {
-            true => Ok(()),
-            false => Err(output),
-        }
+        ensure(output.contains("no connection can be accepted"), output)
     })
     .await;
     let pid = node.id().unwrap();
@@ -154,14 +134,7 @@ async fn a_node_without_file_descriptors_waits_and_recovers() {
     let spent = cpu_ticks(pid) - spent;
     assert!(spent < 60, "{spent} ticks of 10 ms in 2 s");
     drop(many);
-    let client = redoubt_client::Client::new(
-        redoubt_env::Env::real(),
-        redoubt_client::ClientConfig {
-            endpoints: vec![address.clone()],
-            journal: redoubt_types::JournalName::default(),
-            cluster: None,
-        },
-    );
+    let client = journal_client(std::slice::from_ref(&address), "default");
     eventually("an answer", SOON, || client.identify(&address)).await;
     node.kill().await.unwrap();
 }

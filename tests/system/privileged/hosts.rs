@@ -11,8 +11,8 @@ mod programs;
 use net::{CELLS, Host, NODES, all};
 use programs::{ProgramId, Programs, SERVER_PORT, endpoints, wait_until_healthy};
 use redoubt_tests::{
-    Operation, Random, RegisterAction, Server, env_number, eventually, is_linearizable, query, redoubt,
-    succeeded,
+    Operation, Random, RegisterAction, Server, env_number, eventually, in_private_network, is_linearizable,
+    query, redoubt, succeeded,
 };
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -48,25 +48,25 @@ enum Fault {
 }
 
 impl Fault {
-    fn random(dice: &mut Random, programs: &Programs) -> Fault {
-        let host = dice.pick(&all().collect::<Vec<_>>());
-        let cell = dice.pick(&CELLS);
+    fn random(rng: &mut Random, programs: &Programs) -> Fault {
+        let host = rng.pick(&all().collect::<Vec<_>>());
+        let cell = rng.pick(&CELLS);
         let other = if cell == CELLS[0] { CELLS[1] } else { CELLS[0] };
-        let program = dice.pick(&programs.names());
+        let program = rng.pick(&programs.names());
         let longest = if std::env::var_os("HOSTS_ROUNDS").is_some() {
             20_000
         } else {
             6_000
         };
-        let (target, others) = match dice.below(3) {
+        let (target, others) = match rng.below(3) {
             0 => (cell, NODES.to_vec()),
             1 => (cell, vec![other]),
             _ => (host, all().filter(|other| *other != host).collect()),
         };
-        match dice.below(10) {
+        match rng.below(10) {
             0 | 1 => Fault::KillHost(host),
             2 => Fault::KillProgram(program),
-            3 | 4 => Fault::Pause(program, Duration::from_millis(300 + dice.below(longest))),
+            3 | 4 => Fault::Pause(program, Duration::from_millis(300 + rng.below(longest))),
             5 => Fault::CutOff(host),
             6 => Fault::DropOutgoing(target, others),
             7 => Fault::DropIncoming(target, others),
@@ -244,15 +244,15 @@ impl Clients {
         let threads = (0..CLIENTS).map(|number| {
             let (stop, histories) = (stop.clone(), histories.clone());
             std::thread::spawn(move || {
-                let mut dice = Random::new(seed, round * 100 + number);
+                let mut rng = Random::new(seed, round * 100 + number);
                 let mut client = Client {
                     conn: None,
                     cell: number as usize,
                 };
                 while !stop.load(Ordering::SeqCst) {
-                    let register = format!("r{round}:{}", dice.below(REGISTERS));
-                    histories.operate(&mut client, &register, dice.below(2) == 0);
-                    std::thread::sleep(Duration::from_millis(1 + dice.below(6)));
+                    let register = format!("r{round}:{}", rng.below(REGISTERS));
+                    histories.operate(&mut client, &register, rng.below(2) == 0);
+                    std::thread::sleep(Duration::from_millis(1 + rng.below(6)));
                 }
             })
         });
@@ -297,7 +297,7 @@ async fn assert_equal_to_the_journal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn host_faults_cause_no_lost_write_and_no_stale_read() {
-    if !redoubt_tests::in_private_network() {
+    if !in_private_network() {
         return;
     }
     let rounds = env_number("HOSTS_ROUNDS").unwrap_or(4);
@@ -307,13 +307,13 @@ async fn host_faults_cause_no_lost_write_and_no_stale_read() {
     net::build();
     let mut programs = Programs::start().await;
     wait_until_healthy().await;
-    let (mut dice, histories) = (Random::new(seed, 0), Histories::new());
+    let (mut rng, histories) = (Random::new(seed, 0), Histories::new());
     for round in 0..rounds {
         let clients = Clients::start(&histories, round, seed);
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let has_two_faults = dice.below(4) == 0;
+        let has_two_faults = rng.below(4) == 0;
         let mut faults: Vec<Fault> = (0..1 + u64::from(has_two_faults))
-            .map(|_| Fault::random(&mut dice, &programs))
+            .map(|_| Fault::random(&mut rng, &programs))
             .collect();
         faults.dedup();
         println!("round {round}: {faults:?}");

@@ -6,7 +6,7 @@ pub(crate) mod page;
 
 use machine::{Machine, System};
 use page::Page;
-use redoubt_tests::binary;
+use redoubt_tests::{assert_contains, binary};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -85,10 +85,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         );
         assert!(!machine.try_run(&format!("systemctl start {unit}")).0);
         let printed = machine.run(&format!("journalctl --sync; journalctl --no-pager --unit {unit}"));
-        assert!(
-            printed.contains("required arguments were not provided"),
-            "{printed}"
-        );
+        assert_contains(&printed, &["required arguments were not provided"]);
     }
 
     // Use the example values of the sample configuration, all on one host. The nodes' certificate is set in the `[node]` table.
@@ -127,10 +124,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         .await;
     let status = machine.run("systemctl status redoubt-proxy redoubt-journal");
     assert!(status.contains("Status: \"serves under epoch 1\""), "{status}");
-    assert!(
-        status.contains("Status: \"listens at 127.0.0.1:7101\""),
-        "{status}"
-    );
+    assert_contains(&status, &["Status: \"listens at 127.0.0.1:7101\""]);
 
     // The units stop cleanly within their timeouts, and keep their data across a restart.
     let units =
@@ -148,10 +142,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
     let left = machine.run("ps -e -o comm= | grep redoubt || true");
     assert_eq!(left, "");
     let printed = purge.run(&machine);
-    assert!(
-        printed.contains("The data in /var/lib/redoubt is kept"),
-        "{printed}"
-    );
+    assert_contains(&printed, &["The data in /var/lib/redoubt is kept"]);
     assert!(!machine.path("/etc/redoubt").exists());
     assert!(machine.path("/var/lib/redoubt/journal").exists());
 }

@@ -5,7 +5,7 @@
 mod disks;
 
 use disks::{clear, data, fill, free, move_to_small_disk, rerun_with_small_disks};
-use redoubt_tests::{DevCluster, Options, Random, TokenWriters, connect, ensure, eventually, wait_for_log};
+use redoubt_tests::{DevCluster, Options, Random, TokenWriters, ensure, eventually, wait_for_log};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -15,21 +15,12 @@ const MIB: u64 = 1024 * 1024;
 const VALUE_BYTES: usize = 60_000;
 
 async fn start_on_small_disks(mib: u32) -> DevCluster {
-    let options = Options {
-        // Without this setting, each compaction waits for more replicas that could share the RDB.
-        args: ["--repl-diskless-sync-delay", "0"]
-            .map(|arg| ("replica", arg.to_owned()))
-            .to_vec(),
-        ..Options::default()
-    };
-    let cluster = DevCluster::start(options).await;
+    let cluster = DevCluster::start(Options::default().no_sync_delay()).await;
     for node in NODES {
         move_to_small_disk(&cluster, node, mib).await;
         // Move the next node only after this node has rejoined the cluster.
         eventually("all nodes", SOON, || async {
-            let (_, out, err) = cluster
-                .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
-                .await;
+            let (_, out, err) = cluster.admin(&["status"]).await;
             ensure(out.matches("follower").count() >= 2, out + &err)
         })
         .await;
@@ -42,14 +33,14 @@ fn pids(cluster: &DevCluster) -> [Option<u32>; 3] {
 }
 
 /// Sets keys to incompressible values. Reconnects and retries if a write waits too long for space.
-async fn write(cluster: &DevCluster, dice: &mut Random, keys: Range<u32>) {
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+async fn write(cluster: &DevCluster, rng: &mut Random, keys: Range<u32>) {
+    let mut proxy = cluster.connect("proxy-1").await;
     for key in keys {
-        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| dice.below(256) as u8).collect();
+        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| rng.below(256) as u8).collect();
         let set = redis::cmd("SET").arg(format!("big:{key}")).arg(value).to_owned();
         while set.exec_async(&mut proxy).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            proxy = connect(cluster.port("proxy-1")).await;
+            proxy = cluster.connect("proxy-1").await;
         }
     }
 }
@@ -76,14 +67,7 @@ async fn h04_a_base_that_does_not_fit_leaves_space_for_writes() {
     for node in NODES {
         fill(&cluster, node, 24 * MIB);
     }
-    let compact = [
-        "compact",
-        "--endpoints",
-        &cluster.endpoints().join(","),
-        "--timeout",
-        "20s",
-    ];
-    let (code, out, err) = cluster.redoubt(&compact).await;
+    let (code, out, err) = cluster.admin(&["compact", "--timeout", "20s"]).await;
     assert_ne!(code, 0, "a base of 34 MiB in 24: {out}{err}");
     println!("{err}");
     eventually("no part is left", SOON, || async {
@@ -107,8 +91,7 @@ async fn h04_a_base_that_does_not_fit_leaves_space_for_writes() {
     cluster.compact().await;
     tokens.wait_for_progress(100, SOON).await;
     assert_eq!(pids(&cluster), before, "a node ended");
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -151,8 +134,7 @@ async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
     }
     tokens.wait_for_progress(500, SOON).await;
     assert_eq!(pids(&cluster), started, "a node ended");
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
 
@@ -164,14 +146,13 @@ async fn h04_the_journal_accepts_writes_of_three_times_its_disk_size() {
     let mut cluster = start_on_small_disks(64).await;
     let before = pids(&cluster);
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "much");
-    let mut dice = Random::new(4, 0);
+    let mut rng = Random::new(4, 0);
     for round in 0..34 {
-        let hundred = write(&cluster, &mut dice, 0..100);
+        let hundred = write(&cluster, &mut rng, 0..100);
         let written = tokio::time::timeout(Duration::from_secs(120), hundred).await;
         written.unwrap_or_else(|_| panic!("turn {round}: no write is taken any more"));
     }
     assert_eq!(pids(&cluster), before, "a node ended");
-    let outcome = tokens.stop().await;
-    cluster.assert_nothing_lost(&outcome).await;
+    cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }

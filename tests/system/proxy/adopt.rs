@@ -178,7 +178,7 @@ fn start_load(port: u16) -> Arc<AtomicBool> {
 #[tokio::test]
 async fn h22_a_server_is_adopted_under_writes_and_is_not_durable_before() {
     let journal = Journal::start().await;
-    let server = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
+    let server = Server::start(&[]).await;
     let mut direct = server.connect().await;
     write_all_types(&mut direct).await;
     fill(&mut direct, keys()).await;
@@ -224,7 +224,7 @@ async fn h22_a_server_is_adopted_under_writes_and_is_not_durable_before() {
 
     // From now on the usual takeover applies: another server takes over, fed only from the journal.
     let replay = journal.replay.split_once(':').unwrap();
-    let next = Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", replay.0, replay.1]).await;
+    let next = Server::start(&["--replicaof", replay.0, replay.1]).await;
     drop(server);
     proxy.kill().await;
     let (_proxy, port) = journal.proxy(&next, "cell-2");
@@ -243,7 +243,7 @@ async fn h22_a_server_is_adopted_under_writes_and_is_not_durable_before() {
 #[tokio::test]
 async fn a_killed_adoption_resumes_and_the_journal_refuses_other_servers() {
     let journal = Journal::start().await;
-    let server = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
+    let server = Server::start(&[]).await;
     let mut direct = server.connect().await;
     write_all_types(&mut direct).await;
     let stop = start_load(server.port);
@@ -285,12 +285,8 @@ async fn a_killed_adoption_resumes_and_the_journal_refuses_other_servers() {
     );
     assert!(!Path::new(&before).exists());
 
-    let other = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
-    let replica = Server::start_debuggable(
-        Path::new(REDIS_SERVER),
-        &["--replicaof", "127.0.0.1", &server.port.to_string()],
-    )
-    .await;
+    let other = Server::start(&[]).await;
+    let replica = Server::start(&["--replicaof", "127.0.0.1", &server.port.to_string()]).await;
     let old = Server::start_program(&stock_server("redis-6.2.5"), &[]).await;
     for (server, why) in [
         (&other, "holds another history already"),
@@ -309,7 +305,7 @@ async fn a_killed_adoption_resumes_and_the_journal_refuses_other_servers() {
 async fn a_stream_with_a_wrong_length_is_adopted_compacted_and_exported() {
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path().to_string_lossy().into_owned();
-    let plain = Server::start_debuggable(Path::new(REDIS_SERVER), &["--dir", &at]).await;
+    let plain = Server::start(&["--dir", &at]).await;
     for id in 1..=3 {
         run_commands(
             &mut plain.connect().await,
@@ -332,7 +328,7 @@ async fn a_stream_with_a_wrong_length_is_adopted_compacted_and_exported() {
     rdb[checksum..].fill(0);
     std::fs::write(&file, rdb).unwrap();
 
-    let server = Server::start_debuggable(Path::new(REDIS_SERVER), &["--dir", &at]).await;
+    let server = Server::start(&["--dir", &at]).await;
     let journal = Journal::start().await;
     let adopting = journal.adopt(&server);
     let (_proxy, port) = journal.proxy(&server, "cell-1");
@@ -340,8 +336,7 @@ async fn a_stream_with_a_wrong_length_is_adopted_compacted_and_exported() {
     let mut client = connect_when_serving(port).await;
     run_commands(&mut client, "XADD stream 4-0 field value").await;
     let replay = journal.replay.split_once(':').unwrap();
-    let replica =
-        Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", replay.0, replay.1]).await;
+    let replica = Server::start(&["--replicaof", replay.0, replay.1]).await;
     for holder in [&server, &replica] {
         let conn = holder.connect().await;
         eventually("its length is as wrong as before", SOON, || async {
@@ -367,13 +362,13 @@ async fn a_stream_with_a_wrong_length_is_adopted_compacted_and_exported() {
 #[tokio::test]
 async fn h22_a_server_keeps_its_data_after_an_abandoned_adoption() {
     let journal = Journal::start().await;
-    let server = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
+    let server = Server::start(&[]).await;
     let mut direct = server.connect().await;
     write_all_types(&mut direct).await;
     let adopting = journal.adopt(&server);
     wait_for_log("is level with the server", SOON, || adopting.log()).await;
     let (host, port) = journal.replay.split_once(':').unwrap();
-    let replica = Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", host, port]).await;
+    let replica = Server::start(&["--replicaof", host, port]).await;
     adopting.kill().await;
     // Write more than the server's backlog holds.
     run_commands(&mut direct, "CONFIG SET repl-backlog-size 16384|SET kept 1").await;

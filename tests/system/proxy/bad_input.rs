@@ -21,8 +21,8 @@ const STALLED_REPLICA_BYTES_MAX: u64 = 6 << 20;
 
 /// Returns pseudo-random bytes for a seed (splitmix64).
 fn garbage(seed: u64, len: usize) -> Vec<u8> {
-    let mut dice = Random::new(seed, 0);
-    let mut word = || dice.bits().to_le_bytes();
+    let mut rng = Random::new(seed, 0);
+    let mut word = || rng.bits().to_le_bytes();
     (0..len.div_ceil(8)).flat_map(|_| word()).take(len).collect()
 }
 
@@ -144,9 +144,7 @@ async fn clients_that_do_not_read_cost_no_memory_and_delay_no_others() {
     let loaded = LoadedCluster::start(GROWTH_BYTES_MAX).await;
     let port = loaded.cluster.port("proxy-1");
     let mut proxy = connect(port).await;
-    let mut set = redis::cmd("SET");
-    set.arg("large").arg(vec![b'x'; 4 << 20]);
-    set.exec_async(&mut proxy).await.unwrap();
+    exec(&mut proxy, ("SET", "large", vec![b'x'; 4 << 20])).await;
     let mut stalled_clients = Vec::new();
     for _ in 0..8 {
         let mut client = RawClient::connect_with_small_buffer(port).await;
@@ -171,8 +169,7 @@ async fn replica(port: u16) -> RawClient {
     let mut replica = RawClient::connect_with_small_buffer(port).await;
     replica.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     let configure: [&[u8]; 5] = [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"];
-    replica.send(&configure).await;
-    replica.expect("+OK\r\n", SOON).await;
+    replica.exchange(&configure, "+OK\r\n", SOON).await;
     replica
 }
 
@@ -211,8 +208,7 @@ async fn the_replay_refuses_an_invalid_handshake_and_gives_the_reason() {
     ];
     for (request, error) in cases {
         let mut client = replica(port).await;
-        client.send(request).await;
-        client.expect(error, SOON).await;
+        client.exchange(request, error, SOON).await;
     }
     // A replica without psync2 could not learn the newest replid.
     let mut old = RawClient::connect(port).await;
@@ -238,7 +234,7 @@ async fn the_replay_refuses_an_invalid_handshake_and_gives_the_reason() {
 async fn an_unknown_offset_gets_a_full_sync_and_garbage_closes_the_link() {
     let loaded = LoadedCluster::start(GROWTH_BYTES_MAX).await;
     let port = loaded.cluster.port("replay-1");
-    let mut master = connect(loaded.cluster.port("master-1")).await;
+    let mut master = loaded.cluster.connect("master-1").await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
     let unknown_replid = "0123456789abcdef0123456789abcdef01234567";
     // Ask for an offset beyond the confirmed end, for offsets before the beginning (PSYNC counts the first byte as 1), and for other
@@ -273,15 +269,13 @@ async fn replicas_that_do_not_read_cost_little_memory_and_delay_no_others() {
         client.send(&[b"PSYNC", b"?", b"-1"]).await;
         stalled_clients.push(client);
     }
-    let mut proxy = connect(loaded.cluster.port("proxy-1")).await;
+    let mut proxy = loaded.cluster.connect("proxy-1").await;
     for i in 0..8 {
-        let mut set = redis::cmd("SET");
-        set.arg(format!("large:{i}")).arg(vec![b'x'; 4 << 20]);
-        set.exec_async(&mut proxy).await.unwrap();
+        exec(&mut proxy, ("SET", format!("large:{i}"), vec![b'x'; 4 << 20])).await;
     }
     // Meanwhile, a replica that reads still gets the stream.
     exec(&mut proxy, ("SET", "written", 1)).await;
-    let mut reading_replica = connect(loaded.cluster.port("replica-1")).await;
+    let mut reading_replica = loaded.cluster.connect("replica-1").await;
     eventually("the write on a replica that reads", SOON, || async {
         let mut reading_replica = reading_replica.clone();
         let read: Option<i64> = query(&mut reading_replica, ("GET", "written")).await;

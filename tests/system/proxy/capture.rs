@@ -12,12 +12,35 @@ use redoubt_env::Env;
 use redoubt_proxy::capture::link::{AttachError, Link, Target};
 use redoubt_proxy::capture::overlap::{self, OverlapError};
 use redoubt_proxy::session::EndReason;
+use redoubt_proxy::upstream::Control;
 use redoubt_types::limits::BACKLOG_BYTES;
 use redoubt_types::{Offset, ReplId, RunId};
 use server::Server;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Sends a command whose words are separated by spaces, and waits for its reply.
+async fn call(control: &mut Control, line: &str) {
+    let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+    control.call(&args, TIMEOUT).await.unwrap();
+}
+
+async fn attach_at(env: &Env, target: &Target, from: Offset) -> Link {
+    let mut target = target.clone();
+    target.from = from;
+    Link::attach(env, &target).await.unwrap().0
+}
+
+async fn read_at_least(env: &Env, link: &mut Link, len: usize) -> BytesMut {
+    let mut seen = BytesMut::new();
+    while seen.len() < len {
+        seen.reserve(64 * 1024);
+        let read = env.timeout(TIMEOUT, link.read(&mut seen)).await;
+        assert_ne!(read.unwrap().unwrap(), 0);
+    }
+    seen
+}
 
 #[tokio::test]
 async fn a_link_resumes_after_a_cut_with_identical_bytes() {
@@ -30,15 +53,7 @@ async fn a_link_resumes_after_a_cut_with_identical_bytes() {
     for round in 0..20 {
         write_varied_commands(&mut writer, round).await;
         let from = at_start.from.advance(cut.len() as u64);
-        let (mut link, _) = Link::attach(
-            &env,
-            &Target {
-                from,
-                ..at_start.clone()
-            },
-        )
-        .await
-        .unwrap();
+        let mut link = attach_at(&env, &at_start, from).await;
         // Read an arbitrary part of the available bytes, so that the link is dropped in the middle of a command.
         let target_len = cut.len() + 1 + (round * 977) % 4000;
         while cut.len() < target_len {
@@ -54,17 +69,7 @@ async fn a_link_resumes_after_a_cut_with_identical_bytes() {
         }
         resumes += 1;
     }
-    let mut seen = BytesMut::new();
-    while seen.len() < cut.len() {
-        seen.reserve(64 * 1024);
-        assert_ne!(
-            env.timeout(TIMEOUT, whole.read(&mut seen))
-                .await
-                .unwrap()
-                .unwrap(),
-            0
-        );
-    }
+    let seen = read_at_least(&env, &mut whole, cut.len()).await;
     assert!(cut.len() > 20_000 && resumes == 20, "{} bytes", cut.len());
     assert_eq!(
         cut,
@@ -87,10 +92,7 @@ async fn h09_a_link_is_proved_by_run_id_and_role_before_it_is_used() {
         Err(AttachError::Other(_))
     ));
     let mut control = server.control(&env).await;
-    control
-        .call(&[b"REPLICAOF", b"127.0.0.1", b"1"], TIMEOUT)
-        .await
-        .unwrap();
+    call(&mut control, "REPLICAOF 127.0.0.1 1").await;
     assert!(matches!(
         Link::attach(&env, &valid_target).await,
         Err(AttachError::Other(_))
@@ -137,10 +139,7 @@ async fn capture_does_not_wait_for_a_delayed_full_sync() {
     let env = Env::real();
     let server = Server::start(&env).await;
     let mut control = server.control(&env).await;
-    control
-        .call(&[b"CONFIG", b"SET", b"repl-diskless-sync-delay", b"600"], TIMEOUT)
-        .await
-        .unwrap();
+    call(&mut control, "CONFIG SET repl-diskless-sync-delay 600").await;
     let valid_target = target(&env, &server).await;
     let from = valid_target.from.advance(1_000_000);
     let refused = Link::attach(&env, &Target { from, ..valid_target }).await;
@@ -166,7 +165,7 @@ async fn h11_a_busy_script_is_waited_for() {
         assert!(attempts < 1000, "the script never kept the server busy");
     };
     assert!(matches!(refused, AttachError::NotNow(_)), "{refused}");
-    control.call(&[b"SCRIPT", b"KILL"], TIMEOUT).await.unwrap();
+    call(&mut control, "SCRIPT KILL").await;
     env.timeout(TIMEOUT, script).await.unwrap();
     assert!(Link::attach(&env, &valid_target).await.is_ok());
 }
@@ -175,21 +174,15 @@ async fn h11_a_busy_script_is_waited_for() {
 async fn a_session_survives_cut_links_and_the_journal_has_the_masters_bytes() {
     let setup = CaptureSetup::new().await;
     let mut writer = setup.server.control(&setup.env).await;
-    let size = BACKLOG_BYTES.to_string();
-    writer
-        .call(
-            &[b"CONFIG", b"SET", b"repl-backlog-size", size.as_bytes()],
-            TIMEOUT,
-        )
-        .await
-        .unwrap();
+    call(
+        &mut writer,
+        &format!("CONFIG SET repl-backlog-size {BACKLOG_BYTES}"),
+    )
+    .await;
     for round in 0..30 {
         write_varied_commands(&mut writer, round).await;
         if round % 3 == 0 {
-            writer
-                .call(&[b"CLIENT", b"KILL", b"TYPE", b"replica"], TIMEOUT)
-                .await
-                .unwrap();
+            call(&mut writer, "CLIENT KILL TYPE replica").await;
         }
     }
     let end = setup.offset().await;
@@ -197,19 +190,7 @@ async fn a_session_survives_cut_links_and_the_journal_has_the_masters_bytes() {
     assert_eq!(setup.session.ended(), None);
     let wanted = end.since(setup.target.from).unwrap() as usize;
     let (mut whole, _) = Link::attach(&setup.env, &setup.target).await.unwrap();
-    let mut seen = BytesMut::new();
-    while seen.len() < wanted {
-        seen.reserve(64 * 1024);
-        assert_ne!(
-            setup
-                .env
-                .timeout(TIMEOUT, whole.read(&mut seen))
-                .await
-                .unwrap()
-                .unwrap(),
-            0
-        );
-    }
+    let seen = read_at_least(&setup.env, &mut whole, wanted).await;
     let journal = setup.journal_bytes(end).await;
     assert_eq!(journal.len(), wanted);
     assert_eq!(journal[..], seen[..wanted]);
@@ -220,9 +201,9 @@ async fn h03_a_value_larger_than_an_entry_arrives_whole() {
     let setup = CaptureSetup::new().await;
     let mut writer = setup.server.control(&setup.env).await;
     let big = vec![b'v'; 5 * 1024 * 1024];
-    writer.call(&[b"SET", b"before", b"1"], TIMEOUT).await.unwrap();
+    call(&mut writer, "SET before 1").await;
     writer.call(&[b"SET", b"big", &big], TIMEOUT).await.unwrap();
-    writer.call(&[b"SET", b"after", b"1"], TIMEOUT).await.unwrap();
+    call(&mut writer, "SET after 1").await;
     let end = setup.offset().await;
     setup.wait_committed(end).await;
     let tail = setup.client.describe(TIMEOUT).await.unwrap().position;
@@ -280,21 +261,15 @@ async fn h12_clients_are_held_back_while_capture_is_down() {
 async fn h13_a_backlog_that_was_overrun_while_capture_was_cut_ends_the_session() {
     let mut setup = CaptureSetup::new().await;
     let mut writer = setup.server.control(&setup.env).await;
-    writer
-        .call(&[b"CONFIG", b"SET", b"repl-backlog-size", b"16384"], TIMEOUT)
-        .await
-        .unwrap();
+    call(&mut writer, "CONFIG SET repl-backlog-size 16384").await;
     write_varied_commands(&mut writer, 1).await;
     setup.wait_committed(setup.offset().await).await;
     // Use one transaction, so that capture can't reconnect before the backlog is overwritten.
     let big = vec![b'v'; 1024 * 1024];
-    writer.call(&[b"MULTI"], TIMEOUT).await.unwrap();
-    writer
-        .call(&[b"CLIENT", b"KILL", b"TYPE", b"replica"], TIMEOUT)
-        .await
-        .unwrap();
+    call(&mut writer, "MULTI").await;
+    call(&mut writer, "CLIENT KILL TYPE replica").await;
     writer.call(&[b"SET", b"big", &big], TIMEOUT).await.unwrap();
-    writer.call(&[b"EXEC"], TIMEOUT).await.unwrap();
+    call(&mut writer, "EXEC").await;
     let reason = setup.wait_for_end().await;
     assert!(matches!(reason, EndReason::CaptureLost(_)), "{reason}");
 }
@@ -303,14 +278,8 @@ async fn h13_a_backlog_that_was_overrun_while_capture_was_cut_ends_the_session()
 async fn h09_a_second_promotion_of_the_master_ends_the_session() {
     let mut setup = CaptureSetup::new().await;
     let mut control = setup.server.control(&setup.env).await;
-    control
-        .call(&[b"REPLICAOF", b"127.0.0.1", b"1"], TIMEOUT)
-        .await
-        .unwrap();
-    control
-        .call(&[b"REPLICAOF", b"NO", b"ONE"], TIMEOUT)
-        .await
-        .unwrap();
+    call(&mut control, "REPLICAOF 127.0.0.1 1").await;
+    call(&mut control, "REPLICAOF NO ONE").await;
     let reason = setup.wait_for_end().await;
     assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason}");
 }
@@ -336,15 +305,7 @@ async fn h16_the_overlap_is_compared_with_the_journals_own_bytes() {
     setup.wait_committed(end).await;
     let CaptureSetup { env, client, .. } = &setup;
     let from = Offset::new(end.get() - 1000);
-    let (mut link, _) = Link::attach(
-        env,
-        &Target {
-            from,
-            ..setup.target.clone()
-        },
-    )
-    .await
-    .unwrap();
+    let mut link = attach_at(env, &setup.target, from).await;
     assert_eq!(overlap::compare(env, client, &mut link, from, end).await, Ok(()));
     // Compare the journal with another server's bytes at the same offsets.
     let stranger = Server::start(env).await;
@@ -356,15 +317,7 @@ async fn h16_the_overlap_is_compared_with_the_journals_own_bytes() {
         .unwrap();
     let from = stranger_target.from.advance(10_000);
     let to = from.advance(1000);
-    let (mut link, _) = Link::attach(
-        env,
-        &Target {
-            from,
-            ..stranger_target
-        },
-    )
-    .await
-    .unwrap();
+    let mut link = attach_at(env, &stranger_target, from).await;
     write_varied_commands(&mut writer, 5).await;
     setup.wait_committed(setup.offset().await).await;
     let differs = overlap::compare(env, client, &mut link, from, to).await;
@@ -410,11 +363,8 @@ async fn a_write_larger_than_a_replicas_buffer_is_captured_whole() {
     // Capture applies the settings that it needs each time it connects.
     let before = setup.acked_offset().await;
     assert!(before.is_some(), "capture is no replica");
-    control
-        .call(&[b"CLIENT", b"KILL", b"TYPE", b"replica"], TIMEOUT)
-        .await
-        .unwrap();
-    control.call(&[b"SET", b"k", b"v"], TIMEOUT).await.unwrap();
+    call(&mut control, "CLIENT KILL TYPE replica").await;
+    call(&mut control, "SET k v").await;
     setup.wait_acked(setup.offset().await).await;
     let script = "for n = 1, tonumber(ARGV[1]) do redis.call('SET', 'k:' .. n, ARGV[2]) end return 1";
     let (n, value) = (MB.to_string(), vec![b'v'; 1 << 20]);

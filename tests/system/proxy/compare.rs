@@ -1,7 +1,7 @@
 //! Runs the same random program on a plain server and through the proxy.
 //!
-//! `grammar` lists the commands. `values`, `special` and `generate` build a program, and `drive` runs it. `frame`, `match_replies`, `rules` and
-//! `table` compare the replies.
+//! `grammar` lists the commands. `values`, `special` and `generate` build a program, and `drive` runs it. `frame`, `match_replies`, `rules`
+//! and `table` compare the replies.
 
 pub(crate) mod busy;
 pub(crate) mod drive;

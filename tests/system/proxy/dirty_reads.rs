@@ -3,14 +3,14 @@
 mod search;
 
 use crate::proxy::dirty_reads::search::{Plan, hunt};
-use redoubt_tests::{DevCluster, Options, RawClient, assert_catches, connect, env_number, wait_for_value};
+use redoubt_tests::{DevCluster, Options, RawClient, assert_catches, env_number, wait_for_value};
 use std::time::{Duration, SystemTime};
 
 const SOON: Duration = Duration::from_secs(20);
 
 /// Waits until the master holds `value` under `key`, which shows that it executed the command.
 async fn wait_until_executed(cluster: &DevCluster, key: &str, value: &str) {
-    let master = connect(cluster.port("master-1")).await;
+    let master = cluster.connect("master-1").await;
     wait_for_value(&master, key, value, SOON).await;
 }
 
@@ -24,19 +24,11 @@ async fn client(cluster: &DevCluster) -> RawClient {
 async fn a_read_of_an_unacknowledged_write_is_held_until_the_quorum_returns() {
     // The lease outlasts the outage, so the replies wait only for the commit. If the lease lapsed, the proxy would also close the
     // subscriber (H30).
-    let args = vec![("proxy", "--lease-ms=60000".to_owned())];
-    let mut cluster = DevCluster::start(Options {
-        args,
-        ..Options::default()
-    })
-    .await;
+    let mut cluster = DevCluster::start(Options::default().arg("proxy", "--lease-ms=60000")).await;
     let (mut writer, mut reader) = (client(&cluster).await, client(&cluster).await);
     let (mut subscriber, mut multi) = (client(&cluster).await, client(&cluster).await);
     writer.exchange(&[b"SET", b"k", b"old"], "+OK\r\n", SOON).await;
-    subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
-    subscriber
-        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
-        .await;
+    subscriber.subscribe("c", SOON).await;
 
     cluster.set_quorum_stopped(true);
     writer.send(&[b"SET", b"k", b"new"]).await;
@@ -68,12 +60,7 @@ async fn a_read_of_an_unacknowledged_write_is_held_until_the_quorum_returns() {
 
 #[tokio::test]
 async fn past_the_deadline_the_proxy_closes_a_reader_without_a_reply() {
-    let args = vec![("proxy", "--release-deadline-ms=3000".to_owned())];
-    let mut cluster = DevCluster::start(Options {
-        args,
-        ..Options::default()
-    })
-    .await;
+    let mut cluster = DevCluster::start(Options::default().arg("proxy", "--release-deadline-ms=3000")).await;
     let (mut writer, mut reader) = (client(&cluster).await, client(&cluster).await);
     cluster.set_quorum_stopped(true);
     writer.send(&[b"SET", b"k", b"new"]).await;
@@ -120,9 +107,8 @@ async fn readers_on_shared_connections_see_only_committed_writes() {
 
 #[tokio::test]
 async fn clean_reads_see_only_committed_writes() {
-    let unclear = false;
     hunt(Plan {
-        has_whole_db_writes: unclear,
+        has_whole_db_writes: false,
         ..plan(true)
     })
     .await;

@@ -5,8 +5,8 @@
 use crate::support::second_proxy::{Mode, Relay, Standby};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, RawClient, Server, TokenWriters, assert_catches, assert_equal, connect, ensure,
-    eventually, exec, info_field, query, redoubt, try_connect, try_query, wait_equal,
+    DevCluster, Options, RawClient, Server, TokenWriters, assert_catches, assert_contains, assert_equal,
+    connect, ensure, eventually, exec, info_field, query, redoubt, try_connect, try_query, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 /// Starts a cluster whose journal holds `k` = `newest`, and stops its writer.
 async fn journal_without_a_writer() -> DevCluster {
     let cluster = DevCluster::start(Options::default()).await;
-    set(&mut connect(cluster.port("proxy-1")).await, "k", "newest").await;
+    set(&mut cluster.connect("proxy-1").await, "k", "newest").await;
     cluster.dev("stop", "proxy-1").await;
     cluster
 }
@@ -173,10 +173,7 @@ async fn h23_a_server_older_than_7_is_refused_and_left_unchanged() {
         .assert_silent(Duration::from_secs(4), "what an old server holds")
         .await;
     let log = standby.log();
-    assert!(
-        log.contains("nothing older than 7.0 is served; upgrade it"),
-        "{log}"
-    );
+    assert_contains(&log, &["nothing older than 7.0 is served; upgrade it"]);
     assert_eq!(info_field(&mut conn, "replication", "role").await, "slave");
     assert_eq!(cluster.epoch().await, epoch_before);
     standby.kill().await;
@@ -196,10 +193,7 @@ async fn h23_a_server_older_than_7_is_refused_and_left_unchanged() {
     let at = at.to_string_lossy().into_owned();
     let (code, _, err) = redoubt(&["dev", "up", "--dir", &at, "--redis-server", &program]).await;
     assert_eq!(code, 1, "{err}");
-    assert!(
-        err.contains("6.2.14") && err.contains("needs Redis 7.0 or later"),
-        "{err}"
-    );
+    assert_contains(&err, &["6.2.14", "needs Redis 7.0 or later"]);
 }
 
 #[test]
@@ -213,9 +207,9 @@ fn catches_a_server_of_any_version() {
 #[tokio::test]
 async fn a_stale_master_is_fed_before_any_client_is_served() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     set(&mut proxy, "k", "stale").await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     exec(&mut master, "SAVE").await;
     let old = tempfile::tempdir().unwrap();
     std::fs::copy(cluster.dir.join("master-1/dump.rdb"), old.path().join("dump.rdb")).unwrap();
@@ -260,7 +254,7 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
     let replay = Relay::start(Mode::Through(cluster.port("replay-1")), Vec::new()).await;
     let replay_port = replay.port.to_string();
     let server = Server::start(&["--replicaof", "127.0.0.1", &replay_port]).await;
-    let described = cluster.journal().describe(SOON).await.unwrap();
+    let described = cluster.describe(SOON).await;
     let (tail, replid) = (
         described.position.tail.to_string(),
         described.lineage.last().replid.to_string(),
@@ -287,10 +281,8 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
 
     // The proxy inspects the server and asks for an epoch. The nodes are suspended, so it gets the epoch only after the load has failed. By
     // then the full sync has emptied the server. But the server still reports the tail's offset, and REPLICAOF NO ONE would succeed.
-    let journals = cluster.components_of_kind("journal");
-    for node in &journals {
-        cluster.signal(&node.name, Signal::STOP);
-    }
+
+    cluster.signal_nodes(Signal::STOP);
     let standby = Standby::start(&cluster, server.port, Some(replay.port)).await;
     standby.wait_for_log(ACQUIRES, REFUSES).await;
     replay.set_mode(Mode::BadSync {
@@ -298,9 +290,7 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
         offset: tail.clone(),
     });
     eventually("a server whose load has failed", SOON, || check_server("down", 0)).await;
-    for node in &journals {
-        cluster.signal(&node.name, Signal::CONT);
-    }
+    cluster.signal_nodes(Signal::CONT);
     standby
         .wait_for_log("its link to the replay is not up", PROMOTES)
         .await;

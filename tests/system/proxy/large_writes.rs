@@ -2,7 +2,7 @@
 //! than 256 MB behind, and the proxy captures the stream as a replica.
 
 use redoubt_tests::{
-    DevCluster, Options, RawClient, TokenWriters, assert_catches, connect, info_field, wait_equal,
+    DevCluster, Options, RawClient, TokenWriters, assert_catches, master_offset, memory, wait_equal,
 };
 use std::time::{Duration, Instant};
 
@@ -14,11 +14,6 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 /// The proxy's memory limit in bytes, which is far less than the data that passes through it.
 const PROXY_BYTES_MAX: usize = 256 * MB;
 
-/// Returns a process's peak memory in bytes.
-fn peak_memory_bytes(pid: u32) -> usize {
-    redoubt_tests::memory(pid, "VmHWM") as usize
-}
-
 #[tokio::test]
 async fn writes_larger_than_a_replicas_buffer_block_no_other_client() {
     let mb = std::env::var(VALUE_MB).map_or(150, |mb| mb.parse().unwrap());
@@ -27,13 +22,7 @@ async fn writes_larger_than_a_replicas_buffer_block_no_other_client() {
     let proxy = cluster.component("proxy-1").pid.unwrap();
     let tokens = TokenWriters::start(port, 4, "others");
     tokens.wait_for_progress(100, Duration::from_secs(10)).await;
-    let before = cluster
-        .journal()
-        .describe(LONG_TIMEOUT)
-        .await
-        .unwrap()
-        .writer
-        .epoch;
+    let before = cluster.describe(LONG_TIMEOUT).await.writer.epoch;
     let mut large = RawClient::connect(port).await;
 
     let (began, acked) = (Instant::now(), tokens.acked());
@@ -65,26 +54,17 @@ async fn writes_larger_than_a_replicas_buffer_block_no_other_client() {
     let outcome = tokens.stop().await;
     println!("the longest that others waited: {:?}", outcome.outage);
     assert_eq!(outcome.broken, 0, "somebody was disconnected");
-    let after = cluster
-        .journal()
-        .describe(LONG_TIMEOUT)
-        .await
-        .unwrap()
-        .writer
-        .epoch;
+    let after = cluster.describe(LONG_TIMEOUT).await.writer.epoch;
     assert_eq!(after, before, "the session ended");
-    let peak_memory_bytes = peak_memory_bytes(proxy);
+    let peak_memory_bytes = memory(proxy, "VmHWM") as usize;
     println!("the proxy had {} MB at most", peak_memory_bytes / MB);
     assert!(
         peak_memory_bytes < PROXY_BYTES_MAX,
         "the proxy kept {peak_memory_bytes} bytes"
     );
-    let mut master = connect(cluster.port("master-1")).await;
-    let mut replica = connect(cluster.port("replica-1")).await;
-    let offset: u64 = info_field(&mut master, "replication", "master_repl_offset")
-        .await
-        .parse()
-        .unwrap();
+    let mut master = cluster.connect("master-1").await;
+    let mut replica = cluster.connect("replica-1").await;
+    let offset: u64 = master_offset(&mut master).await;
     assert!(offset > 3 * (mb * MB) as u64, "that was no large write");
     wait_equal(&mut master, &mut replica).await;
     outcome.assert_kept_by(&mut replica).await;

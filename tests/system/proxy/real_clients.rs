@@ -1,7 +1,7 @@
 //! Real client libraries work through the proxy as they do with Redis, and lose nothing when the proxy or the journal's leader is killed.
 //! The programs in `tests/clients/` check their own replies. These tests then check their data in a server rebuilt from the journal alone.
 
-use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, connect, exec, wait_equal};
+use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, exec, query, wait_equal};
 use std::time::Duration;
 
 /// How long a client program may print nothing.
@@ -12,7 +12,7 @@ const WORK_TIMEOUT: Duration = Duration::from_secs(150);
 /// Asserts that the journal holds exactly the master's data.
 async fn assert_journal_matches_master(cluster: &DevCluster) {
     let rebuilt = cluster.rebuild_new_server().await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     wait_equal(&mut master, &mut rebuilt.connect().await).await;
 }
 
@@ -49,7 +49,7 @@ async fn redis_py_is_served_as_by_redis() {
     let mut cluster = DevCluster::start(Options::default()).await;
     for protocol in ["2", "3"] {
         exercise_library(&cluster, "redis_py.py", &[protocol], &PARTS).await;
-        let mut master = connect(cluster.port("proxy-1")).await;
+        let mut master = cluster.connect("proxy-1").await;
         exec(&mut master, "FLUSHALL").await;
     }
     cluster.down().await;
@@ -118,10 +118,7 @@ async fn kill_leaders(cluster: &DevCluster, work: &mut ClientProgram) {
 /// Returns the members of a sorted set in a server rebuilt from the journal alone.
 async fn members_in_the_journal(cluster: &DevCluster, key: &str) -> Vec<String> {
     let rebuilt = cluster.rebuild_new_server().await;
-    let mut zrange = redis::cmd("ZRANGE");
-    zrange.arg(key).arg(0).arg(-1);
-    let members = zrange.query_async(&mut rebuilt.connect().await).await;
-    let mut members: Vec<String> = members.expect("ZRANGE");
+    let mut members: Vec<String> = query(&mut rebuilt.connect().await, ("ZRANGE", key, 0, -1)).await;
     members.sort();
     members
 }
@@ -165,15 +162,12 @@ async fn bullmq_loses_no_job_when_almost_everything_is_killed() {
     let mut work = ClientProgram::start("bullmq.cjs", &[&cluster.port("proxy-1").to_string(), "5000"]);
     for milestone in ["a third", "two thirds"] {
         let leader = cluster.leader().await;
-        let follower = cluster
-            .components_of_kind("journal")
-            .into_iter()
-            .find(|c| c.name != leader);
+        let follower = cluster.other_nodes(&leader).remove(0);
         work.wait_for_line(milestone, SILENCE_TIMEOUT).await;
         let mut killed = Vec::new();
         let mut kill = |name: &str| killed.push((name.to_owned(), cluster.kill(name)));
         kill(&leader);
-        kill(&follower.expect("another node").name);
+        kill(&follower);
         // The master continues without a quorum, so its new writes exist only in its memory and the proxy's.
         tokio::time::sleep(Duration::from_millis(500)).await;
         kill("master-1");

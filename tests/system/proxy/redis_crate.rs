@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use redis::aio::{ConnectionManager, ConnectionManagerConfig, MultiplexedConnection};
 use redis::streams::StreamReadReply;
 use redis::{AsyncCommands, Client, ErrorKind, PushInfo, PushKind, RedisResult, Script, Value};
-use redoubt_tests::{DevCluster, Options, connect, eventually, wait_equal};
+use redoubt_tests::{DevCluster, Options, connect, eventually, exec, query, try_connect, wait_equal};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout;
@@ -61,16 +61,16 @@ async fn check_transactions(port: u16) {
         let mut lost_count = 0;
         for _ in 0..20 {
             loop {
-                redis::cmd("WATCH")
-                    .arg("counter")
-                    .exec_async(&mut conn)
-                    .await
-                    .unwrap();
+                exec(&mut conn, ("WATCH", "counter")).await;
                 let now: Option<u64> = conn.get("counter").await.unwrap();
                 let next = now.unwrap_or(0) + 1;
-                let mut exec = redis::pipe();
-                exec.atomic().set("counter", next).ignore().rpush("counted", next);
-                let done: Option<(u64,)> = exec.query_async(&mut conn).await.unwrap();
+                let mut transaction = redis::pipe();
+                transaction
+                    .atomic()
+                    .set("counter", next)
+                    .ignore()
+                    .rpush("counted", next);
+                let done: Option<(u64,)> = transaction.query_async(&mut conn).await.unwrap();
                 if done.is_some_and(|(length,)| length == next) {
                     break;
                 }
@@ -147,12 +147,7 @@ async fn pushes(port: u16, writer: &mut MultiplexedConnection) {
         .await
         .unwrap();
     conn.subscribe("pushed").await.unwrap();
-    redis::cmd("CLIENT")
-        .arg("TRACKING")
-        .arg("ON")
-        .exec_async(&mut conn)
-        .await
-        .unwrap();
+    exec(&mut conn, ("CLIENT", "TRACKING", "ON")).await;
     for n in 0..50_u64 {
         let _: Option<u64> = conn.get("tracked").await.unwrap();
         writer.set::<_, _, ()>("tracked", n).await.unwrap();
@@ -164,11 +159,7 @@ async fn pushes(port: u16, writer: &mut MultiplexedConnection) {
         let text = Value::BulkString(n.to_string().into());
         assert_eq!(message, [Value::BulkString(b"pushed".into()), text]);
     }
-    let map: Value = redis::cmd("CONFIG")
-        .arg(&["GET", "maxmemory"])
-        .query_async(&mut conn)
-        .await
-        .unwrap();
+    let map: Value = query(&mut conn, ("CONFIG", "GET", "maxmemory")).await;
     assert!(matches!(map, Value::Map(_)), "{map:?}");
 }
 
@@ -211,7 +202,7 @@ async fn check_manager_survives_kill(cluster: &DevCluster) {
         .collect();
     tokio::time::sleep(Duration::from_millis(500)).await;
     cluster.kill_all(&["proxy-1"]).await;
-    let mut conn = eventually("service", SOON, || redoubt_tests::try_connect(port)).await;
+    let mut conn = eventually("service", SOON, || try_connect(port)).await;
     for writer in writers {
         let acked = timeout(SOON, writer)
             .await
@@ -245,7 +236,7 @@ async fn the_redis_crate_is_served_as_by_redis() {
     pushes(port, &mut conn).await;
     check_manager_survives_kill(&cluster).await;
     let rebuilt = cluster.rebuild_new_server().await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     wait_equal(&mut master, &mut rebuilt.connect().await).await;
     cluster.down().await;
 }

@@ -1,7 +1,7 @@
 //! A write through the proxy can be read back, and reaches the replica and the journal unchanged.
 
 use redoubt_tests::{
-    DevCluster, Options, connect, ensure, exec, info_field, query, wait_equal, wait_for_value,
+    DevCluster, Options, ensure, eventually, exec, info_field, query, wait_equal, wait_for_value,
 };
 use std::time::Duration;
 use tokio::process::Command;
@@ -9,13 +9,13 @@ use tokio::process::Command;
 #[tokio::test]
 async fn a_write_is_read_back_and_is_on_the_replica() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     exec(&mut proxy, ("SET", "greeting", "hello")).await;
     let read: String = query(&mut proxy, ("GET", "greeting")).await;
     assert_eq!(read, "hello");
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut replica = cluster.connect("replica-1").await;
     wait_for_value(&replica, "greeting", "hello", Duration::from_secs(5)).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     wait_equal(&mut master, &mut replica).await;
     cluster.down().await;
 }
@@ -31,12 +31,12 @@ async fn after_every_redis_benchmark_master_replica_and_journal_are_equal() {
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && !text.contains("ERR"), "{text}");
 
-    let mut master = connect(cluster.port("master-1")).await;
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut master = cluster.connect("master-1").await;
+    let mut replica = cluster.connect("replica-1").await;
     wait_equal(&mut master, &mut replica).await;
     // A PING moves the tail every 10 s, so retry until both offsets are read between two PINGs.
     let journal = cluster.journal();
-    redoubt_tests::eventually(
+    eventually(
         "journal tail = master_repl_offset",
         Duration::from_secs(20),
         || async {

@@ -8,7 +8,7 @@ use crate::proxy::compare::values::{LIBRARIES, SCRIPTS};
 use crate::proxy::compare::{busy, grammar, rules};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Server, assert_catches, connect, differences_ignoring_times, env_number, query,
+    DevCluster, Options, Server, assert_catches, differences_ignoring_times, env_number, exec, query,
 };
 use std::time::{Instant, SystemTime};
 
@@ -67,13 +67,11 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
     let mut both = Comparison::open(plain.port, cluster.port("proxy-1"), cluster.port("master-1"));
     prepare_servers(&mut generator, &mut both);
 
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     // A key written with a past expiry time (`SET k v EXAT 5`) counts in DBSIZE until active expiry or an access removes it. Turn active
     // expiry off, because only an access happens at the same point of the program on both servers.
     for server in [&mut plain_conn, &mut master] {
-        let mut disable_expiry = redis::cmd("DEBUG");
-        disable_expiry.arg("SET-ACTIVE-EXPIRE").arg(0);
-        disable_expiry.exec_async(server).await.unwrap();
+        exec(server, ("DEBUG", "SET-ACTIVE-EXPIRE", 0)).await;
     }
     let (mut covered, begun) = (Coverage::default(), Instant::now());
     let (mut progress_printed, mut recent_commands) = (0, Vec::new());
@@ -81,8 +79,8 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
         let blocked = both.blocked();
         let step = match blocked.first() {
             // Unblock a client that has waited for a while.
-            Some(c) if blocked.len() > 2 || generator.dice.percent(3) => Step::unblock(*c, both.states()[0]),
-            _ if !both.states()[0].in_multi && generator.dice.index(200) == 0 => generator.kill(),
+            Some(c) if blocked.len() > 2 || generator.rng.percent(3) => Step::unblock(*c, both.states()[0]),
+            _ if !both.states()[0].in_multi && generator.rng.index(200) == 0 => generator.kill(),
             _ => generator.step(&both.states(), |c| both.may_send(c)),
         };
         let connection = step.connection;

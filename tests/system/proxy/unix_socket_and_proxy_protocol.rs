@@ -2,7 +2,7 @@
 
 use crate::support::second_proxy::{Standby, start_without_proxy};
 use redoubt_tests::{
-    Options, RawClient, Server, ensure, eventually, exec, query, try_exec, wait_equal, words_of,
+    Options, RawClient, Server, connect, ensure, eventually, exec, query, try_exec, wait_equal, words_of,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -19,7 +19,7 @@ async fn the_proxy_reaches_its_server_over_a_unix_socket() {
     let args = words_of(&args);
     let server = Server::start_program(Path::new("redis-server"), &args).await;
     let proxy = Standby::start_with_address(&cluster, &format!("unix:{socket}"), None, &[]).await;
-    let mut client = redoubt_tests::connect(proxy.port).await;
+    let mut client = connect(proxy.port).await;
     for n in 0..100 {
         exec(&mut client, ("SET", format!("k{n}"), "v".to_owned())).await;
     }
@@ -38,7 +38,7 @@ async fn the_proxy_reaches_its_server_over_a_unix_socket() {
         assert!(refused.to_string().contains("refused by Redoubt"), "{refused}");
     }
     let id: u64 = query(&mut client, ("CLIENT", "ID")).await;
-    let mut other = redoubt_tests::connect(proxy.port).await;
+    let mut other = connect(proxy.port).await;
     let killed: usize = query(&mut other, ("CLIENT", "KILL", "ID", &id.to_string())).await;
     assert_eq!(killed, 1);
     let rebuilt = cluster.rebuild_new_server().await;

@@ -3,8 +3,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, TokenWriters, assert_catches, connect, eventually, info_field, query, run_commands,
-    stock_server, succeeded, try_query, wait_equal, wait_for_key, write_all_types,
+    DevCluster, Options, TokenWriters, assert_catches, eventually, exec, info_field, query, run_commands,
+    stock_server, succeeded, try_exec, try_query, wait_equal, wait_for_key, words_of, write_all_types,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -95,27 +95,23 @@ enum LateHpersist {
 /// Writes all types through the proxy, and kills the master under load. Asserts that nothing is missing on the master, on the replica or in
 /// a server rebuilt from the journal alone, and that the journal nodes agree.
 async fn check_master_restart(program: PathBuf, version: &str, late_hpersist: LateHpersist) {
-    let options = Options {
-        server: Some(program),
-        ..Options::default()
-    };
-    let mut cluster = DevCluster::start(options).await;
-    let session = cluster.journal().describe(SOON).await.unwrap().writer.session;
+    let mut cluster = DevCluster::start(Options::default().server(program)).await;
+    let session = cluster.describe(SOON).await.writer.session;
     let server = session.unwrap().server;
     assert!(server.starts_with(version), "{server}");
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     write_all_types(&mut proxy).await;
-    let mut replica = connect(cluster.port("replica-1")).await;
-    wait_equal(&mut connect(cluster.port("master-1")).await, &mut replica).await;
+    let mut replica = cluster.connect("replica-1").await;
+    wait_equal(&mut cluster.connect("master-1").await, &mut replica).await;
 
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "versions");
     tokens.wait_for_progress(200, SOON).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     let run_id = info_field(&mut master, "server", "run_id").await;
     cluster.kill_all(&["master-1"]).await;
     tokens.wait_for_progress(200, RECOVERY_TIMEOUT).await;
     let outcome = tokens.stop().await;
-    let session = cluster.journal().describe(SOON).await.unwrap().writer.session;
+    let session = cluster.describe(SOON).await.writer.session;
     let session = session.unwrap();
     assert_ne!(
         session.run_id.to_string(),
@@ -123,9 +119,9 @@ async fn check_master_restart(program: PathBuf, version: &str, late_hpersist: La
         "the process that was killed serves"
     );
     assert_eq!(session.server, server);
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     outcome.assert_kept_by(&mut proxy).await;
-    let mut master = connect(cluster.port("master-1")).await;
+    let mut master = cluster.connect("master-1").await;
     wait_equal(&mut master, &mut replica).await;
     let rebuilt = cluster.rebuild_new_server().await;
     let mut rebuilt = rebuilt.connect().await;
@@ -144,17 +140,15 @@ async fn check_compaction_accepts_harmless_differences(
     version: &str,
     replica: &mut MultiplexedConnection,
 ) {
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     let has_vectors = version.contains("vectorset");
     for n in 0..300 {
         let element = format!("element-{n}");
-        command(&mut proxy, &["PFADD", "counted", &element])
-            .await
-            .unwrap();
+        exec(&mut proxy, &["PFADD", "counted", &element]).await;
         if has_vectors {
             let x = (n % 17).to_string();
             let add = ["VADD", "vectors", "VALUES", "3", &x, "1", "2", &element];
-            command(&mut proxy, &add).await.unwrap();
+            exec(&mut proxy, &add).await;
         }
     }
     if version.starts_with("redis 8.8") {
@@ -166,17 +160,13 @@ async fn check_compaction_accepts_harmless_differences(
             "XREADGROUP GROUP g c STREAMS released >",
             "XNACK released g FAIL IDS 1 1-1",
         ] {
-            command(&mut proxy, &line.split(' ').collect::<Vec<_>>())
-                .await
-                .unwrap();
+            exec(&mut proxy, words_of(line)).await;
         }
     }
-    command(&mut proxy, &["SET", "last", "1"]).await.unwrap();
+    exec(&mut proxy, &["SET", "last", "1"]).await;
     wait_for_key(replica, "last", SOON).await;
-    command(replica, &["CONFIG", "SET", "hll-sparse-max-bytes", "0"])
-        .await
-        .unwrap();
-    command(replica, &["PFCOUNT", "counted"]).await.unwrap();
+    exec(replica, &["CONFIG", "SET", "hll-sparse-max-bytes", "0"]).await;
+    exec(replica, &["PFCOUNT", "counted"]).await;
     let endpoints = cluster.endpoints().join(",");
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "90s"];
     let (code, out, err) = cluster.redoubt(&compact).await;
@@ -186,14 +176,14 @@ async fn check_compaction_accepts_harmless_differences(
 
 /// Checks that the proxy refuses HPERSIST only on versions that lose the field when the command is replayed late, as in a rebuild.
 async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
-    let mut proxy = connect(cluster.port("proxy-1")).await;
-    command(&mut proxy, &["HSET", "h23", "f", "v"]).await.unwrap();
+    let mut proxy = cluster.connect("proxy-1").await;
+    exec(&mut proxy, &["HSET", "h23", "f", "v"]).await;
     let expires = ["HPEXPIRE", "h23", "1500", "FIELDS", "1", "f"];
-    let known = command(&mut proxy, &expires).await;
+    let known = try_exec(&mut proxy, &expires).await;
     assert_eq!(known.is_err(), late == LateHpersist::NoSuchCommand, "{known:?}");
     let persist = ["HPERSIST", "h23", "FIELDS", "1", "f"];
-    let reply = command(&mut proxy, &persist).await;
-    let is_refused = |reply: &redis::RedisResult<redis::Value>| {
+    let reply = try_exec(&mut proxy, &persist).await;
+    let is_refused = |reply: &redis::RedisResult<()>| {
         let error = reply.as_ref().err().map(ToString::to_string);
         error.is_some_and(|text| text.contains("is refused by Redoubt: replayed later"))
     };
@@ -210,14 +200,14 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
                 &["HGETEX", "h23", "PERSIST", "FIELDS", "1", "f"],
                 &["HGETEX", "h23", "FIELDS", "1", "f", "PERSIST"],
             ] {
-                let reply = command(&mut proxy, persist_and_get).await;
+                let reply = try_exec(&mut proxy, persist_and_get).await;
                 assert!(is_refused(&reply), "{reply:?}");
             }
             // Bypass the proxy.
-            let mut master = connect(cluster.port("master-1")).await;
-            command(&mut master, &["HSET", "h23", "f", "v"]).await.unwrap();
-            command(&mut master, &expires).await.unwrap();
-            command(&mut master, &persist).await.unwrap();
+            let mut master = cluster.connect("master-1").await;
+            exec(&mut master, &["HSET", "h23", "f", "v"]).await;
+            exec(&mut master, &expires).await;
+            exec(&mut master, &persist).await;
         }
     }
     tokio::time::sleep(Duration::from_millis(1600)).await;
@@ -238,13 +228,13 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
 
 /// Checks that the proxy warns if, and only if, this version's HINCRBYFLOAT makes replicas forget the field's time to live.
 async fn h23_hincrbyfloat(cluster: &DevCluster) {
-    let mut proxy = connect(cluster.port("proxy-1")).await;
+    let mut proxy = cluster.connect("proxy-1").await;
     run_commands(
         &mut proxy,
         "HSET float f 1|HPEXPIRE float 1000000 FIELDS 1 f|HINCRBYFLOAT float f 1.5",
     )
     .await;
-    let mut replica = connect(cluster.port("replica-1")).await;
+    let mut replica = cluster.connect("replica-1").await;
     eventually("the effect on the replica", SOON, || async {
         let mut replica = replica.clone();
         let value: Option<String> = try_query(&mut replica, ("HGET", "float", "f")).await?;
@@ -262,10 +252,6 @@ async fn h23_hincrbyfloat(cluster: &DevCluster) {
         .log("proxy-1")
         .contains("after an HINCRBYFLOAT a replica forgets");
     assert_eq!(left[0] < 0, warned, "{left:?}");
-}
-
-async fn command(conn: &mut MultiplexedConnection, args: &[&str]) -> redis::RedisResult<redis::Value> {
-    try_query(conn, (args[0], &args[1..])).await
 }
 
 #[test]

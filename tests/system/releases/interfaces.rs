@@ -3,7 +3,7 @@
 //! `tests/released/` has a record of each release, and the scripts that compare it with today's code.
 //! `make record-release` adds a record.
 
-use redoubt_tests::{ClientProgram, DevCluster, Options, binary, connect, run_commands};
+use redoubt_tests::{ClientProgram, DevCluster, Options, binary, run_commands};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(300);
@@ -33,7 +33,7 @@ async fn python_can_write_start_in_place_of_its_keyword_from() {
         ..Options::default()
     })
     .await;
-    let mut conn = connect(cluster.port("proxy-1")).await;
+    let mut conn = cluster.connect("proxy-1").await;
     run_commands(&mut conn, "SET a 1").await;
     cluster.compact().await;
     run_commands(&mut conn, "SET b 2|SET c 3|SET d 4").await;

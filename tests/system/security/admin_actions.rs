@@ -4,7 +4,7 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
-    DevCluster, NodeSet, Options, Program, client_config, connect, eventually, redoubt_with_env,
+    DevCluster, NodeSet, Options, Program, assert_contains, client_config, eventually, redoubt_with_env,
     run_commands, sign_with_cluster_ca, wait_for_log,
 };
 use redoubt_types::{HolderId, JournalName, Offset};
@@ -37,7 +37,7 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
     let (dir, endpoints) = (cluster.dir.join("tls"), cluster.endpoints().join(","));
     let admin = sign_with_cluster_ca(&dir, Some(NAME), "redoubt:admin");
     let reader = sign_with_cluster_ca(&dir, Some("reports"), "redoubt:reader");
-    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET key value").await;
+    run_commands(&mut cluster.connect("proxy-1").await, "SET key value").await;
     let export = |file| format!("export {}", cluster.dir.join(file).display());
     for (command, code) in [
         ("journal create orders", 0),
@@ -160,10 +160,7 @@ async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_onc
     }
     let followed = follower.log();
     assert_eq!(followed.matches("create the journal").count(), 1, "{followed}");
-    assert!(
-        followed.contains("admin (no certificate) from 127.0.0.1:"),
-        "{followed}"
-    );
+    assert_contains(&followed, &["admin (no certificate) from 127.0.0.1:"]);
 
     let (named, _) = run_command(&plain, &endpoints, "events --journal orders", 0).await;
     assert!(

@@ -175,18 +175,8 @@ async fn a_proxys_ports_limit_connections_and_sizes() {
 #[tokio::test]
 async fn the_rate_limit_refuses_only_new_connections_of_the_offending_host() {
     let (sentinel, stale) = (free_address(), free_address());
-    let flags = [
-        format!("--sentinel={sentinel}"),
-        format!("--stale-reads={stale}"),
-        "--connection-rate-max=5".to_owned(),
-    ];
-    let args = flags.map(|flag| ("proxy", flag)).into();
-    let cluster = DevCluster::start(Options {
-        replicas: 0,
-        args,
-        ..Options::default()
-    })
-    .await;
+    let flags = format!("--sentinel={sentinel} --stale-reads={stale} --connection-rate-max=5");
+    let cluster = DevCluster::start(Options::default().replicas(0).flags("proxy", &flags)).await;
     let replay = Service::start("redoubt-replay", "--connection-rate-max 5").await;
     for address in [
         &cluster.component("proxy-1").address,

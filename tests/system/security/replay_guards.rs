@@ -7,8 +7,8 @@ use redoubt_rdb::empty_rdb;
 use redoubt_resp::psync::MasterHandshake;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
-    DevCluster, Options, Program, Scrape, Server, connect, eventually, free_address, free_port, run_commands,
-    sign_with_cluster_ca, try_connect_as, try_exec,
+    DevCluster, Options, Program, Scrape, Server, assert_contains, eventually, free_address, free_port,
+    run_commands, sign_with_cluster_ca, try_connect_as, try_exec, words_of,
 };
 use std::io;
 use std::path::Path;
@@ -18,10 +18,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 const SOON: Duration = Duration::from_secs(30);
 const PASSWORD: &str = "of-the-server";
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
 
 /// Answers `PING` on one connection, and returns the request that follows.
 async fn request_after_ping(listener: &TcpListener) -> String {
@@ -49,7 +45,7 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
         "--replicaof 127.0.0.1 {} --repl-diskless-sync-delay 0",
         cluster.port("replay-1")
     );
-    let server = Server::start_with_password(Path::new("redis-server"), &words(&settings), PASSWORD).await;
+    let server = Server::start_with_password(Path::new("redis-server"), &words_of(&settings), PASSWORD).await;
     let proxy = Standby::start_with(&cluster, server.port, None, &["--upstream-password-file", &file]).await;
     eventually("a write", SOON, || async {
         let mut client = try_connect_as(proxy.port, "", PASSWORD).await?;
@@ -73,9 +69,7 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
 
     // The replay's port gave the stranger the data, although the server's password should protect that data. The replay must warn of this.
     let warning = "every user of this host can read all data";
-    let (_, status, _) = cluster
-        .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
-        .await;
+    let (_, status, _) = cluster.admin(&["status"]).await;
     assert!(status.contains(&format!("replay-1: {warning}")), "{status}");
     assert!(cluster.log("replay-1").contains(warning));
     let metrics = Scrape::fetch(&replay.metrics.unwrap()).await.unwrap();
@@ -103,7 +97,7 @@ async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
             cluster.endpoints().join(",")
         );
         (
-            Program::start_with_env(&cell.variables(), program, &words(&line), &dir.join("log")),
+            Program::start_with_env(&cell.variables(), program, &words_of(&line), &dir.join("log")),
             address,
         )
     };
@@ -143,7 +137,7 @@ async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
 #[tokio::test]
 async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
     let cluster = DevCluster::start(Options::default().replicas(0)).await;
-    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
+    run_commands(&mut cluster.connect("proxy-1").await, "SET k v").await;
     let journal = cluster.journal();
     let replid = journal.describe(SOON).await.unwrap().lineage.last().replid;
 
@@ -165,7 +159,7 @@ async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
 
     let metrics = free_address();
     let flags = format!("--metrics {metrics} --stale-reads 127.0.0.1:{}", free_port());
-    let _standby = Standby::start_with(&cluster, server.port, Some(replay), &words(&flags)).await;
+    let _standby = Standby::start_with(&cluster, server.port, Some(replay), &words_of(&flags)).await;
     let report = eventually("the standby is fit", SOON, || async {
         let nodes = journal
             .status()
@@ -183,8 +177,5 @@ async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
     probe.write_all(b"GET /replica HTTP/1.0\r\n\r\n").await.unwrap();
     let mut reply = String::new();
     probe.read_to_string(&mut reply).await.unwrap();
-    assert!(
-        reply.contains(" 503 ") && reply.contains("catching up"),
-        "{reply}"
-    );
+    assert_contains(&reply, &[" 503 ", "catching up"]);
 }

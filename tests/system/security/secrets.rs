@@ -111,12 +111,7 @@ async fn running_programs_show_no_secret_at_any_log_level() {
         ("RUST_LOG", "trace"),
     ];
     let mut env = env.map(|(name, value)| (name, value.to_owned())).to_vec();
-    let args = vec![("replay", "--compact=off".to_owned())];
-    let cluster = start_without_proxy(Options {
-        args,
-        ..Options::default()
-    })
-    .await;
+    let cluster = start_without_proxy(Options::default().arg("replay", "--compact=off")).await;
     env.push(("REDOUBT_ENDPOINTS", cluster.endpoints().join(",")));
     let start = |log: &str, name: &str, line: String, more: &[(&'static str, String)]| {
         Program::start_with_env(

@@ -5,7 +5,8 @@ use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
 use redoubt_tests::{
-    Authority, DevCluster, Options, Server, eventually, exec, free_base, query, wait_equal, words_of,
+    Authority, DevCluster, Options, Server, eventually, exec, free_base, query, try_connect, wait_equal,
+    words_of,
 };
 use rustix::process::Signal;
 use std::path::Path;
@@ -208,7 +209,7 @@ async fn a_slow_handshake_does_not_delay_other_clients() {
         .await
         .expect("it ends");
     assert!(!rest.starts_with(b"+PONG"));
-    let plain = redoubt_tests::try_connect(cell.proxy.port).await;
+    let plain = try_connect(cell.proxy.port).await;
     plain.expect("the plain port is open");
 }
 

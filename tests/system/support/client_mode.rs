@@ -2,7 +2,7 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Program, Random, Server, connect, differences, ensure, eventually, exec, query,
+    DevCluster, Program, Random, Server, assert_contains, differences, ensure, eventually, exec, query,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -52,19 +52,30 @@ impl Feed {
         (status.success(), log)
     }
 
+    /// Runs a replay that must succeed.
+    pub(crate) async fn assert_succeeds(&self, args: &[&str]) {
+        let (succeeded, log) = self.run(args).await;
+        assert!(succeeded, "{args:?}: {log}");
+    }
+
+    /// Runs a replay that must fail and log all of `parts`.
+    pub(crate) async fn assert_fails(&self, args: &[&str], parts: &[&str]) {
+        let (succeeded, log) = self.run(args).await;
+        assert!(!succeeded, "{args:?}: {log}");
+        assert_contains(&log, parts);
+    }
+
     /// Applies all committed effects, detaches the server, and compares it with the master, including expiry times.
     pub(crate) async fn assert_equal_at_the_end(&self, cluster: &DevCluster) {
-        for args in [["--until-tail"], ["--let-go"]] {
-            let (succeeded, log) = self.run(&args).await;
-            assert!(succeeded, "{args:?}: {log}");
-        }
+        self.assert_succeeds(&["--until-tail"]).await;
+        self.assert_succeeds(&["--let-go"]).await;
         let mut target = self.server.connect().await;
         let position: Option<String> = query(&mut target, ("GET", POSITION_KEY)).await;
         let position = position.expect("a position");
         assert!(position.contains(" stage=let-go "), "{position}");
         let deleted: u64 = query(&mut target, ("DEL", POSITION_KEY)).await;
         assert_eq!(deleted, 1);
-        let mut master = connect(cluster.port("master-1")).await;
+        let mut master = cluster.connect("master-1").await;
         let found = differences(&mut master, &mut target).await.unwrap();
         assert!(found.is_empty(), "master and target differ: {found:#?}");
     }
@@ -152,55 +163,53 @@ const CONSUMER_READ_SCRIPT: &str = "redis.call('XADD', KEYS[1], '*', 'f', '1') \
     return redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 2, 'STREAMS', KEYS[1], '>')";
 
 /// Returns a random command. The server refuses some of them, as it does for real clients.
-fn command(dice: &mut Random, fields: bool) -> redis::Cmd {
-    let key = |kind: &str, dice: &mut Random| format!("{kind}{}", dice.below(4));
-    match dice.below(1000) {
-        0 if dice.below(20) == 0 => redis::cmd("FLUSHALL"),
-        1 if dice.below(5) == 0 => redis::cmd("FLUSHDB"),
+fn command(rng: &mut Random, fields: bool) -> redis::Cmd {
+    let key = |kind: &str, rng: &mut Random| format!("{kind}{}", rng.below(4));
+    match rng.below(1000) {
+        0 if rng.below(20) == 0 => redis::cmd("FLUSHALL"),
+        1 if rng.below(5) == 0 => redis::cmd("FLUSHDB"),
         0..=9 => {
             let mut swap = redis::cmd("SWAPDB");
-            swap.arg(dice.below(4)).arg(dice.below(4));
+            swap.arg(rng.below(4)).arg(rng.below(4));
             swap
         }
         10..=60 => {
             let mut eval = redis::cmd("EVAL");
             eval.arg(SCRIPT).arg(4);
             for kind in ["n", "s", "l", "t"] {
-                eval.arg(key(kind, dice));
+                eval.arg(key(kind, rng));
             }
             eval
         }
         65..=85 => {
             let mut eval = redis::cmd("EVAL");
-            eval.arg(CONSUMER_READ_SCRIPT).arg(1).arg(key("x", dice));
+            eval.arg(CONSUMER_READ_SCRIPT).arg(1).arg(key("x", rng));
             eval
         }
         61..=64 => {
             let mut set = redis::cmd("SET");
-            set.arg(key("s", dice)).arg(vec![b'v'; 300_000]);
+            set.arg(key("s", rng)).arg(vec![b'v'; 300_000]);
             set
         }
         _ => {
-            let shapes = if fields && dice.below(3) == 0 {
+            let shapes = if fields && rng.below(3) == 0 {
                 &FIELD_COMMANDS[..]
             } else {
                 &COMMANDS[..]
             };
-            let shape = shapes[dice.below(shapes.len() as u64) as usize];
-            let mut words = shape.split(' ').map(|word| {
-                let filled = word.replace('#', &dice.below(4).to_string());
-                let filled = filled.replace('%', &dice.below(4).to_string());
+            let shape = shapes[rng.below(shapes.len() as u64) as usize];
+            let words = shape.split(' ').map(|word| {
+                let filled = word.replace('#', &rng.below(4).to_string());
+                let filled = filled.replace('%', &rng.below(4).to_string());
                 // A lone ~ in XADD belongs to MAXLEN.
                 if filled == "~" && shape.starts_with("XADD") {
                     filled
                 } else {
-                    filled.replace('~', &dice.below(500).to_string())
+                    filled.replace('~', &rng.below(500).to_string())
                 }
             });
-            let mut command = redis::cmd(&words.next().unwrap());
-            words.for_each(|w| {
-                command.arg(w);
-            });
+            let mut command = redis::Cmd::new();
+            command.arg(words.collect::<Vec<_>>());
             command
         }
     }
@@ -214,15 +223,15 @@ pub(crate) async fn write_random_commands(
     fields: bool,
     stop: std::sync::Arc<std::sync::atomic::AtomicBool>,
 ) -> u64 {
-    let mut dice = Random::new(seed, 0);
+    let mut rng = Random::new(seed, 0);
     let mut sent = 0;
     while !stop.load(std::sync::atomic::Ordering::Relaxed) {
         let mut pipe = redis::pipe();
-        if dice.below(4) == 0 {
+        if rng.below(4) == 0 {
             pipe.atomic();
         }
-        for _ in 0..=dice.below(30) {
-            pipe.add_command(command(&mut dice, fields));
+        for _ in 0..=rng.below(30) {
+            pipe.add_command(command(&mut rng, fields));
             sent += 1;
         }
         // Ignore errors: many commands hit a key of the wrong type, also in transactions.
@@ -279,9 +288,7 @@ pub(crate) async fn field_expiry_times(
         for key in keys {
             let mut fields: Vec<Vec<u8>> = query(conn, ("HKEYS", &key)).await;
             fields.sort_unstable();
-            let mut query = redis::cmd("HPEXPIRETIME");
-            query.arg(&key).arg("FIELDS").arg(fields.len()).arg(&fields);
-            let times: Vec<i64> = query.query_async(conn).await.unwrap();
+            let times: Vec<i64> = query(conn, ("HPEXPIRETIME", &key, "FIELDS", fields.len(), &fields)).await;
             found.push((db, key, fields.into_iter().zip(times).collect()));
         }
     }

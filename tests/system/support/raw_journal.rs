@@ -1,9 +1,5 @@
 //! A cluster under load and gRPC clients of its journal nodes, for tests that send invalid requests.
-#![allow(
-    unreachable_pub,
-    dead_code,
-    reason = "shared by several test binaries, each of which uses a part; what fails here fails a test"
-)]
+#![allow(unreachable_pub, reason = "part of a test binary")]
 
 use redoubt_client::Description;
 use redoubt_proto::v1;
@@ -57,8 +53,7 @@ impl RawJournal {
     }
 
     pub async fn describe(&self) -> Description {
-        let journal = self.loaded.cluster.journal();
-        journal.describe(SOON).await.expect("the journal answers")
+        self.loaded.cluster.describe(SOON).await
     }
 
     /// Returns an append whose fields are all valid at this moment. A test must make it invalid before sending it.
@@ -143,4 +138,11 @@ pub fn entry(request: &mut v1::AppendRequest) -> &mut v1::Entry {
 pub fn set_payload(request: &mut v1::AppendRequest, payload: Vec<u8>) {
     entry(request).payload_crc = payload_crc(&payload);
     entry(request).payload = payload.into();
+}
+
+/// Returns a copy of `base` after `change` has modified it.
+pub fn changed<T: Clone>(base: &T, change: impl FnOnce(&mut T)) -> T {
+    let mut copy = base.clone();
+    change(&mut copy);
+    copy
 }

@@ -4,7 +4,7 @@
     reason = "part of a test binary; what fails here fails a test"
 )]
 
-use redoubt_tests::{DevCluster, Options, Program, eventually, try_connect};
+use redoubt_tests::{DevCluster, Options, Program, eventually, free_port, try_connect};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -15,11 +15,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Starts a journal and a replay without a serving proxy. The cluster has no replicas, even if `options` asks for some.
 pub async fn start_without_proxy(options: Options) -> DevCluster {
-    let options = Options {
-        replicas: 0,
-        ..options
-    };
-    let cluster = DevCluster::start(options).await;
+    let cluster = DevCluster::start(options.replicas(0)).await;
     cluster.dev("stop", "proxy-1").await;
     cluster
 }
@@ -56,7 +52,7 @@ impl Standby {
         replay: Option<u16>,
         extra_args: &[&str],
     ) -> Standby {
-        let port = redoubt_tests::free_port();
+        let port = free_port();
         let dir = tempfile::tempdir().expect("a temporary directory");
         let listen = format!("127.0.0.1:{port}");
         let endpoints = cluster.endpoints().join(",");
@@ -115,7 +111,7 @@ impl Standby {
     }
 }
 
-/// How an [`Relay`] handles its connections.
+/// How a [`Relay`] handles its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Forwards each connection to the program on this port.
@@ -133,7 +129,8 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Listens on loopback. In replies, it replaces the first text of each pair in `replacements` by the second, which must have the same length.
+    /// Listens on loopback. In replies, it replaces the first text of each pair in `replacements` by the second, which must have the same
+    /// length.
     pub async fn start(mode: Mode, replacements: Vec<(String, String)>) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("its address").port();

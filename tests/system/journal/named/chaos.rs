@@ -4,8 +4,8 @@ use super::load::{Load, WriteSettings};
 use super::{SOON, names};
 use futures_util::future::join_all;
 use redoubt_tests::{
-    Cell, NodeSet, Program, Random, Server, TokenWriters, ensure, eventually, query, redoubt, wait_equal,
-    words_of,
+    Cell, NodeSet, Program, Random, Server, TokenWriters, ensure, env_number, eventually, info_field, query,
+    redoubt, try_connect, wait_equal, words_of,
 };
 use rustix::process::Signal;
 use std::path::Path;
@@ -64,8 +64,7 @@ impl CellLoad {
             .arg(vec![b'x'; FILLER_BYTES]);
         for _ in 0..FILLERS {
             eventually("a large write", SOON, || async {
-                fill.exec_async(&mut redoubt_tests::try_connect(self.cell.port).await?)
-                    .await
+                fill.exec_async(&mut try_connect(self.cell.port).await?).await
             })
             .await;
         }
@@ -82,7 +81,7 @@ impl CellLoad {
         let tail = client.describe(SOON).await.unwrap().position.tail.get();
         eventually("a level replica", SOON, || async {
             let mut replica = self.replica.connect().await;
-            let offset = redoubt_tests::info_field(&mut replica, "replication", "master_repl_offset").await;
+            let offset = info_field(&mut replica, "replication", "master_repl_offset").await;
             ensure(offset.parse::<u64>().unwrap() >= tail, offset)
         })
         .await;
@@ -135,7 +134,7 @@ struct Trial {
     loads: Vec<Load>,
     cells: Vec<CellLoad>,
     nodes: NodeSet,
-    dice: Random,
+    rng: Random,
     /// Only this node changes its address, because the clients keep the endpoints that they started with.
     moving_node: usize,
 }
@@ -166,13 +165,13 @@ impl Trial {
             )
         };
         let loads = plain.iter().zip(give_up_times).map(start).collect();
-        let mut dice = Random::new(seed, 0);
+        let mut rng = Random::new(seed, 0);
         Trial {
             loads,
             cells,
             nodes,
-            moving_node: dice.below(3) as usize,
-            dice,
+            moving_node: rng.below(3) as usize,
+            rng,
         }
     }
 
@@ -187,7 +186,7 @@ impl Trial {
     }
 
     async fn inject(&mut self, fault: Fault) {
-        let node = self.dice.below(3) as usize;
+        let node = self.rng.below(3) as usize;
         match fault {
             Fault::Kill => {
                 self.nodes.kill(node).await;
@@ -196,13 +195,13 @@ impl Trial {
             }
             Fault::Pause => {
                 self.nodes.program(node).signal(Signal::STOP);
-                self.dice.pause(300, 3000).await;
+                self.rng.pause(300, 3000).await;
                 self.nodes.program(node).signal(Signal::CONT);
             }
             Fault::KillAll => {
                 self.nodes.kill_all().await;
                 for later in 0..3 {
-                    self.dice.pause(0, 500).await;
+                    self.rng.pause(0, 500).await;
                     self.nodes.start_node((node + later) % 3);
                 }
             }
@@ -230,7 +229,7 @@ impl Trial {
             &[&replace[..], &["--endpoints", &endpoints]].concat(),
             &log,
         );
-        let done = self.dice.below((self.loads.len() + self.cells.len()) as u64) as usize;
+        let done = self.rng.below((self.loads.len() + self.cells.len()) as u64) as usize;
         eventually(&format!("{done} journals on the new node"), SOON, || async {
             let listed = self.nodes.list(node).await.unwrap_or_default();
             let joined = listed
@@ -240,8 +239,8 @@ impl Trial {
             ensure(joined >= done, format!("{listed:?}"))
         })
         .await;
-        self.dice.pause(0, 200).await;
-        let victim = self.dice.below(3) as usize;
+        self.rng.pause(0, 200).await;
+        let victim = self.rng.below(3) as usize;
         println!(
             "  node {node} has joined {done} journals or more; node {victim} and the command are killed"
         );
@@ -266,7 +265,7 @@ impl Trial {
 }
 
 fn setting(name: &str, default: u64) -> u64 {
-    redoubt_tests::env_number(name).map_or(default, |n| n as _)
+    env_number(name).map_or(default, |n| n as _)
 }
 
 #[tokio::test]
@@ -288,7 +287,7 @@ async fn every_journal_keeps_its_own_writes_while_nodes_are_killed_and_replaced(
         if deck.is_empty() {
             deck.extend(FAULTS);
         }
-        let fault = deck.swap_remove(trial.dice.below(deck.len() as u64) as usize);
+        let fault = deck.swap_remove(trial.rng.below(deck.len() as u64) as usize);
         println!("round {round} at {:.0?}: {fault:?}", began.elapsed());
         trial.inject(fault).await;
         trial.progress().await;

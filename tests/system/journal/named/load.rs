@@ -2,9 +2,9 @@
 
 use super::SOON;
 use super::ledger::{Ledger, payload};
-use redoubt_client::{AppendStart, Appender, Client, Session, TailEvent};
+use redoubt_client::{Appender, Client, Session, TailEvent};
 use redoubt_env::Env;
-use redoubt_tests::{NodeSet, ensure, eventually, read_journal_bytes};
+use redoubt_tests::{NodeSet, append_start, ensure, eventually, read_journal_bytes};
 use redoubt_types::{HolderId, Offset, RunId, WallTime};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Load {
         self.ledger.lock().unwrap().acknowledged.len()
     }
 
-    fn assert_runs(&self) {
+    fn assert_running(&self) {
         let has_failed = self.tasks.iter().any(JoinHandle::is_finished);
         assert!(
             !has_failed,
@@ -79,7 +79,7 @@ impl Load {
         let counts = || (self.acknowledged(), self.ledger.lock().unwrap().seen.len());
         let before = counts();
         eventually(&format!("progress of {}", self.journal), SOON, || async {
-            self.assert_runs();
+            self.assert_running();
             let now = counts();
             let has_moved = now.0 > before.0 + BURST as usize && now.1 > before.1;
             ensure(
@@ -92,7 +92,7 @@ impl Load {
 
     /// Stops the load and checks each node's copy. Returns the number of acknowledged writes.
     pub(super) async fn assert_kept(self, nodes: &NodeSet) -> usize {
-        self.assert_runs();
+        self.assert_running();
         let (journal, ledger) = (
             self.journal.clone(),
             std::mem::take(&mut *self.ledger.lock().unwrap()),
@@ -132,12 +132,7 @@ pub(super) async fn new_writer(client: &Client) -> Appender {
         server: "redis 7.0.0".into(),
     };
     client.record_session(&session, SOON).await.unwrap();
-    client.appender(AppendStart {
-        epoch: grant.epoch,
-        replid: grant.lineage.last().replid,
-        start: grant.position.tail,
-        chain: grant.position.tail_chain,
-    })
+    client.appender(append_start(&grant))
 }
 
 /// Appends one write and waits for the response.

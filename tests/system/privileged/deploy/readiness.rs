@@ -1,7 +1,7 @@
 //! A readiness probe passes only when it is safe to stop another node or cell.
 
 use crate::privileged::packages::SOON;
-use redoubt_tests::{DevCluster, NodeSet, Options, connect, eventually, run_commands};
+use redoubt_tests::{DevCluster, NodeSet, Options, eventually, run_commands};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -62,8 +62,8 @@ async fn a_node_that_stops_hands_its_leadership_over() {
 #[tokio::test]
 async fn a_standby_has_caught_up_only_while_it_could_take_over() {
     let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
-    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
-    let writer = cluster.journal().describe(SOON).await.unwrap().writer;
+    run_commands(&mut cluster.connect("proxy-1").await, "SET k v").await;
+    let writer = cluster.describe(SOON).await.writer;
     let is_first = writer.holder_address == Some(cluster.component("proxy-1").address);
     let numbers = if is_first { [1, 2] } else { [2, 1] };
     let [master, standby] = numbers.map(|n| cluster.component(&format!("proxy-{n}")).metrics.unwrap());

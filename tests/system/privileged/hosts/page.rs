@@ -2,7 +2,7 @@
 
 use super::net::{self, CELLS, Host, IP, NODES, all};
 use super::programs::wait_until_healthy;
-use redoubt_tests::{Program, binary, eventually, redoubt_with_env};
+use redoubt_tests::{Program, binary, eventually, in_private_network, redoubt_with_env};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn redis_cli(line: &str) -> String {
 
 #[tokio::test]
 async fn the_documented_setup_survives_a_killed_host() {
-    if !redoubt_tests::in_private_network() {
+    if !in_private_network() {
         return;
     }
     net::build();

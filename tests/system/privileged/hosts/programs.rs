@@ -1,7 +1,7 @@
 //! Starts the programs on the hosts, as an administrator would.
 
 use super::net::{CELLS, Host, IP, NODES};
-use redoubt_tests::{Program, REDIS_SERVER, binary, eventually, on_path, redoubt, succeeded};
+use redoubt_tests::{Program, REDIS_SERVER, binary, eventually, on_path, redoubt, succeeded, words_of};
 use rustix::process::{Pid, Signal};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -51,82 +51,32 @@ impl Programs {
             running: BTreeMap::new(),
         };
         for node in NODES {
-            let listen = format!("{}:7100", node.address());
-            let data = programs.folder(node, "data");
-            programs.start_program(
-                node,
-                "redoubt-journal",
-                &["--name", node.name, "--listen", &listen, "--dir", &data],
-            );
+            let (name, address, data) = (node.name, node.address(), programs.folder(node, "data"));
+            let flags = format!("--name {name} --listen {address}:7100 --dir {data}");
+            programs.start_program(node, "redoubt-journal", &words_of(&flags));
         }
         let endpoints = endpoints();
         succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
         for cell in CELLS {
             let (address, folder) = (cell.address(), programs.folder(cell, "server"));
-            let (replay, server) = (
-                format!("127.0.0.1:{REPLAY_PORT}"),
-                format!("127.0.0.1:{SERVER_PORT}"),
+            let (replay, compact_dir) = (format!("127.0.0.1:{REPLAY_PORT}"), programs.folder(cell, "folds"));
+            let common = format!("--name {} --endpoints {endpoints}", cell.name);
+            let flags = format!("{common} --listen {replay} --fold-dir {compact_dir}");
+            programs.start_program(cell, "redoubt-replay", &words_of(&flags));
+
+            let flags = format!(
+                "--port {SERVER_PORT} --bind 127.0.0.1 {address} --protected-mode no --replicaof 127.0.0.1 {REPLAY_PORT} \
+                 --enable-debug-command yes --appendonly no"
             );
-            let compact_dir = programs.folder(cell, "folds");
-            programs.start_program(
-                cell,
-                "redoubt-replay",
-                &[
-                    "--name",
-                    cell.name,
-                    "--listen",
-                    &replay,
-                    "--endpoints",
-                    &endpoints,
-                    "--fold-dir",
-                    &compact_dir,
-                ],
-            );
-            let (port, replay_port) = (SERVER_PORT.to_string(), REPLAY_PORT.to_string());
-            programs.start_program(
-                cell,
-                REDIS_SERVER,
-                &[
-                    "--port",
-                    &port,
-                    "--bind",
-                    "127.0.0.1",
-                    &address,
-                    "--protected-mode",
-                    "no",
-                    "--replicaof",
-                    "127.0.0.1",
-                    &replay_port,
-                    "--enable-debug-command",
-                    "yes",
-                    "--appendonly",
-                    "no",
-                    "--save",
-                    "",
-                    "--dir",
-                    &folder,
-                ],
-            );
-            let listen = format!("{address}:6379");
+            let mut args = words_of(&flags);
+            args.extend(["--save", "", "--dir", &folder]);
+            programs.start_program(cell, REDIS_SERVER, &args);
+
             let aside = programs.folder(cell, "aside");
-            programs.start_program(
-                cell,
-                "redoubt-proxy",
-                &[
-                    "--name",
-                    cell.name,
-                    "--listen",
-                    &listen,
-                    "--upstream",
-                    &server,
-                    "--replay",
-                    &replay,
-                    "--endpoints",
-                    &endpoints,
-                    "--aside-dir",
-                    &aside,
-                ],
+            let flags = format!(
+                "{common} --listen {address}:6379 --upstream 127.0.0.1:{SERVER_PORT} --replay {replay} --aside-dir {aside}"
             );
+            programs.start_program(cell, "redoubt-proxy", &words_of(&flags));
         }
         programs
     }

@@ -1,6 +1,6 @@
 //! Gives each journal node of a cluster its own small file system.
 
-use redoubt_tests::DevCluster;
+use redoubt_tests::{DevCluster, ensure, run_again};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,16 +16,16 @@ fn run(program: &str, args: &[&str]) -> Result<(), String> {
         .output()
         .map_err(|e| format!("{program}: {e}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!("{program} {}: {errors}", args.join(" "))),
-    }
+    ensure(
+        output.status.success(),
+        format!("{program} {}: {errors}", args.join(" ")),
+    )
 }
 
 /// Runs the calling test again in a private mount namespace, whose mounts vanish when it ends. Returns `true` only inside that second
 /// run. The disks are ext4 images, or tmpfs of the same size if this user may not mount ext4.
 pub(super) fn rerun_with_small_disks() -> bool {
-    redoubt_tests::run_again(mount_namespace).is_some()
+    run_again(mount_namespace).is_some()
 }
 
 /// Returns a command that enters a mount namespace. First finds out, in the directory `temp_dir`, which file system can be mounted.

@@ -4,7 +4,7 @@ use bytes::{Buf, BytesMut};
 use redoubt_resp::info::parse_replication;
 use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
 use redoubt_resp::stream::encode_command;
-use redoubt_tests::ensure;
+use redoubt_tests::{ensure, eventually};
 use redoubt_types::{Offset, ReplId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -153,7 +153,7 @@ impl ReplicationStream {
     /// When they do not arrive.
     pub async fn bytes_until(&self, end: Offset) -> Vec<u8> {
         let length = usize::try_from(end.since(self.from).expect("further on")).expect("it fits");
-        redoubt_tests::eventually("the end of the stream", SOON, || {
+        eventually("the end of the stream", SOON, || {
             let received = self.bytes.lock().unwrap().len();
             std::future::ready(ensure(
                 received >= length,

@@ -28,14 +28,14 @@ impl Connection {
     fn open(port: u16) -> Connection {
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap_or_else(|e| panic!("port {port}: {e}"));
         stream.set_nodelay(true).expect("a socket takes its options");
-        let mut line = Connection {
+        let mut connection = Connection {
             stream,
             received: Vec::new(),
             is_closed: false,
             id: 0,
         };
-        line.id = line.call(&["CLIENT", "ID"]).int().expect("an id") as u64;
-        line
+        connection.id = connection.call(&["CLIENT", "ID"]).int().expect("an id") as u64;
+        connection
     }
 
     fn call(&mut self, words: &[&str]) -> Frame {
@@ -292,20 +292,20 @@ impl Comparison {
         wait_through: bool,
         covered: &mut super::table::Coverage,
     ) -> Result<(), String> {
-        let settled = settled(&mut self.plain, c, step_sentinel, wait_through)?;
+        let outcome = wait_for_outcome(&mut self.plain, c, step_sentinel, wait_through)?;
         let plain = self.plain.connections[c].take_frames();
         let (mut proxied, end) = (Vec::new(), Instant::now() + REPLY_TIMEOUT);
-        while (proxied.len() < plain.len() || settled == StepOutcome::Closed)
+        while (proxied.len() < plain.len() || outcome == StepOutcome::Closed)
             && let Some(frame) = self.proxied.connections[c].read_frame(end)
         {
             proxied.push(frame);
         }
         self.matchers[c].compare(&plain, &proxied, covered)?;
-        match settled {
+        match outcome {
             StepOutcome::Answered => {}
             StepOutcome::Executed | StepOutcome::Blocked => {
-                self.blocked[c] = (settled == StepOutcome::Blocked).then(|| step_sentinel.clone());
-                self.await_master(c, settled, step_sentinel, end)?;
+                self.blocked[c] = (outcome == StepOutcome::Blocked).then(|| step_sentinel.clone());
+                self.await_master(c, outcome, step_sentinel, end)?;
             }
             StepOutcome::Closed => {
                 if !self.proxied.connections[c].is_closed {
@@ -325,7 +325,7 @@ impl Comparison {
     fn await_master(
         &mut self,
         c: usize,
-        settled: StepOutcome,
+        outcome: StepOutcome,
         step_sentinel: &StepSentinel,
         end: Instant,
     ) -> Result<(), String> {
@@ -333,10 +333,10 @@ impl Comparison {
             let has_caught_up = match self.proxied.client_view(c) {
                 None => {
                     return Err(format!(
-                        "connection {c}: closed by the proxy, {settled:?} on the plain server"
+                        "connection {c}: closed by the proxy, {outcome:?} on the plain server"
                     ));
                 }
-                Some(view) if settled == StepOutcome::Blocked => view.blocked,
+                Some(view) if outcome == StepOutcome::Blocked => view.blocked,
                 Some(view) => view.last_command.as_deref() == Some(step_sentinel.sentinel),
             };
             if has_caught_up {
@@ -344,7 +344,7 @@ impl Comparison {
             }
             if Instant::now() > end {
                 return Err(format!(
-                    "connection {c}: {settled:?} on the plain server, not on the proxy's"
+                    "connection {c}: {outcome:?} on the plain server, not on the proxy's"
                 ));
             }
         }
@@ -352,7 +352,7 @@ impl Comparison {
 }
 
 /// Waits until the plain server has executed as much of connection `c`'s input as it can.
-fn settled(
+fn wait_for_outcome(
     plain: &mut Side,
     c: usize,
     step_sentinel: &StepSentinel,
@@ -378,20 +378,20 @@ fn settled(
         if plain.connections[c].fill(Duration::from_millis(1)) {
             continue;
         }
-        let settled = match plain.client_view(c) {
+        let outcome = match plain.client_view(c) {
             None => None,
             Some(view) if view.blocked => (!wait_through).then_some(StepOutcome::Blocked),
             Some(view) => (view.last_command.as_deref() == Some(step_sentinel.sentinel))
                 .then_some(StepOutcome::Executed),
         };
-        if let Some(settled) = settled {
+        if let Some(outcome) = outcome {
             // By the time the server answers again, it has written all replies of its previous loop iteration.
             plain.client_view(c);
             while plain.connections[c].fill(Duration::from_micros(100)) {}
             match plain.connections[c].received.ends_with(last.as_bytes()) {
                 true => return Ok(StepOutcome::Answered),
                 false if plain.connections[c].is_closed => return Ok(StepOutcome::Closed),
-                false => return Ok(settled),
+                false => return Ok(outcome),
             }
         }
     }

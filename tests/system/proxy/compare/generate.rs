@@ -4,7 +4,7 @@ use super::grammar::{Argument, ArgumentKind, Command};
 use super::rules;
 use super::special;
 use super::values::{self, ServerValues};
-use redoubt_tests::Random;
+use redoubt_tests::{Random, words_of};
 use std::collections::BTreeMap;
 
 /// One command as it is sent.
@@ -92,10 +92,10 @@ impl Generator {
     pub(crate) fn kill(&mut self) -> Step {
         let mut args: Vec<Vec<u8>> = ["CLIENT", "KILL"].map(|w| w.as_bytes().to_vec()).into();
         let mut push_words = |words: &str| args.extend(words.split(' ').map(|w| w.as_bytes().to_vec()));
-        if self.dice.percent(20) {
+        if self.rng.percent(20) {
             push_words("TYPE pubsub");
         } else {
-            push_words(self.dice.pick(&[
+            push_words(self.rng.pick(&[
                 "ID",
                 "ID",
                 "ID",
@@ -103,7 +103,7 @@ impl Generator {
                 "USER default ID",
                 "SKIPME no ID",
             ]));
-            args.push(special::any_id(&mut self.dice));
+            args.push(special::any_id(&mut self.rng));
         }
         Step {
             connection: 0,
@@ -137,7 +137,7 @@ const MALFORMED_REQUESTS: &[&str] = &[
 
 /// A generator of random programs.
 pub(crate) struct Generator {
-    pub(crate) dice: Random,
+    pub(crate) rng: Random,
     pub(crate) learned: ServerValues,
     /// The commands, each with its weight.
     commands: Vec<(Command, usize)>,
@@ -161,7 +161,7 @@ impl Generator {
         Generator {
             total_weight: commands.iter().map(|(_, w)| w).sum(),
             commands,
-            dice: Random::new(seed, 0),
+            rng: Random::new(seed, 0),
             learned: ServerValues::default(),
             numkeys: None,
             paired_list_len: None,
@@ -180,10 +180,10 @@ impl Generator {
     /// Returns the next step, for a connection that `may_send` allows.
     pub(crate) fn step(&mut self, states: &[ConnectionState], may_send: impl Fn(usize) -> bool) -> Step {
         let connection = loop {
-            let c = if self.dice.percent(50) {
-                self.dice.index(SUBSCRIBERS)
+            let c = if self.rng.percent(50) {
+                self.rng.index(SUBSCRIBERS)
             } else {
-                self.dice.index(CONNECTIONS)
+                self.rng.index(CONNECTIONS)
             };
             if may_send(c) {
                 break c;
@@ -196,31 +196,31 @@ impl Generator {
         };
         let mut state = states[connection];
         // A RESP2 subscriber gets an error for most commands.
-        if state.subscribed && self.dice.percent(50) {
+        if state.subscribed && self.rng.percent(50) {
             step.commands.push(SentCommand::from_words(&["RESET"]));
             state = ConnectionState::default();
         }
-        if !state.in_multi && !state.subscribed && self.dice.percent(2) {
+        if !state.in_multi && !state.subscribed && self.rng.percent(2) {
             self.add_silent_pipeline(&mut step);
             return step;
         }
-        let length = match self.dice.index(10) {
-            0..2 => 1 + self.dice.index(3),
-            2..6 => 5 + self.dice.index(25),
-            _ => 20 + self.dice.index(60),
+        let length = match self.rng.index(10) {
+            0..2 => 1 + self.rng.index(3),
+            2..6 => 5 + self.rng.index(25),
+            _ => 20 + self.rng.index(60),
         };
         while step.commands.len() < length {
-            if self.dice.index(500) == 0 {
+            if self.rng.index(500) == 0 {
                 let mut bad = SentCommand::new("", Vec::new());
-                bad.raw = Some(MALFORMED_REQUESTS[self.dice.index(MALFORMED_REQUESTS.len())]);
+                bad.raw = Some(MALFORMED_REQUESTS[self.rng.index(MALFORMED_REQUESTS.len())]);
                 step.commands.push(bad);
                 break;
             }
-            if self.dice.percent(4) {
+            if self.rng.percent(4) {
                 self.add_key_setup(&mut step.commands);
                 continue;
             }
-            if !state.in_multi && self.dice.percent(2) {
+            if !state.in_multi && self.rng.percent(2) {
                 self.add_transaction(&mut step.commands);
                 continue;
             }
@@ -249,10 +249,10 @@ impl Generator {
                     .iter()
                     .all(|b| b.is_ascii_alphanumeric() || b":-*.".contains(b))
         };
-        sent.inline = sent.args.iter().all(plain) && self.dice.percent(5);
+        sent.inline = sent.args.iter().all(plain) && self.rng.percent(5);
         let blocks = command.blocking && !state.in_multi;
         if blocks {
-            let forever = step.connection >= BLOCKERS && self.dice.percent(50);
+            let forever = step.connection >= BLOCKERS && self.rng.percent(50);
             special::set_timeout(&mut sent.args, if forever { "0" } else { "0.02" });
             step.waits_for_timeout = !forever;
         }
@@ -263,7 +263,7 @@ impl Generator {
 
     fn pick_command(&mut self, connection: usize) -> Command {
         loop {
-            let mut at = self.dice.index(self.total_weight);
+            let mut at = self.rng.index(self.total_weight);
             let found = self.commands.iter().find(|(_, weight)| {
                 let here = at < *weight;
                 at = at.wrapping_sub(*weight);
@@ -283,7 +283,7 @@ impl Generator {
     fn with_random_arguments(&mut self, command: &Command) -> SentCommand {
         let mut args: Vec<Vec<u8>> = command.name.split('|').map(|w| w.as_bytes().to_vec()).collect();
         let words = args.len();
-        if self.dice.percent(40) {
+        if self.rng.percent(40) {
             args.iter_mut().for_each(|w| w.make_ascii_uppercase());
         }
         if let Some(special) = special::arguments(self, &command.name) {
@@ -294,10 +294,10 @@ impl Generator {
         self.arguments(command, &command.arguments, &mut args);
         if command.name == "xadd" {
             self.entries += 1;
-            special::fix_entry_id(&mut self.dice, self.entries, &mut args);
+            special::fix_entry_id(&mut self.rng, self.entries, &mut args);
         }
-        special::make_deterministic(&mut self.dice, &command.name, &mut args);
-        if self.dice.percent(5) {
+        special::make_deterministic(&mut self.rng, &command.name, &mut args);
+        if self.rng.percent(5) {
             self.make_malformed(command, &mut args, words);
         }
         SentCommand::new(&command.name, args)
@@ -306,11 +306,11 @@ impl Generator {
     fn arguments(&mut self, command: &Command, all: &[Argument], out: &mut Vec<Vec<u8>>) {
         for argument in all {
             let wanted = self.numkeys.is_some() && argument.kind == ArgumentKind::Key;
-            if argument.optional && !wanted && self.dice.percent(60) {
+            if argument.optional && !wanted && self.rng.percent(60) {
                 continue;
             }
             let mut times = if argument.multiple {
-                1 + self.dice.index(3)
+                1 + self.rng.index(3)
             } else {
                 1
             };
@@ -323,7 +323,7 @@ impl Generator {
                 if let Some(token) = &argument.token
                     && (i == 0 || argument.multiple_token)
                 {
-                    let lower = self.dice.percent(30);
+                    let lower = self.rng.percent(30);
                     out.push(
                         if lower {
                             token.to_ascii_lowercase()
@@ -336,7 +336,7 @@ impl Generator {
                 match argument.kind {
                     ArgumentKind::Token => {}
                     ArgumentKind::OneOf => {
-                        let chosen = &argument.inner[self.dice.index(argument.inner.len())];
+                        let chosen = &argument.inner[self.rng.index(argument.inner.len())];
                         let chosen = Argument {
                             optional: false,
                             ..chosen.clone()
@@ -345,8 +345,8 @@ impl Generator {
                     }
                     ArgumentKind::Block => self.arguments(command, &argument.inner, out),
                     ArgumentKind::Integer if argument.name == "numkeys" => {
-                        let n = self.dice.index(3) + usize::from(!command.name.contains("eval"));
-                        let numkeys_text = if self.dice.percent(3) {
+                        let n = self.rng.index(3) + usize::from(!command.name.contains("eval"));
+                        let numkeys_text = if self.rng.percent(3) {
                             "-1".to_owned()
                         } else {
                             n.to_string()
@@ -354,7 +354,7 @@ impl Generator {
                         self.numkeys = Some(n);
                         out.push(numkeys_text.into_bytes());
                     }
-                    _ => out.push(values::value(&mut self.dice, &self.learned, command, argument)),
+                    _ => out.push(values::value(&mut self.rng, &self.learned, command, argument)),
                 }
             }
         }
@@ -366,60 +366,40 @@ impl Generator {
             args.truncate(words);
             return;
         }
-        let at = words + self.dice.index(args.len() - words + 1);
-        match self.dice.index(4) {
+        let at = words + self.rng.index(args.len() - words + 1);
+        match self.rng.index(4) {
             0 => args.truncate(at),
             1 if at < args.len() => drop(args.remove(at)),
             2 if at < args.len() => args.insert(at, args[at].clone()),
-            _ => args.push(self.dice.pick(&["extra", "-1", "NX", ""]).into()),
+            _ => args.push(self.rng.pick(&["extra", "-1", "NX", ""]).into()),
         }
     }
 
     /// Adds commands that recreate a key with some data.
     fn add_key_setup(&mut self, out: &mut Vec<SentCommand>) {
-        let n = self.dice.index(3);
+        let n = self.rng.index(3);
         let key = |kind: &str| format!("{kind}:{n}");
-        let setup: &[&[&str]] = match self.dice.index(10) {
-            0 => &[&["SET", "s", "10"], &["APPEND", "s", "1"]],
-            1 => &[&["RPUSH", "l", "a", "b", "c", "10", "7", "a"]],
-            2 => &[&["HSET", "h", "f0", "1", "f1", "two", "f2", "3.5"]],
-            3 => &[&["SADD", "e", "a", "b", "c", "7", "m1"]],
-            4 => &[&["ZADD", "z", "1", "a", "2", "b", "2", "m1", "3.5", "c", "10", "m3"]],
+        let setup: &[&str] = match self.rng.index(10) {
+            0 => &["SET s 10", "APPEND s 1"],
+            1 => &["RPUSH l a b c 10 7 a"],
+            2 => &["HSET h f0 1 f1 two f2 3.5"],
+            3 => &["SADD e a b c 7 m1"],
+            4 => &["ZADD z 1 a 2 b 2 m1 3.5 c 10 m3"],
             5 => &[
-                &["XADD", "x", "1-1", "f0", "a"],
-                &["XADD", "x", "5-1", "f0", "b", "f1", "c"],
-                &["XGROUP", "CREATE", "x", "g0", "0"],
-                &["XGROUP", "CREATE", "x", "g1", "$", "MKSTREAM"],
-                &[
-                    "XREADGROUP",
-                    "GROUP",
-                    "g0",
-                    "c0",
-                    "COUNT",
-                    "1",
-                    "STREAMS",
-                    "x",
-                    ">",
-                ],
+                "XADD x 1-1 f0 a",
+                "XADD x 5-1 f0 b f1 c",
+                "XGROUP CREATE x g0 0",
+                "XGROUP CREATE x g1 $ MKSTREAM",
+                "XREADGROUP GROUP g0 c0 COUNT 1 STREAMS x >",
             ],
-            6 => &[&[
-                "GEOADD",
-                "g",
-                "13.361389",
-                "38.115556",
-                "Palermo",
-                "15.087269",
-                "37.502669",
-                "Catania",
-            ]],
-            7 => &[&[
-                "ZADD", "y", "0", "a", "0", "b", "0", "c", "0", "m1", "0", "m2", "0", "z",
-            ]],
-            8 => &[&["SETBIT", "b", "7", "1"], &["SETBIT", "b", "100", "1"]],
-            _ => &[&["PFADD", "p", "a", "b", "c", "d"]],
+            6 => &["GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania"],
+            7 => &["ZADD y 0 a 0 b 0 c 0 m1 0 m2 0 z"],
+            8 => &["SETBIT b 7 1", "SETBIT b 100 1"],
+            _ => &["PFADD p a b c d"],
         };
         let is_key = |word: &str| word.len() == 1 && "slhezxgbpy".contains(word);
-        let keyed = |words: &[&str]| -> Vec<String> {
+        let keyed = |line: &str| -> Vec<String> {
+            let words = words_of(line);
             // Only the first match is the key, because elements can look like keys.
             let at = words.iter().position(|w| is_key(w)).expect("each has a key");
             let expand_key = |(i, w): (usize, &&str)| if i == at { key(w) } else { (*w).to_owned() };
@@ -441,12 +421,12 @@ impl Generator {
 
     /// Adds a whole transaction, sometimes with a watched key.
     fn add_transaction(&mut self, out: &mut Vec<SentCommand>) {
-        if self.dice.percent(50) {
-            let key = values::key(&mut self.dice, "generic");
+        if self.rng.percent(50) {
+            let key = values::key(&mut self.rng, "generic");
             out.push(SentCommand::new("watch", vec![b"WATCH".to_vec(), key]));
         }
         out.push(SentCommand::from_words(&["MULTI"]));
-        for _ in 0..1 + self.dice.index(6) {
+        for _ in 0..1 + self.rng.index(6) {
             let command = self.pick_command(0);
             if command.category == "transactions"
                 || ["quit", "reset", "hello"].contains(&command.name.as_str())
@@ -460,19 +440,19 @@ impl Generator {
             push(sent, out);
         }
         out.push(SentCommand::from_words(&[self
-            .dice
+            .rng
             .pick(&["EXEC", "EXEC", "EXEC", "DISCARD"])]));
     }
 
     /// Adds a pipeline in which some replies are suppressed.
     fn add_silent_pipeline(&mut self, step: &mut Step) {
-        let off = self.dice.percent(50);
+        let off = self.rng.percent(50);
         step.commands.push(SentCommand::from_words(&[
             "CLIENT",
             "REPLY",
             if off { "OFF" } else { "SKIP" },
         ]));
-        let wanted = if off { 1 + self.dice.index(20) } else { 1 };
+        let wanted = if off { 1 + self.rng.index(20) } else { 1 };
         for _ in 0..wanted {
             let command = loop {
                 let command = self.pick_command(0);

@@ -10,11 +10,11 @@ pub(crate) fn id_placeholder(n: usize) -> Vec<u8> {
 }
 
 /// Returns the id of a random connection, or an unused id.
-pub(crate) fn any_id(dice: &mut Random) -> Vec<u8> {
-    if dice.percent(30) {
+pub(crate) fn any_id(rng: &mut Random) -> Vec<u8> {
+    if rng.percent(30) {
         b"999999999".to_vec()
     } else {
-        id_placeholder(dice.index(CONNECTIONS))
+        id_placeholder(rng.index(CONNECTIONS))
     }
 }
 
@@ -29,9 +29,9 @@ pub(crate) fn parse_id_placeholder(arg: &[u8]) -> Option<usize> {
 
 /// Returns all arguments for a command that is not generated from its grammar, or `None` for other commands.
 pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<Vec<u8>>> {
-    let dice = &mut generator.dice;
+    let rng = &mut generator.rng;
     let words = match command {
-        "config|set" => dice.pick(&[
+        "config|set" => rng.pick(&[
             "list-max-listpack-size 3",
             "list-max-listpack-size -2",
             "hash-max-listpack-entries 2",
@@ -57,7 +57,7 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "client-output-buffer-limit replica",
             "requirepass secret",
         ]),
-        "config|get" => dice.pick(&[
+        "config|get" => rng.pick(&[
             "maxmemory",
             "*-entries",
             "databases",
@@ -65,7 +65,7 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "x",
             "",
         ]),
-        "client|kill" => dice.pick(&[
+        "client|kill" => rng.pick(&[
             "TYPE replica",
             "TYPE normal",
             "TYPE nosuch",
@@ -83,8 +83,8 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "NOSUCH 1",
             "",
         ]),
-        "client|list" => dice.pick(&["", "TYPE normal", "ID 1 2 3", "TYPE nosuch"]),
-        "hello" => dice.pick(&[
+        "client|list" => rng.pick(&["", "TYPE normal", "ID 1 2 3", "TYPE nosuch"]),
+        "hello" => rng.pick(&[
             "",
             "2",
             "2",
@@ -96,9 +96,9 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "3 AUTH default any",
             "3 AUTH nobody x",
         ]),
-        "auth" => dice.pick(&["x", "default x", "nobody x", ""]),
-        "select" => dice.pick(&["0", "0", "0", "0", "0", "1", "2", "15", "16", "-1", "x", ""]),
-        "command|getkeys" | "command|getkeysandflags" => dice.pick(&[
+        "auth" => rng.pick(&["x", "default x", "nobody x", ""]),
+        "select" => rng.pick(&["0", "0", "0", "0", "0", "1", "2", "15", "16", "-1", "x", ""]),
+        "command|getkeys" | "command|getkeysandflags" => rng.pick(&[
             "SET a b",
             "MSET a b c d",
             "EVAL x 2 a b c",
@@ -110,14 +110,14 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "SORT a BY b STORE c",
         ]),
         "migrate" => "127.0.0.1 1 s:0 0 10",
-        "acl|setuser" => dice.pick(&[
+        "acl|setuser" => rng.pick(&[
             "alice on nopass ~* +@all",
             "alice >pw -@all",
             "alice x",
             "default on",
             "",
         ]),
-        "acl|deluser" => dice.pick(&[
+        "acl|deluser" => rng.pick(&[
             "alice",
             "alice nobody",
             "alice default",
@@ -125,22 +125,22 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "alice a b c d e f g h default",
             "",
         ]),
-        "acl|dryrun" => dice.pick(&["default get a", "nobody get a", "default nosuch", "default get"]),
+        "acl|dryrun" => rng.pick(&["default get a", "nobody get a", "default nosuch", "default get"]),
         "module|load" | "module|loadex" => "/nosuch.so",
         "module|unload" => "nosuch",
-        "shutdown" => dice.pick(&["", "NOSAVE", "SAVE", "ABORT"]),
+        "shutdown" => rng.pick(&["", "NOSAVE", "SAVE", "ABORT"]),
         // No variant waits for long, because the plain server has no replica.
-        "wait" => dice.pick(&["0 0", "0 10", "-1 0", "x 1", "0 x", "0 -1", "1"]),
-        "replicaof" | "slaveof" => dice.pick(&["NO ONE", "127.0.0.1 1"]),
-        "client|tracking" => return Some(tracking(dice)),
+        "wait" => rng.pick(&["0 0", "0 10", "-1 0", "x 1", "0 x", "0 -1", "1"]),
+        "replicaof" | "slaveof" => rng.pick(&["NO ONE", "127.0.0.1 1"]),
+        "client|tracking" => return Some(tracking(rng)),
         "client|unblock" => {
-            let mut args = vec![any_id(dice)];
-            args.extend(split(dice.pick(&["", "TIMEOUT", "ERROR", "x"])));
+            let mut args = vec![any_id(rng)];
+            args.extend(split(rng.pick(&["", "TIMEOUT", "ERROR", "x"])));
             return Some(args);
         }
         "debug" | "pfdebug" => {
             let word = if command == "debug" {
-                dice.pick(&[
+                rng.pick(&[
                     "OBJECT",
                     "DIGEST",
                     "DIGEST-VALUE",
@@ -152,12 +152,12 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
                     "",
                 ])
             } else {
-                dice.pick(&["ENCODING", "GETREG", "DECODE", "TODENSE", "x"])
+                rng.pick(&["ENCODING", "GETREG", "DECODE", "TODENSE", "x"])
             };
             let mut args = split(word);
             if ["OBJECT", "DIGEST-VALUE"].contains(&word) || command == "pfdebug" {
                 args.push(values::key(
-                    dice,
+                    rng,
                     if command == "debug" {
                         "generic"
                     } else {
@@ -178,17 +178,17 @@ fn split(words: &str) -> Vec<Vec<u8>> {
 
 /// Returns arguments for `CLIENT TRACKING`. It omits BCAST, whose invalidations come once per iteration of the server's loop and so depend
 /// on timing.
-fn tracking(dice: &mut Random) -> Vec<Vec<u8>> {
-    let mut args = split(dice.pick(&["ON", "ON", "OFF", "x"]));
-    if dice.percent(40) {
+fn tracking(rng: &mut Random) -> Vec<Vec<u8>> {
+    let mut args = split(rng.pick(&["ON", "ON", "OFF", "x"]));
+    if rng.percent(40) {
         args.push(b"REDIRECT".to_vec());
-        args.push(if dice.percent(80) {
-            id_placeholder(dice.index(CONNECTIONS))
+        args.push(if rng.percent(80) {
+            id_placeholder(rng.index(CONNECTIONS))
         } else {
             b"999999".to_vec()
         });
     }
-    args.extend(split(dice.pick(&[
+    args.extend(split(rng.pick(&[
         "",
         "",
         "OPTIN",
@@ -227,7 +227,7 @@ pub(crate) fn set_timeout(args: &mut [Vec<u8>], seconds: &str) {
 }
 
 /// Gives an XADD an entry id that is the same on both servers, so never `*`, which reads the clock. The stream usually accepts the id.
-pub(crate) fn fix_entry_id(dice: &mut Random, n: u64, args: &mut [Vec<u8>]) {
+pub(crate) fn fix_entry_id(rng: &mut Random, n: u64, args: &mut [Vec<u8>]) {
     let mut at = 2;
     while let Some(arg) = args.get(at) {
         let word = String::from_utf8_lossy(arg).to_ascii_lowercase();
@@ -241,20 +241,20 @@ pub(crate) fn fix_entry_id(dice: &mut Random, n: u64, args: &mut [Vec<u8>]) {
         };
     }
     if let Some(id) = args.get_mut(at)
-        && (id == b"*" || dice.percent(60))
+        && (id == b"*" || rng.percent(60))
     {
-        *id = format!("{}-{}", 60 + n, dice.pick(&["0", "1", "*"])).into_bytes();
+        *id = format!("{}-{}", 60 + n, rng.pick(&["0", "1", "*"])).into_bytes();
     }
 }
 
 /// Changes arguments that would leave the two servers with different data.
-pub(crate) fn make_deterministic(dice: &mut Random, command: &str, args: &mut Vec<Vec<u8>>) {
+pub(crate) fn make_deterministic(rng: &mut Random, command: &str, args: &mut Vec<Vec<u8>>) {
     // If scores differ, a lexicographic range depends on the skip list's random levels. So these commands get their own keys, in which all
     // scores are equal.
     let by_lex = args.iter().any(|a| a.eq_ignore_ascii_case(b"bylex"));
     if command.contains("lex") || by_lex {
         let key = 1 + usize::from(command == "zrangestore");
-        args[key] = format!("y:{}", dice.index(3)).into_bytes();
+        args[key] = format!("y:{}", rng.index(3)).into_bytes();
     }
     // With BY, SORT stores elements of equal weight in any order, so remove its STORE option.
     let at = |word: &[u8], args: &[Vec<u8>]| args.iter().position(|a| a.eq_ignore_ascii_case(word));

@@ -89,7 +89,7 @@ const ELEMENTS: &[&str] = &[
 ];
 
 /// Returns a key. It usually has the type that the commands of this category work on.
-pub(crate) fn key(dice: &mut Random, category: &str) -> Vec<u8> {
+pub(crate) fn key(rng: &mut Random, category: &str) -> Vec<u8> {
     const KINDS: &[&str] = &["s", "l", "h", "e", "z", "x", "g", "b", "p", "n"];
     let type_prefix = match category {
         "string" => "s",
@@ -101,98 +101,98 @@ pub(crate) fn key(dice: &mut Random, category: &str) -> Vec<u8> {
         "geo" => "g",
         "bitmap" => "b",
         "hyperloglog" => "p",
-        _ => dice.pick(KINDS),
+        _ => rng.pick(KINDS),
     };
-    match dice.index(100) {
+    match rng.index(100) {
         0..3 => b"missing".to_vec(),
-        3..12 => format!("{}:{}", dice.pick(KINDS), dice.index(3)).into_bytes(),
-        _ => format!("{type_prefix}:{}", dice.index(3)).into_bytes(),
+        3..12 => format!("{}:{}", rng.pick(KINDS), rng.index(3)).into_bytes(),
+        _ => format!("{type_prefix}:{}", rng.index(3)).into_bytes(),
     }
 }
 
-fn integer(dice: &mut Random, name: &str) -> Vec<u8> {
+fn integer(rng: &mut Random, name: &str) -> Vec<u8> {
     match name {
         // Large counts would need too much memory, or produce endless replies.
-        "count" | "len" | "rank" | "num-matches" | "limit" => (dice.index(16) as i64 - 4).to_string(),
-        "seconds" | "ttl" => time_to_live(dice),
-        "milliseconds" | "ms" => time_to_live(dice),
-        "offset" | "bit" => dice
+        "count" | "len" | "rank" | "num-matches" | "limit" => (rng.index(16) as i64 - 4).to_string(),
+        "seconds" | "ttl" => time_to_live(rng),
+        "milliseconds" | "ms" => time_to_live(rng),
+        "offset" | "bit" => rng
             .pick(&["0", "1", "5", "7", "8", "100", "900", "-1", "x"])
             .into(),
-        "db" | "destination-db" => dice.pick(&["0", "0", "0", "1", "2", "15", "16", "-1"]).into(),
-        "protover" => dice.pick(&["2", "3", "3", "4"]).into(),
-        "cursor" => dice.pick(&["0", "0", "0", "0", "1", "99", "x"]).into(),
-        "entries_added" | "entries_read" => dice.index(50).to_string(),
-        "min-idle-time" => dice.pick(&["0", "0", "99999999999"]).into(),
-        "frequency" => dice.pick(&["0", "5", "255", "256"]).into(),
-        _ => match dice.index(40) {
+        "db" | "destination-db" => rng.pick(&["0", "0", "0", "1", "2", "15", "16", "-1"]).into(),
+        "protover" => rng.pick(&["2", "3", "3", "4"]).into(),
+        "cursor" => rng.pick(&["0", "0", "0", "0", "1", "99", "x"]).into(),
+        "entries_added" | "entries_read" => rng.index(50).to_string(),
+        "min-idle-time" => rng.pick(&["0", "0", "99999999999"]).into(),
+        "frequency" => rng.pick(&["0", "5", "255", "256"]).into(),
+        _ => match rng.index(40) {
             0 => i64::MAX.to_string(),
             1 => i64::MIN.to_string(),
             2 => "99999999999999999999".to_owned(),
             3 => "1.5".to_owned(),
             4 => "x".to_owned(),
-            _ => (dice.index(24) as i64 - 8).to_string(),
+            _ => (rng.index(24) as i64 - 8).to_string(),
         },
     }
     .into_bytes()
 }
 
 /// Returns a time to live that either expires at once or outlasts the test. Two long values are almost never equal.
-fn time_to_live(dice: &mut Random) -> String {
-    match dice.index(12) {
+fn time_to_live(rng: &mut Random) -> String {
+    match rng.index(12) {
         0 => "-1".to_owned(),
         1 => "0".to_owned(),
         2 => i64::MAX.to_string(),
-        _ => (100_000_000 + dice.index(2_000_000_000)).to_string(),
+        _ => (100_000_000 + rng.index(2_000_000_000)).to_string(),
     }
 }
 
-fn double(dice: &mut Random, name: &str) -> Vec<u8> {
+fn double(rng: &mut Random, name: &str) -> Vec<u8> {
     match name {
         "longitude" | "latitude" => {
-            dice.pick(&["13.361389", "15.087269", "38.115556", "37.502669", "0", "200"])
+            rng.pick(&["13.361389", "15.087269", "38.115556", "37.502669", "0", "200"])
         }
-        "radius" | "width" | "height" => dice.pick(&["1", "200", "100000", "-1", "1e7"]),
-        _ => dice.pick(&[
+        "radius" | "width" | "height" => rng.pick(&["1", "200", "100000", "-1", "1e7"]),
+        _ => rng.pick(&[
             "1", "2", "2.5", "-1", "0", "inf", "-inf", "3.14159", "1e17", "nan", "x", "(1", "10",
         ]),
     }
     .into()
 }
 
-fn stream_id(dice: &mut Random, name: &str) -> Vec<u8> {
-    match (name, dice.index(10)) {
-        ("start" | "end", 0..3) => dice.pick(&["-", "+", "(3-1"]).into(),
-        (_, 0) => dice.pick(&["0", "$", ">", "-", "x", "0-0", "5"]).into(),
+fn stream_id(rng: &mut Random, name: &str) -> Vec<u8> {
+    match (name, rng.index(10)) {
+        ("start" | "end", 0..3) => rng.pick(&["-", "+", "(3-1"]).into(),
+        (_, 0) => rng.pick(&["0", "$", ">", "-", "x", "0-0", "5"]).into(),
         (_, 1) => b"0".to_vec(),
         (_, 2) => b">".to_vec(),
-        _ => format!("{}-{}", 1 + dice.index(60), dice.index(3)).into_bytes(),
+        _ => format!("{}-{}", 1 + rng.index(60), rng.index(3)).into_bytes(),
     }
 }
 
-fn text(dice: &mut Random, learned: &ServerValues, command: &Command, name: &str) -> Vec<u8> {
-    let one_of = |dice: &mut Random, all: &[Vec<u8>]| match all.len() {
+fn text(rng: &mut Random, learned: &ServerValues, command: &Command, name: &str) -> Vec<u8> {
+    let one_of = |rng: &mut Random, all: &[Vec<u8>]| match all.len() {
         0 => b"none".to_vec(),
-        n => all[dice.index(n)].clone(),
+        n => all[rng.index(n)].clone(),
     };
     let word = match name {
-        "field" => dice.pick(&["f0", "f1", "f2", "f3", "f4", "missing"]),
-        "channel" | "shardchannel" => dice.pick(&["ch:0", "ch:1", "ch:2"]),
-        "group" | "groupname" => dice.pick(&["g0", "g0", "g1", "nogroup"]),
-        "consumer" | "consumername" => dice.pick(&["c0", "c1", "c2"]),
-        "min" | "max" if command.name.contains("lex") => dice.pick(&["-", "+", "[a", "(b", "[m2", "(z", "x"]),
-        "min" | "max" => dice.pick(&["-inf", "+inf", "1", "(1", "3", "10", "x", "-", "+", "[b"]),
-        "operation" => dice.pick(&["AND", "or", "XOR", "NOT", "NAND"]),
-        "encoding" => dice.pick(&["i8", "u8", "u4", "i16", "u63", "i64", "u64", "x3"]),
-        "type" => dice.pick(&["string", "list", "set", "zset", "hash", "stream", "x"]),
-        "threshold" => dice.pick(&["0", "3", "10", "5-0", "20-1", "x"]),
-        "min-idle-time" => dice.pick(&["0", "0", "99999999999", "x"]),
-        "username" => dice.pick(&["default", "nobody"]),
-        "password" => dice.pick(&["secret", ""]),
-        "clientname" | "connection-name" => dice.pick(&["name", "other:name", "no name", ""]),
-        "section" => dice.pick(&["server", "replication", "all", "nosuch", "keyspace"]),
-        "category" | "categoryname" => dice.pick(&["read", "write", "list", "nosuch"]),
-        "command" | "command-name" | "subcommand" => dice.pick(&[
+        "field" => rng.pick(&["f0", "f1", "f2", "f3", "f4", "missing"]),
+        "channel" | "shardchannel" => rng.pick(&["ch:0", "ch:1", "ch:2"]),
+        "group" | "groupname" => rng.pick(&["g0", "g0", "g1", "nogroup"]),
+        "consumer" | "consumername" => rng.pick(&["c0", "c1", "c2"]),
+        "min" | "max" if command.name.contains("lex") => rng.pick(&["-", "+", "[a", "(b", "[m2", "(z", "x"]),
+        "min" | "max" => rng.pick(&["-inf", "+inf", "1", "(1", "3", "10", "x", "-", "+", "[b"]),
+        "operation" => rng.pick(&["AND", "or", "XOR", "NOT", "NAND"]),
+        "encoding" => rng.pick(&["i8", "u8", "u4", "i16", "u63", "i64", "u64", "x3"]),
+        "type" => rng.pick(&["string", "list", "set", "zset", "hash", "stream", "x"]),
+        "threshold" => rng.pick(&["0", "3", "10", "5-0", "20-1", "x"]),
+        "min-idle-time" => rng.pick(&["0", "0", "99999999999", "x"]),
+        "username" => rng.pick(&["default", "nobody"]),
+        "password" => rng.pick(&["secret", ""]),
+        "clientname" | "connection-name" => rng.pick(&["name", "other:name", "no name", ""]),
+        "section" => rng.pick(&["server", "replication", "all", "nosuch", "keyspace"]),
+        "category" | "categoryname" => rng.pick(&["read", "write", "list", "nosuch"]),
+        "command" | "command-name" | "subcommand" => rng.pick(&[
             "get",
             "set",
             "xadd",
@@ -202,44 +202,44 @@ fn text(dice: &mut Random, learned: &ServerValues, command: &Command, name: &str
             "zunionstore",
             "eval",
         ]),
-        "library-name" => dice.pick(&["one", "two", "three", "four", "none"]),
-        "library-name-pattern" => dice.pick(&["*", "t*", "o?e", "x"]),
-        "function" => dice.pick(&["put", "get", "echo", "fail", "both", "none"]),
-        "event" => dice.pick(&["command", "fork", "x"]),
-        "prefix" => dice.pick(&["s:", "l:", ""]),
-        "id" | "last-id" | "max_deleted_entry_id" => return stream_id(dice, name),
-        "start" | "end" if command.category == "stream" => return stream_id(dice, name),
-        "start" | "stop" if command.category == "sorted-set" => dice.pick(&[
+        "library-name" => rng.pick(&["one", "two", "three", "four", "none"]),
+        "library-name-pattern" => rng.pick(&["*", "t*", "o?e", "x"]),
+        "function" => rng.pick(&["put", "get", "echo", "fail", "both", "none"]),
+        "event" => rng.pick(&["command", "fork", "x"]),
+        "prefix" => rng.pick(&["s:", "l:", ""]),
+        "id" | "last-id" | "max_deleted_entry_id" => return stream_id(rng, name),
+        "start" | "end" if command.category == "stream" => return stream_id(rng, name),
+        "start" | "stop" if command.category == "sorted-set" => rng.pick(&[
             "0", "1", "-1", "-2", "5", "(1", "-inf", "+inf", "[a", "(c", "-", "+", "x",
         ]),
-        "script" => dice.pick(SCRIPTS),
-        "function-code" => dice.pick(LIBRARIES),
-        "sha1" if !learned.digests.is_empty() && dice.percent(90) => {
-            return one_of(dice, &learned.digests);
+        "script" => rng.pick(SCRIPTS),
+        "function-code" => rng.pick(LIBRARIES),
+        "sha1" if !learned.digests.is_empty() && rng.percent(90) => {
+            return one_of(rng, &learned.digests);
         }
-        "serialized-value" if command.name == "function|restore" => return one_of(dice, &learned.libraries),
-        "serialized-value" if dice.percent(95) => return one_of(dice, &learned.payloads),
-        _ => dice.pick(ELEMENTS),
+        "serialized-value" if command.name == "function|restore" => return one_of(rng, &learned.libraries),
+        "serialized-value" if rng.percent(95) => return one_of(rng, &learned.payloads),
+        _ => rng.pick(ELEMENTS),
     };
     word.as_bytes().to_vec()
 }
 
 /// Returns a value for one argument.
 pub(crate) fn value(
-    dice: &mut Random,
+    rng: &mut Random,
     learned: &ServerValues,
     command: &Command,
     argument: &Argument,
 ) -> Vec<u8> {
     match argument.kind {
-        ArgumentKind::Key => key(dice, &command.category),
-        ArgumentKind::Integer => integer(dice, &argument.name),
-        ArgumentKind::Double => double(dice, &argument.name),
-        ArgumentKind::UnixTime => match dice.index(6) {
+        ArgumentKind::Key => key(rng, &command.category),
+        ArgumentKind::Integer => integer(rng, &argument.name),
+        ArgumentKind::Double => double(rng, &argument.name),
+        ArgumentKind::UnixTime => match rng.index(6) {
             0 => b"1".to_vec(),
             1 => b"-5".to_vec(),
-            _ if argument.name.contains("milli") => format!("4{:012}", dice.index(1 << 31)).into_bytes(),
-            _ => format!("4{:09}", dice.index(1 << 29)).into_bytes(),
+            _ if argument.name.contains("milli") => format!("4{:012}", rng.index(1 << 31)).into_bytes(),
+            _ => format!("4{:09}", rng.index(1 << 29)).into_bytes(),
         },
         ArgumentKind::Pattern => {
             let all: &[&str] = match (command.category.as_str(), command.name.as_str()) {
@@ -247,8 +247,8 @@ pub(crate) fn value(
                 (_, "sort" | "sort_ro") => &["#", "s:*", "h:*->f0", "nosort", "w_*"],
                 _ => &["*", "s:*", "?:1", "[", "l:[0-1]", "f*", "m*"],
             };
-            dice.pick(all).into()
+            rng.pick(all).into()
         }
-        _ => text(dice, learned, command, &argument.name),
+        _ => text(rng, learned, command, &argument.name),
     }
 }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `shapes` | Defines the registers and their writes |
 //! | `reads` | Defines the ways to read a register |
-//! | `state` | Decides which versions a read may return |
+//! | `shared_state` | Decides which versions a read may return |
 //! | `clients`, `listeners`, `wire` | Write, read and subscribe |
 //! | `chaos` | Injects faults |
 //! | `journal` | Checks the final journal |
@@ -81,27 +81,14 @@ pub struct Plan {
 /// At the first read that breaks a guarantee.
 pub async fn hunt(plan: Plan) {
     println!("{plan:?}");
-    let mut args = vec![("proxy", format!("--shared-upstream={}", plan.shared))];
+
     // Cover both ways to prove that a read is current. With a lease, a read of keys without uncommitted writes waits for no quorum round,
     // so its reply leaves as early as possible.
     let reads = if plan.shared { "lease" } else { "quorum" };
-    args.push(("proxy", format!("--reads={reads}")));
-    for kind in ["master", "replica"] {
-        for arg in [
-            "--databases",
-            &DATABASES.to_string(),
-            "--notify-keyspace-events",
-            "Kg$x",
-        ] {
-            args.push((kind, arg.to_owned()));
-        }
-    }
-    let mut cluster = DevCluster::start(Options {
-        args,
-        restart: "300ms",
-        ..Options::default()
-    })
-    .await;
+    let proxy = format!("--shared-upstream={} --reads={reads}", plan.shared);
+    let server = format!("--databases {DATABASES} --notify-keyspace-events Kg$x");
+    let options = Options::default().restart("300ms").flags("proxy", &proxy);
+    let mut cluster = DevCluster::start(options.flags("master", &server).flags("replica", &server)).await;
     let state = Arc::new(SharedState::new());
     let clients = start(&state, cluster.port("proxy-1"), plan);
     let mut chaos = Chaos::new(Random::new(plan.seed, 0));
@@ -153,7 +140,7 @@ fn start(state: &Arc<SharedState>, port: u16, plan: Plan) -> Vec<JoinHandle<()>>
         Client {
             state: Arc::clone(state),
             port,
-            dice: Random::new(plan.seed, client_number),
+            rng: Random::new(plan.seed, client_number),
             name,
         }
     };

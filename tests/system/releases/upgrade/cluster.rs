@@ -3,9 +3,9 @@
 //! Both versions get the same command lines, so the command lines use only flags that the earlier version knows.
 
 use redoubt_client::Client;
-use redoubt_env::Env;
 use redoubt_tests::{
-    Program, Server, client_config, eventually, free_address, free_port, try_query, words_of,
+    Program, Server, contains, eventually, free_address, free_port, journal_client, try_connect, try_query,
+    words_of,
 };
 use redoubt_types::JournalName;
 use serde_json::Value;
@@ -32,7 +32,7 @@ impl Version {
             .arg("--help")
             .output()
             .await;
-        redoubt_tests::contains(&help.unwrap().stdout, b"--named-editlog-bytes")
+        contains(&help.unwrap().stdout, b"--named-editlog-bytes")
     }
 }
 
@@ -114,10 +114,7 @@ impl Cluster {
     }
 
     pub(super) fn client_of(&self, nodes: std::ops::Range<usize>, journal: &str) -> Client {
-        Client::new(
-            Env::real(),
-            client_config(self.endpoints[nodes].to_vec(), journal),
-        )
+        journal_client(&self.endpoints[nodes], journal)
     }
 
     async fn start_cell(&mut self, cell: usize, version: &Version) {
@@ -213,7 +210,7 @@ impl Cluster {
             for server in self.servers() {
                 // A promotion closes this connection.
                 let info_request = async {
-                    let mut conn = redoubt_tests::try_connect(server.port).await?;
+                    let mut conn = try_connect(server.port).await?;
                     try_query::<String>(&mut conn, ("INFO", "replication")).await
                 };
                 let info = info_request.await.map_err(|e| e.to_string())?;

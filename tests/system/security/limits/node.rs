@@ -29,14 +29,8 @@ async fn fill(address: &str) -> (Vec<JournalClient<Channel>>, Status) {
 }
 
 async fn cluster(tls: bool, readers_max: usize) -> DevCluster {
-    let args = vec![("journal", format!("--readers-max={readers_max}"))];
-    DevCluster::start(Options {
-        tls,
-        replicas: 0,
-        args,
-        ..Options::default()
-    })
-    .await
+    let options = Options::default().tls(tls).replicas(0);
+    DevCluster::start(options.arg("journal", format!("--readers-max={readers_max}"))).await
 }
 
 /// Opens more silent connections than the first node allows before authentication. Then restarts processes, so that a write needs new

@@ -1,7 +1,6 @@
 //! Injects faults into the cluster during the search for dirty reads. The seed determines each fault.
 
-use redoubt_tests::DevCluster;
-use redoubt_tests::Random;
+use redoubt_tests::{DevCluster, Random};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 
@@ -45,16 +44,16 @@ const LATER_FAULTS: [Fault; 12] = [
 
 /// Chooses faults, and counts the faults chosen so far.
 pub struct Chaos {
-    dice: Random,
+    rng: Random,
     counts_by_kind: BTreeMap<Fault, u64>,
     count: u64,
 }
 
 impl Chaos {
     /// Starts with no faults.
-    pub fn new(dice: Random) -> Chaos {
+    pub fn new(rng: Random) -> Chaos {
         Chaos {
-            dice,
+            rng,
             counts_by_kind: BTreeMap::new(),
             count: 0,
         }
@@ -73,7 +72,7 @@ impl Chaos {
     /// Chooses the next fault.
     pub fn next(&mut self) -> Fault {
         let fixed_fault = FIRST_FAULTS.get(self.count as usize).copied();
-        let fault = fixed_fault.unwrap_or_else(|| self.dice.pick(&LATER_FAULTS));
+        let fault = fixed_fault.unwrap_or_else(|| self.rng.pick(&LATER_FAULTS));
         self.count += 1;
         *self.counts_by_kind.entry(fault).or_default() += 1;
         fault
@@ -87,7 +86,7 @@ impl Chaos {
                 for node in [&leader, &other] {
                     cluster.signal(node, Signal::STOP);
                 }
-                self.dice.pause(200, 1500).await;
+                self.rng.pause(200, 1500).await;
                 if fault == Fault::Disaster {
                     let all = ["master-1", "proxy-1", &*leader, &*other];
                     cluster.kill_all(&all).await;
@@ -125,7 +124,7 @@ impl Chaos {
         for name in names {
             cluster.signal(name, Signal::STOP);
         }
-        self.dice.pause(200, ms_max).await;
+        self.rng.pause(200, ms_max).await;
         for name in names {
             cluster.signal(name, Signal::CONT);
         }
@@ -133,8 +132,8 @@ impl Chaos {
 
     /// Picks one or two nodes.
     fn nodes(&mut self) -> Vec<String> {
-        let first = self.dice.below(3);
-        (0..=self.dice.below(2))
+        let first = self.rng.below(3);
+        (0..=self.rng.below(2))
             .map(|n| format!("journal-{}", 1 + (first + n) % 3))
             .collect()
     }
@@ -143,7 +142,7 @@ impl Chaos {
         let leader = cluster.leader().await;
         let nodes = ["journal-1", "journal-2", "journal-3"];
         let others: Vec<&str> = nodes.into_iter().filter(|name| *name != leader).collect();
-        let other = self.dice.pick(&others).to_owned();
+        let other = self.rng.pick(&others).to_owned();
         (leader, other)
     }
 }

@@ -18,7 +18,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 pub struct Client {
     pub state: Arc<SharedState>,
     pub port: u16,
-    pub dice: Random,
+    pub rng: Random,
     pub name: String,
 }
 
@@ -85,13 +85,9 @@ impl Client {
         let mut sent: Vec<(usize, u64)> = Vec::new();
         let mut reply = Reply::default();
         while !self.state.ended() {
-            let index = self.dice.below(registers.len() as u64) as usize;
+            let index = self.rng.below(registers.len() as u64) as usize;
             let register = &registers[index];
-            let write_count = if is_busy_writer {
-                1 + self.dice.below(12)
-            } else {
-                1
-            };
+            let write_count = if is_busy_writer { 1 + self.rng.below(12) } else { 1 };
             let mut expiring = false;
             for _ in 0..write_count {
                 versions[index] += 1;
@@ -126,7 +122,7 @@ impl Client {
                 self.wait_for_expiry(conn, register, versions[index]).await?;
             }
             if pause_ms_max > 0 {
-                self.dice.pause(0, pause_ms_max).await;
+                self.rng.pause(0, pause_ms_max).await;
             }
         }
         Ok(())
@@ -165,18 +161,18 @@ impl Client {
             while !self.state.ended() {
                 // Most pipelines are short. In a long pipeline, a reply that the proxy could release early would wait behind a reply that
                 // it must hold.
-                let len_limit = 1 + self.dice.below(pipeline_len_max);
-                let pipeline_len = 1 + self.dice.below(len_limit);
+                let len_limit = 1 + self.rng.below(pipeline_len_max);
+                let pipeline_len = 1 + self.rng.below(len_limit);
                 let current = self.state.current();
                 let all = self.state.all();
                 let mut reads = Reads::default();
                 let mut builder = reads.builder();
                 for _ in 0..pipeline_len {
-                    match self.dice.below(16) {
+                    match self.rng.below(16) {
                         // An abandoned register may still advance, but never go back.
-                        0 => builder.read(&all[self.dice.below(all.len() as u64) as usize], &mut self.dice),
+                        0 => builder.read(&all[self.rng.below(all.len() as u64) as usize], &mut self.rng),
                         1 => self.read_several(&mut builder, &current),
-                        _ => builder.read(&self.dice.pick(&current), &mut self.dice),
+                        _ => builder.read(&self.rng.pick(&current), &mut self.rng),
                     }
                 }
                 if self.run(&mut conn, &mut reads, &mut known).await.is_err() {
@@ -192,8 +188,8 @@ impl Client {
         }
     }
 
-    /// Reads each register right after another client has written it, before the write can be committed. With `shareable_only`, it uses only
-    /// commands that keep this client on a shared connection.
+    /// Reads each register right after another client has written it, before the write can be committed. With `shareable_only`, it uses
+    /// only commands that keep this client on a shared connection.
     pub async fn read_after_each_write(mut self, is_busy_writer: bool, shareable_only: bool) {
         let mut known = KnownVersions::default();
         while let Some(mut conn) = self.connect().await {
@@ -203,11 +199,11 @@ impl Client {
                 };
                 let mut reads = Reads::default();
                 let mut builder = reads.builder();
-                for _ in 0..=self.dice.below(3) {
+                for _ in 0..=self.rng.below(3) {
                     if shareable_only {
                         builder.read_shareable(&register);
                     } else {
-                        builder.read(&register, &mut self.dice);
+                        builder.read(&register, &mut self.rng);
                     }
                 }
                 if self.run(&mut conn, &mut reads, &mut known).await.is_err() {
@@ -226,10 +222,8 @@ impl Client {
         let simple =
             |register: &&Arc<Register>| matches!(register.shape, Shape::Text | Shape::Count | Shape::Moved);
         let simple: Vec<Arc<Register>> = current.iter().filter(simple).cloned().collect();
-        let chosen: Vec<Arc<Register>> = (0..=self.dice.below(4))
-            .map(|_| self.dice.pick(&simple))
-            .collect();
-        let in_transaction = self.dice.below(3) == 0;
+        let chosen: Vec<Arc<Register>> = (0..=self.rng.below(4)).map(|_| self.rng.pick(&simple)).collect();
+        let in_transaction = self.rng.below(3) == 0;
         builder.read_several(&chosen, in_transaction);
     }
 

@@ -1,6 +1,7 @@
 //! Checks each register (a key, or several keys, with numbered versions) against the final journal. The nth transaction on a register must
 //! contain version number n.
 
+use super::listeners::parse_key_name;
 use super::shapes::Shape;
 use super::shared_state::{Register, SharedState};
 use redoubt_client::{Client, TailEvent};
@@ -187,10 +188,4 @@ impl JournalScan {
 
 fn number(arg: &[u8]) -> Option<u64> {
     std::str::from_utf8(arg).ok()?.parse().ok()
-}
-
-fn parse_key_name(arg: &[u8]) -> Option<(usize, &str)> {
-    let name = std::str::from_utf8(arg).ok()?;
-    let (id, part) = name.strip_prefix("hunt:")?.split_once(':')?;
-    Some((id.parse().ok()?, part))
 }

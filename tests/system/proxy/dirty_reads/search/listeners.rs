@@ -14,7 +14,7 @@ use std::time::Duration;
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Splits a name of the form `hunt:NUMBER:PART` into the register's number and the part.
-fn parse_key_name(name: &[u8]) -> Option<(usize, &str)> {
+pub fn parse_key_name(name: &[u8]) -> Option<(usize, &str)> {
     let name = std::str::from_utf8(name).ok()?;
     let (id, part) = name.strip_prefix("hunt:")?.split_once(':')?;
     Some((id.parse().ok()?, part))

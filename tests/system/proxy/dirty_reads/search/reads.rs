@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// How to interpret the leaves of a reply, which are its values without the nesting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReplyLayout {
+enum Layout {
     /// One value.
     Value,
     /// This many equal values. 0 allows any number of values.
@@ -47,11 +47,22 @@ enum ReplyLayout {
 #[derive(Debug)]
 struct Part {
     register: Arc<Register>,
-    layout: ReplyLayout,
+    layout: Layout,
     /// The number of its leaves, or `None` for all remaining leaves.
     leaves: Option<usize>,
     /// The latest version that any client knew before the read was sent.
     floor_before: u64,
+}
+
+impl Part {
+    fn new(register: &Arc<Register>, layout: Layout, leaves: Option<usize>) -> Part {
+        Part {
+            register: Arc::clone(register),
+            layout,
+            leaves,
+            floor_before: register.floor(),
+        }
+    }
 }
 
 /// A read that was sent.
@@ -86,13 +97,8 @@ pub struct ReadBuilder<'a> {
 }
 
 impl ReadBuilder<'_> {
-    fn add_read(&mut self, register: &Arc<Register>, layout: ReplyLayout, args: &[&str]) {
-        let part = Part {
-            register: Arc::clone(register),
-            layout,
-            leaves: None,
-            floor_before: register.floor(),
-        };
+    fn add(&mut self, register: &Arc<Register>, layout: Layout, args: &[&str]) {
+        let part = Part::new(register, layout, None);
         let (mut before, mut after) = (0, 0);
         let db = (register.shape.databases() > 0).then(|| register.dbs[0].to_string());
         if let Some(db) = &db {
@@ -131,12 +137,7 @@ impl ReadBuilder<'_> {
     /// Reads several single-value registers atomically.
     pub fn read_several(&mut self, registers: &[Arc<Register>], in_transaction: bool) {
         let keys: Vec<String> = registers.iter().map(|register| register.key("k")).collect();
-        let part = |register: &Arc<Register>| Part {
-            register: Arc::clone(register),
-            layout: ReplyLayout::Value,
-            leaves: Some(1),
-            floor_before: register.floor(),
-        };
+        let part = |register: &Arc<Register>| Part::new(register, Layout::Value, Some(1));
         let parts = registers.iter().map(part).collect();
         if in_transaction {
             let gets: Vec<[&str; 2]> = keys.iter().map(|key| ["GET", &**key]).collect();
@@ -155,111 +156,83 @@ impl ReadBuilder<'_> {
     }
 
     /// Reads one register in a randomly chosen way.
-    pub fn read(&mut self, register: &Arc<Register>, dice: &mut Random) {
+    pub fn read(&mut self, register: &Arc<Register>, rng: &mut Random) {
         let k = &*register.key("k");
-        match (register.shape, dice.below(8)) {
-            (Shape::MultiKey, way) => self.read_many_shape(register, way),
+        let mut add = |layout, args: &[&str]| self.add(register, layout, args);
+        match (register.shape, rng.below(8)) {
+            (Shape::MultiKey, way) => self.read_multi_key(register, way),
             // These keys expire almost at once, so only listeners observe them.
             (Shape::Notification, _) => {}
-            (_, 0) => self.add_read(register, ReplyLayout::Exists, &["EXISTS", k]),
-            (_, 1) if dice.below(4) == 0 => self.add_read(register, ReplyLayout::Type, &["TYPE", k]),
-            (Shape::Deadline, 1 | 2) => self.add_read(register, ReplyLayout::TimeToLive, &["PTTL", k]),
-            (Shape::Deadline, 3) => {
-                self.add_read(
-                    register,
-                    ReplyLayout::ExpiryTime,
-                    &["EVAL_RO", "return redis.call('PEXPIRETIME', KEYS[1])", "1", k],
-                );
-            }
-            (Shape::Deadline, _) => self.add_read(register, ReplyLayout::ExpiryTime, &["PEXPIRETIME", k]),
-            (Shape::Flush, 1) => self.add_read(register, ReplyLayout::Exists, &["DBSIZE"]),
-            (Shape::Flush, 2) => self.add_read(register, ReplyLayout::Names, &["KEYS", "*"]),
-            (Shape::Flush, 3) => self.add_read(register, ReplyLayout::Member, &["RANDOMKEY"]),
-            (Shape::Hash, 1) => self.add_read(register, ReplyLayout::Value, &["HGET", k, "a"]),
-            (Shape::Hash, 2) => self.add_read(register, ReplyLayout::Equal(2), &["HMGET", k, "a", "b"]),
-            (Shape::Hash, 3) => self.add_read(register, ReplyLayout::Equal(0), &["HVALS", k]),
-            (Shape::Hash, 4) => self.add_read(register, ReplyLayout::Len, &["HLEN", k]),
-            (Shape::Hash, 5) => self.add_read(register, ReplyLayout::Pairs, &["EVAL_RO", ALL, "1", k]),
-            (Shape::Hash, _) => self.add_read(register, ReplyLayout::Pairs, &["HGETALL", k]),
-            (Shape::List, 1 | 2) => self.add_read(register, ReplyLayout::Value, &["LINDEX", k, "0"]),
-            (Shape::List, 3) => self.add_read(register, ReplyLayout::Len, &["LLEN", k]),
-            (Shape::List, _) => self.add_read(register, ReplyLayout::Descending, &["LRANGE", k, "0", "-1"]),
-            (Shape::Set, 1) => self.add_read(register, ReplyLayout::Value, &["SRANDMEMBER", k]),
-            (Shape::Set, 2) => self.add_read(register, ReplyLayout::Len, &["SCARD", k]),
-            (Shape::Set, _) => self.add_read(register, ReplyLayout::Member, &["SMEMBERS", k]),
-            (Shape::Sorted, 1 | 2) => self.add_read(register, ReplyLayout::Value, &["ZSCORE", k, "m"]),
-            (Shape::Sorted, 3) => self.add_read(
-                register,
-                ReplyLayout::Scored,
+            (_, 0) => add(Layout::Exists, &["EXISTS", k]),
+            (_, 1) if rng.below(4) == 0 => add(Layout::Type, &["TYPE", k]),
+            (Shape::Deadline, 1 | 2) => add(Layout::TimeToLive, &["PTTL", k]),
+            (Shape::Deadline, 3) => add(
+                Layout::ExpiryTime,
+                &["EVAL_RO", "return redis.call('PEXPIRETIME', KEYS[1])", "1", k],
+            ),
+            (Shape::Deadline, _) => add(Layout::ExpiryTime, &["PEXPIRETIME", k]),
+            (Shape::Flush, 1) => add(Layout::Exists, &["DBSIZE"]),
+            (Shape::Flush, 2) => add(Layout::Names, &["KEYS", "*"]),
+            (Shape::Flush, 3) => add(Layout::Member, &["RANDOMKEY"]),
+            (Shape::Hash, 1) => add(Layout::Value, &["HGET", k, "a"]),
+            (Shape::Hash, 2) => add(Layout::Equal(2), &["HMGET", k, "a", "b"]),
+            (Shape::Hash, 3) => add(Layout::Equal(0), &["HVALS", k]),
+            (Shape::Hash, 4) => add(Layout::Len, &["HLEN", k]),
+            (Shape::Hash, 5) => add(Layout::Pairs, &["EVAL_RO", ALL, "1", k]),
+            (Shape::Hash, _) => add(Layout::Pairs, &["HGETALL", k]),
+            (Shape::List, 1 | 2) => add(Layout::Value, &["LINDEX", k, "0"]),
+            (Shape::List, 3) => add(Layout::Len, &["LLEN", k]),
+            (Shape::List, _) => add(Layout::Descending, &["LRANGE", k, "0", "-1"]),
+            (Shape::Set, 1) => add(Layout::Value, &["SRANDMEMBER", k]),
+            (Shape::Set, 2) => add(Layout::Len, &["SCARD", k]),
+            (Shape::Set, _) => add(Layout::Member, &["SMEMBERS", k]),
+            (Shape::Sorted, 1 | 2) => add(Layout::Value, &["ZSCORE", k, "m"]),
+            (Shape::Sorted, 3) => add(
+                Layout::Scored,
                 &["ZRANGEBYSCORE", k, "-inf", "+inf", "WITHSCORES"],
             ),
-            (Shape::Sorted, _) => self.add_read(
-                register,
-                ReplyLayout::Scored,
-                &["ZRANGE", k, "0", "-1", "WITHSCORES"],
-            ),
-            (Shape::Stream, 1 | 2) => {
-                self.add_read(
-                    register,
-                    ReplyLayout::LastEntry,
-                    &["XREVRANGE", k, "+", "-", "COUNT", "1"],
-                );
-            }
-            (Shape::Stream, 3) => self.add_read(register, ReplyLayout::Len, &["XLEN", k]),
-            (Shape::Stream, _) => self.add_read(register, ReplyLayout::Entries, &["XRANGE", k, "-", "+"]),
-            (_, 1 | 2) => self.add_read(register, ReplyLayout::Value, &["EVAL_RO", GET, "1", k]),
-            (Shape::Swap, _) => self.add_read(register, ReplyLayout::Value, &["GET", k]),
-            (_, 3) => self.add_read(
-                register,
-                ReplyLayout::Sorted,
+            (Shape::Sorted, _) => add(Layout::Scored, &["ZRANGE", k, "0", "-1", "WITHSCORES"]),
+            (Shape::Stream, 1 | 2) => add(Layout::LastEntry, &["XREVRANGE", k, "+", "-", "COUNT", "1"]),
+            (Shape::Stream, 3) => add(Layout::Len, &["XLEN", k]),
+            (Shape::Stream, _) => add(Layout::Entries, &["XRANGE", k, "-", "+"]),
+            (_, 1 | 2) => add(Layout::Value, &["EVAL_RO", GET, "1", k]),
+            (Shape::Swap, _) => add(Layout::Value, &["GET", k]),
+            (_, 3) => add(
+                Layout::Sorted,
                 &["SORT_RO", &register.key("s"), "BY", "nosort", "GET", "hunt:*:k"],
             ),
-            (_, 4) => self.add_read(register, ReplyLayout::Member, &["GETRANGE", k, "0", "-1"]),
-            _ => self.add_read(register, ReplyLayout::Value, &["GET", k]),
+            (_, 4) => add(Layout::Member, &["GETRANGE", k, "0", "-1"]),
+            _ => add(Layout::Value, &["GET", k]),
         }
     }
 
     /// Reads one register with a command that names its key and needs no connection state. Does nothing if the shape has no such command.
     pub fn read_shareable(&mut self, register: &Arc<Register>) {
         let k = &*register.key("k");
+        let mut add = |layout, args: &[&str]| self.add(register, layout, args);
         match register.shape {
-            Shape::Text | Shape::Count | Shape::Moved => {
-                self.add_read(register, ReplyLayout::Value, &["GET", k])
-            }
-            Shape::Hash => self.add_read(register, ReplyLayout::Equal(2), &["HMGET", k, "a", "b"]),
-            Shape::List => self.add_read(register, ReplyLayout::Value, &["LINDEX", k, "0"]),
-            Shape::Set => self.add_read(register, ReplyLayout::Value, &["SRANDMEMBER", k]),
-            Shape::Sorted => self.add_read(register, ReplyLayout::Value, &["ZSCORE", k, "m"]),
-            Shape::Stream => {
-                self.add_read(
-                    register,
-                    ReplyLayout::LastEntry,
-                    &["XREVRANGE", k, "+", "-", "COUNT", "1"],
-                );
-            }
-            Shape::Deadline => self.add_read(register, ReplyLayout::ExpiryTime, &["PEXPIRETIME", k]),
-            Shape::MultiKey => {
-                self.add_read(register, ReplyLayout::Value, &["HGET", &register.key("h"), "f"])
-            }
+            Shape::Text | Shape::Count | Shape::Moved => add(Layout::Value, &["GET", k]),
+            Shape::Hash => add(Layout::Equal(2), &["HMGET", k, "a", "b"]),
+            Shape::List => add(Layout::Value, &["LINDEX", k, "0"]),
+            Shape::Set => add(Layout::Value, &["SRANDMEMBER", k]),
+            Shape::Sorted => add(Layout::Value, &["ZSCORE", k, "m"]),
+            Shape::Stream => add(Layout::LastEntry, &["XREVRANGE", k, "+", "-", "COUNT", "1"]),
+            Shape::Deadline => add(Layout::ExpiryTime, &["PEXPIRETIME", k]),
+            Shape::MultiKey => add(Layout::Value, &["HGET", &register.key("h"), "f"]),
             Shape::Flush | Shape::Swap | Shape::Notification => {}
         }
     }
 
-    fn read_many_shape(&mut self, register: &Arc<Register>, way: u64) {
+    fn read_multi_key(&mut self, register: &Arc<Register>, way: u64) {
         let (a, b, h) = (&*register.key("a"), &*register.key("b"), &*register.key("h"));
         match way {
-            0 => self.add_read(register, ReplyLayout::Value, &["GET", b]),
-            1 => self.add_read(register, ReplyLayout::Value, &["HGET", h, "f"]),
-            2 => self.add_read(register, ReplyLayout::Equal(2), &["MGET", b, a]),
+            0 => self.add(register, Layout::Value, &["GET", b]),
+            1 => self.add(register, Layout::Value, &["HGET", h, "f"]),
+            2 => self.add(register, Layout::Equal(2), &["MGET", b, a]),
             // A script's reply ends at its first nil.
-            3 => self.add_read(register, ReplyLayout::Equal(3), &["EVAL_RO", MANY, "3", a, b, h]),
+            3 => self.add(register, Layout::Equal(3), &["EVAL_RO", MANY, "3", a, b, h]),
             _ => {
-                let part = Part {
-                    register: Arc::clone(register),
-                    layout: ReplyLayout::Equal(3),
-                    leaves: None,
-                    floor_before: register.floor(),
-                };
+                let part = Part::new(register, Layout::Equal(3), None);
                 self.transaction(&[&["GET", b], &["HGET", h, "f"], &["GET", a]], vec![part]);
             }
         }
@@ -312,14 +285,14 @@ impl std::fmt::Display for SentRead {
 }
 
 /// Returns the claim that the leaves from `at` to `end` make.
-fn claim(layout: ReplyLayout, reply: &Reply, at: usize, end: usize) -> Result<Option<Claim>, String> {
+fn claim(layout: Layout, reply: &Reply, at: usize, end: usize) -> Result<Option<Claim>, String> {
     let len = end - at;
     let leaf = |n: usize| if n < len { reply.leaf(at + n) } else { None };
     let version_claim = |leaf: Option<&[u8]>| number(leaf).map(Claim::Is);
     let torn = || Err("it shows parts of different versions".to_owned());
     let presence = |exists: bool| if exists { Claim::Present } else { Claim::Absent };
     let found = match layout {
-        ReplyLayout::Equal(wanted) => {
+        Layout::Equal(wanted) => {
             // Lua ends a reply at its first nil.
             if len != wanted && wanted > 0 && leaf(0).is_some() {
                 return torn();
@@ -332,26 +305,26 @@ fn claim(layout: ReplyLayout, reply: &Reply, at: usize, end: usize) -> Result<Op
                 None => Claim::Absent,
             }
         }
-        ReplyLayout::Value | ReplyLayout::Sorted | ReplyLayout::Member if len > 1 => {
+        Layout::Value | Layout::Sorted | Layout::Member if len > 1 => {
             return Err("it has several values".to_owned());
         }
-        ReplyLayout::Sorted if len == 0 => return Ok(None),
+        Layout::Sorted if len == 0 => return Ok(None),
         // For a missing key, GETRANGE returns an empty string and SMEMBERS returns no element.
-        ReplyLayout::Member if leaf(0).is_none_or(<[u8]>::is_empty) => Claim::Absent,
+        Layout::Member if leaf(0).is_none_or(<[u8]>::is_empty) => Claim::Absent,
         // RANDOMKEY returns a key name.
-        ReplyLayout::Member if leaf(0).is_some_and(|name| name.starts_with(b"hunt:")) => Claim::Present,
-        ReplyLayout::Value | ReplyLayout::Sorted | ReplyLayout::Member => match leaf(0) {
+        Layout::Member if leaf(0).is_some_and(|name| name.starts_with(b"hunt:")) => Claim::Present,
+        Layout::Value | Layout::Sorted | Layout::Member => match leaf(0) {
             Some(value) => version_claim(Some(value))?,
             None => Claim::Absent,
         },
-        ReplyLayout::Names => presence(len > 0),
-        ReplyLayout::Pairs if len == 0 => Claim::Absent,
-        ReplyLayout::Pairs if len != 4 || leaf(1) != leaf(3) => return torn(),
-        ReplyLayout::Pairs => version_claim(leaf(1))?,
-        ReplyLayout::Scored if len == 0 => Claim::Absent,
-        ReplyLayout::Scored => version_claim(leaf(1))?,
-        ReplyLayout::Descending if len == 0 => Claim::Absent,
-        ReplyLayout::Descending => {
+        Layout::Names => presence(len > 0),
+        Layout::Pairs if len == 0 => Claim::Absent,
+        Layout::Pairs if len != 4 || leaf(1) != leaf(3) => return torn(),
+        Layout::Pairs => version_claim(leaf(1))?,
+        Layout::Scored if len == 0 => Claim::Absent,
+        Layout::Scored => version_claim(leaf(1))?,
+        Layout::Descending if len == 0 => Claim::Absent,
+        Layout::Descending => {
             let newest = number(leaf(0))?;
             for n in 1..len {
                 if number(leaf(n))? + n as u64 != newest {
@@ -364,8 +337,8 @@ fn claim(layout: ReplyLayout, reply: &Reply, at: usize, end: usize) -> Result<Op
             }
             Claim::Is(newest)
         }
-        ReplyLayout::Entries | ReplyLayout::LastEntry if len == 0 => Claim::Absent,
-        ReplyLayout::Entries | ReplyLayout::LastEntry => {
+        Layout::Entries | Layout::LastEntry if len == 0 => Claim::Absent,
+        Layout::Entries | Layout::LastEntry => {
             let count = len / 3;
             let newest = entry_version(leaf(len - 3))?;
             for n in 0..count {
@@ -374,17 +347,17 @@ fn claim(layout: ReplyLayout, reply: &Reply, at: usize, end: usize) -> Result<Op
                     return torn();
                 }
             }
-            if layout == ReplyLayout::Entries && (newest % 9).min(3) != count as u64 {
+            if layout == Layout::Entries && (newest % 9).min(3) != count as u64 {
                 return torn();
             }
             Claim::Is(newest)
         }
-        ReplyLayout::Len => Claim::Len(number(leaf(0))?),
-        ReplyLayout::Exists => presence(leaf(0) != Some(b"0")),
-        ReplyLayout::Type => presence(leaf(0) != Some(b"none")),
-        ReplyLayout::ExpiryTime | ReplyLayout::TimeToLive => match leaf(0) {
+        Layout::Len => Claim::Len(number(leaf(0))?),
+        Layout::Exists => presence(leaf(0) != Some(b"0")),
+        Layout::Type => presence(leaf(0) != Some(b"none")),
+        Layout::ExpiryTime | Layout::TimeToLive => match leaf(0) {
             Some(b"-2") => Claim::Absent,
-            Some(_) if layout == ReplyLayout::TimeToLive => Claim::Present,
+            Some(_) if layout == Layout::TimeToLive => Claim::Present,
             leaf => {
                 let at = number(leaf)?;
                 Claim::Is(

@@ -58,8 +58,8 @@ impl Register {
         self.issued.load(Ordering::SeqCst)
     }
 
-    /// Checks a read whose reply showed `claim`. `floor_before` is the floor at the time when the read began. Raises the floor to the earliest
-    /// version that fits the claim, and returns that version.
+    /// Checks a read whose reply showed `claim`. `floor_before` is the floor at the time when the read began. Raises the floor to the
+    /// earliest version that fits the claim, and returns that version.
     ///
     /// # Errors
     /// When no version from `floor_before` up to the last sent version fits the claim.
@@ -85,7 +85,7 @@ impl Register {
 }
 
 /// The state that all clients share.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SharedState {
     registers: RwLock<Vec<Arc<Register>>>,
     /// The numbers of the registers that are currently written.
@@ -114,20 +114,9 @@ impl SharedState {
     /// Returns the state before any register exists.
     pub fn new() -> SharedState {
         SharedState {
-            registers: RwLock::default(),
-            current: RwLock::default(),
             // Databases 0 and 1 are shared.
             databases: AtomicU64::new(2),
-            last_written: [const { AtomicU64::new(0) }; 2],
-            written: [const { Notify::const_new() }; 2],
-            stop: AtomicBool::new(false),
-            failure: Mutex::default(),
-            reads: AtomicU64::new(0),
-            versions_shown: AtomicU64::new(0),
-            messages: AtomicU64::new(0),
-            writes: AtomicU64::new(0),
-            closed: AtomicU64::new(0),
-            ended: Mutex::default(),
+            ..SharedState::default()
         }
     }
 

@@ -1,7 +1,7 @@
 //! Clients that append unique numbers (*tokens*) to lists, and read the lists. They remember which tokens were acknowledged or read.
 //!
-//! The clients run at full speed while a test waits for [`TokenWriters::wait_for_progress`], and for a moment afterwards. So writes are in
-//! flight if the test then causes a fault. At other times the clients send one command per tick and leave the CPU to other tests.
+//! The clients run at full speed while a test waits for [`TokenWriters::wait_for_progress`], and for a moment afterwards. So writes are
+//! in flight if the test then causes a fault. At other times the clients send one command per tick and leave the CPU to other tests.
 
 use crate::{ensure, query, try_query};
 use redis::aio::MultiplexedConnection;

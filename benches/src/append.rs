@@ -7,10 +7,8 @@ pub(crate) mod bare;
 
 use crate::cpu;
 use crate::nodes::{AppendStats, Nodes, Target, Writer, drive, entry};
-use comfy_table::Table;
-use comfy_table::presets::ASCII_MARKDOWN;
+use crate::targets::{markdown, median};
 use redoubt_tests::{Program, free_base};
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -66,21 +64,16 @@ impl Bare {
 
     fn processes(&self) -> Vec<(String, u32)> {
         let names = ["leader", "follower-1", "follower-2"].map(str::to_owned);
-        names
-            .into_iter()
-            .zip(self.nodes.iter().map(Program::pid))
-            .collect()
+        std::iter::zip(names, self.nodes.iter().map(Program::pid)).collect()
     }
 }
 
 impl Target for Bare {
     async fn send(&mut self, payload: &bytes::Bytes) {
         let len = (payload.len() as u32).to_le_bytes();
-        self.stream.write_all(&len).await.expect("the bare leader reads");
-        self.stream
-            .write_all(payload)
-            .await
-            .expect("the bare leader reads");
+        for part in [&len[..], payload] {
+            self.stream.write_all(part).await.expect("the bare leader reads");
+        }
     }
 
     async fn acknowledged(&mut self) -> u64 {
@@ -94,7 +87,7 @@ impl Target for Bare {
 /// One run of one system, and the CPU time of its processes in µs per entry.
 struct Row {
     result: AppendStats,
-    cpu: BTreeMap<String, f64>,
+    cpu: cpu::Times,
 }
 
 async fn measure(target: &mut impl Target, bytes: usize, depth: usize, processes: &[(String, u32)]) -> Row {
@@ -107,11 +100,6 @@ async fn measure(target: &mut impl Target, bytes: usize, depth: usize, processes
 
 fn per_second(row: &Row) -> f64 {
     row.result.entries as f64 / row.result.seconds
-}
-
-fn median(mut rows: Vec<Row>) -> Row {
-    rows.sort_by(|a, b| per_second(a).total_cmp(&per_second(b)));
-    rows.swap_remove(rows.len() / 2)
 }
 
 /// Returns the name and process id of each node.
@@ -131,20 +119,9 @@ pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usi
     let mut bare = Bare::start(base).await;
     let bare_processes = bare.processes();
 
-    let mut table = Table::new();
-    table.load_preset(ASCII_MARKDOWN);
-    table.set_header([
-        "payload",
-        "depth",
-        "system",
-        "entries/s",
-        "MB/s",
-        "× bare",
-        "p50 ms",
-        "× bare",
-        "p99 ms",
-        "CPU µs per entry",
-    ]);
+    let mut table = markdown(
+        "payload | depth | system | entries/s | MB/s | × bare | p50 ms | × bare | p99 ms | CPU µs per entry",
+    );
     for &bytes in payloads {
         for &depth in depths {
             // Each row gets new nodes. Otherwise their data would fill the disk before the last row.
@@ -155,21 +132,15 @@ pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usi
             for round in 1..=rounds {
                 bare_rows.push(measure(&mut bare, bytes, depth, &bare_processes).await);
                 redoubt_rows.push(measure(&mut writer, bytes, depth, &redoubt_processes).await);
-                let last = |rows: &[Row]| rows.last().map_or(0.0, per_second);
+                let [bare, redoubt] = [&bare_rows, &redoubt_rows].map(|rows| per_second(&rows[round - 1]));
                 eprintln!(
-                    "{bytes} bytes, depth {depth}, round {round} of {rounds}: bare {:.0}/s, redoubt {:.0}/s",
-                    last(&bare_rows),
-                    last(&redoubt_rows)
+                    "{bytes} bytes, depth {depth}, round {round} of {rounds}: bare {bare:.0}/s, redoubt {redoubt:.0}/s"
                 );
             }
-            let (bare_rows, redoubt_rows) = (median(bare_rows), median(redoubt_rows));
-            let base = (per_second(&bare_rows), bare_rows.result.p50_ms);
-            for (system, row) in [("bare", &bare_rows), ("redoubt", &redoubt_rows)] {
-                let cpu: Vec<String> = row
-                    .cpu
-                    .iter()
-                    .map(|(name, us)| format!("{name} {us:.0}"))
-                    .collect();
+            let [bare_row, redoubt_row] = [bare_rows, redoubt_rows].map(|rows| median(rows, per_second));
+            let base = (per_second(&bare_row), bare_row.result.p50_ms);
+            for (system, row) in [("bare", &bare_row), ("redoubt", &redoubt_row)] {
+                let cpu = Vec::from_iter(row.cpu.iter().map(|(name, us)| format!("{name} {us:.0}")));
                 table.add_row([
                     bytes.to_string(),
                     depth.to_string(),

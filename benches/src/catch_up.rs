@@ -1,10 +1,10 @@
 //! Measures how fast a returning replica catches up, from the journal and from a stock master's backlog.
 
 use crate::bases::{follow, offset, tail};
-use crate::load::{ClientSet, Load, Target, Test, Timing, fill, local};
+use crate::cpu::processes_of;
+use crate::load::{ClientSet, Load, Target, Test, Timing, fill};
 use crate::open::mib;
-use crate::targets::markdown;
-use crate::targets::median;
+use crate::targets::{markdown, median};
 use crate::threads::{ThreadUse, Threads, format_threads};
 use redoubt_tests::{DevCluster, Options, Server, free_port, info_field};
 use std::num::NonZeroUsize;
@@ -37,14 +37,10 @@ pub(crate) struct CatchUpArgs {
 pub(crate) async fn run(args: CatchUpArgs) -> Result<(), String> {
     let cluster = DevCluster::start(Options::default().replicas(0)).await;
     let stock = Server::start(&["--repl-backlog-size", "1gb", "--repl-diskless-sync-delay", "0"]).await;
-    let components = cluster.components().ok_or("the cluster is down")?;
     let redoubt = Source {
         write_port: cluster.port("proxy-1"),
         feed_port: cluster.port("replay-1"),
-        processes: components
-            .into_iter()
-            .filter_map(|c| Some((c.name, c.pid?)))
-            .collect(),
+        processes: processes_of(&cluster).ok_or("the cluster is down")?,
         replica: Server::start(&[]).await,
     };
     let redis = Source {
@@ -56,13 +52,10 @@ pub(crate) async fn run(args: CatchUpArgs) -> Result<(), String> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for _ in 0..args.rounds.get() {
         ours.push(redoubt.round(&args, async || tail(&cluster).await).await?);
-        theirs.push(
-            redis
-                .round(&args, async || offset(stock.port, "master_repl_offset").await)
-                .await?,
-        );
+        let end = async || offset(stock.port, "master_repl_offset").await;
+        theirs.push(redis.round(&args, end).await?);
     }
-    let mut table = markdown(["source", "MiB/s", "CPU µs per MiB"]);
+    let mut table = markdown("source | MiB/s | CPU µs per MiB");
     for (name, rounds) in [("Redoubt", ours), ("a stock master", theirs)] {
         let (rate, threads) = median(rounds, |(rate, _)| *rate);
         table.add_row([name.to_owned(), format!("{rate:.0}"), format_threads(&threads)]);
@@ -86,22 +79,9 @@ impl Source {
         args: &CatchUpArgs,
         end: impl AsyncFn() -> u64,
     ) -> Result<(f64, Vec<ThreadUse>), String> {
-        let target = Target {
-            address: local(self.write_port),
-            waits: false,
-            keys: KEYS,
-        };
-        let load = Load {
-            test: Test::Set,
-            clients: 1,
-            pipeline: args.pipeline.into(),
-            bytes: args.bytes.into(),
-            rate: None,
-        };
-        let timing = Timing {
-            warm_up: Duration::ZERO,
-            measured: Duration::from_millis(10),
-        };
+        let target = Target::local(self.write_port, KEYS);
+        let load = Load::new(Test::Set, 1, args.bytes.into()).pipelined(args.pipeline.into());
+        let timing = Timing::without_warm_up(Duration::from_millis(10));
         fill(target, load.bytes).await;
         let from = end().await;
         self.replicate_to(from).await?;
@@ -109,7 +89,7 @@ impl Source {
         follow(&self.replica, free_port()).await;
         while end().await - from < args.mib << 20 {
             let writer = ClientSet::connect(target.address, 1).await;
-            let (run, ()) = writer.run_load(load, target, timing, &[], || ()).await;
+            let run = writer.run(load, target, timing, &[]).await;
             run.first_wrong.map_or(Ok(()), Err)?;
         }
 
@@ -118,10 +98,8 @@ impl Source {
         let (before, began) = (Threads::sample(&processes), Instant::now());
         self.replicate_to(to).await?;
         let rate = mib(to - from) / began.elapsed().as_secs_f64();
-        Ok((
-            rate,
-            Threads::sample(&processes).per_operation(&before, (to - from) >> 20),
-        ))
+        let threads = Threads::sample(&processes).per_operation(&before, (to - from) >> 20);
+        Ok((rate, threads))
     }
 
     /// Connects the replica, and waits until it has the stream up to `end`.

@@ -1,10 +1,11 @@
 //! Measures latency, and the memory of the proxy and its server, with many clients. Half are idle, and half send occasional requests.
 
-use crate::load::{ClientSet, Load, Run, Target, Test, Timing, fill, local, ms};
+use crate::cpu::{format_times, processes_of};
+use crate::load::{ClientSet, Load, Run, Target, Test, Timing, fill, ms};
 use crate::open::mib;
 use crate::targets::markdown;
 use redoubt_tests::{DevCluster, Options, ensure, memory};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use std::time::Duration;
 
 /// The default number of clients. Half of them are idle.
@@ -27,21 +28,10 @@ const OTHER_FILES: usize = 200;
 /// When a reply is wrong.
 pub(crate) async fn run(clients: usize) -> Result<(), String> {
     let files = raise_open_file_limit();
-    let mut table = markdown([
-        "clients",
-        "MiB of the proxy: before",
-        "all idle",
-        "half at work",
-        "of the master: before",
-        "all idle",
-        "half at work",
-        "operations/s",
-        "p50 ms",
-        "p99 ms",
-        "p99.9 ms",
-        "longest ms",
-        "CPU µs per operation",
-    ]);
+    let mut table = markdown(
+        "clients | MiB of the proxy: before | all idle | half at work | of the master: before | all idle \
+         | half at work | operations/s | p50 ms | p99 ms | p99.9 ms | longest ms | CPU µs per operation",
+    );
     let mut wrong = Vec::new();
     for shared in [true, false] {
         // A client with a dedicated connection costs the proxy a second socket.
@@ -50,21 +40,19 @@ pub(crate) async fn run(clients: usize) -> Result<(), String> {
         let name = format!("{clients}, {}", if shared { "shared" } else { "dedicated" });
         let (memory, run) = measure(clients, shared).await;
         let [before, idle, busy] = memory.map(|both| both.map(|bytes| format!("{:.0}", mib(bytes))));
-        let mut all = run.sets.clone();
-        all.add(&run.gets).expect("both are of one kind");
+        let all = run.latencies();
         let mut row = vec![name.clone()];
         for i in 0..2 {
             row.extend([before[i].clone(), idle[i].clone(), busy[i].clone()]);
         }
         row.push(format!("{:.0}", run.per_second()));
         row.extend([0.5, 0.99, 0.999, 1.0].map(|quantile| format!("{:.2}", ms(&all, quantile))));
-        row.push(crate::cpu::format_times(&run.cpu));
+        row.push(format_times(&run.cpu));
         table.add_row(row);
         eprintln!("{table}");
-        wrong.extend(
-            run.first_wrong
-                .map(|first| format!("{name}: {} clients: {first}", run.wrong)),
-        );
+        if let Some(first) = run.first_wrong {
+            wrong.push(format!("{name}: {} clients: {first}", run.wrong));
+        }
     }
     println!("{table}");
     ensure(wrong.is_empty(), wrong.join("\n"))
@@ -81,28 +69,17 @@ async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
         .arg("master", "--maxclients")
         .arg("master", maxclients.to_string());
     let mut cluster = DevCluster::start(options).await;
-    let components = cluster.components().expect("the cluster is healthy").into_iter();
-    let processes: Vec<(String, u32)> = components.filter_map(|c| Some((c.name, c.pid?))).collect();
+    let processes = processes_of(&cluster).expect("the cluster is healthy");
     let pid = |name| cluster.component(name).pid.expect("it runs");
     let pids = [pid("proxy-1"), pid("master-1")];
     let now = || pids.map(|pid| memory(pid, "VmRSS"));
-    let target = Target {
-        address: local(cluster.port("proxy-1")),
-        waits: false,
-        keys: KEYS,
-    };
+    let target = Target::local(cluster.port("proxy-1"), KEYS);
     fill(target, BYTES).await;
     let before = now();
     let mut idle = ClientSet::connect(target.address, clients).await;
     let connected = now();
     let working = idle.split_off(clients - clients / 2);
-    let load = Load {
-        test: Test::Mix,
-        clients: clients / 2,
-        pipeline: 1,
-        bytes: BYTES,
-        rate: Some(RATE),
-    };
+    let load = Load::new(Test::Mix, clients / 2, BYTES).at_rate(RATE);
     let (run, busy) = working.run_load(load, target, TIMING, &processes, now).await;
     drop(idle);
     cluster.down().await;
@@ -111,13 +88,8 @@ async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
 
 /// Raises the open-file limit of this process and its children to the maximum. Returns the new limit.
 pub(crate) fn raise_open_file_limit() -> usize {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let limit = Rlimit {
-        current: maximum,
-        maximum,
-    };
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit).expect("a limit may be raised up to its maximum");
-    maximum
-        .and_then(|most| most.try_into().ok())
-        .unwrap_or(usize::MAX)
+    limit.maximum.map_or(usize::MAX, |files| files as usize)
 }

@@ -1,12 +1,21 @@
 //! Reads the CPU time of processes from /proc.
 
+use redoubt_tests::DevCluster;
 use std::collections::BTreeMap;
 
+/// The name and id of each process that a benchmark watches.
+pub(crate) type Processes = [(String, u32)];
 /// The CPU seconds used so far, by process name.
 pub(crate) type Times = BTreeMap<String, f64>;
 
+/// Returns the name and id of each running process of `cluster`, or `None` if the cluster is down.
+pub(crate) fn processes_of(cluster: &DevCluster) -> Option<Vec<(String, u32)>> {
+    let components = cluster.components()?.into_iter();
+    Some(components.filter_map(|c| Some((c.name, c.pid?))).collect())
+}
+
 /// Returns the user plus system time of each running process.
-pub(crate) fn times(processes: &[(String, u32)]) -> Times {
+pub(crate) fn times(processes: &Processes) -> Times {
     processes
         .iter()
         .filter_map(|(name, pid)| Some((name.clone(), time(*pid, 14)?)))
@@ -34,11 +43,10 @@ pub(crate) fn per_operation(before: &Times, after: &Times, operations: u64) -> T
     if operations == 0 {
         return Times::new();
     }
-    let used = after
-        .iter()
-        .filter_map(|(name, t)| Some((name.clone(), t - before.get(name)?)));
-    used.map(|(name, seconds)| (name, seconds * 1e6 / operations as f64))
-        .collect()
+    let used = |(name, now): (&String, &f64)| {
+        Some((name.clone(), (now - before.get(name)?) * 1e6 / operations as f64))
+    };
+    after.iter().filter_map(used).collect()
 }
 
 /// Formats the times for a table cell.

@@ -1,8 +1,8 @@
 //! Compares the load generator with `redis-benchmark` on one stock server, to check that the generator is not the bottleneck.
 
 use crate::cpu;
-use crate::load::{ClientSet, Load, Target, Test, Timing, fill, local, redis_benchmark};
-use crate::targets::markdown;
+use crate::load::{ClientSet, Load, Target, Test, Timing, fill, redis_benchmark};
+use crate::targets::{markdown, median};
 use redoubt_tests::Server;
 use std::time::Duration;
 
@@ -24,29 +24,13 @@ struct Round {
 /// Runs the benchmark and prints the table.
 pub(crate) async fn run() {
     let server = Server::start(&[]).await;
-    let target = Target {
-        address: local(server.port),
-        waits: false,
-        keys: KEYS,
-    };
+    let target = Target::local(server.port, KEYS);
     fill(target, BYTES).await;
-    let mut table = markdown([
-        "load",
-        "generator",
-        "operations/s",
-        "CPU µs per operation: server",
-        "generator",
-    ]);
+    let mut table = markdown("load | generator | operations/s | CPU µs per operation: server | generator");
     for clients in [1, 50, 1000] {
         for pipeline in [1, 16] {
             for test in [Test::Set, Test::Get] {
-                let load = Load {
-                    test,
-                    clients,
-                    pipeline,
-                    bytes: BYTES,
-                    rate: None,
-                };
+                let load = Load::new(test, clients, BYTES).pipelined(pipeline);
                 let (mut ours, mut theirs) = (Vec::new(), Vec::new());
                 for _ in 0..ROUNDS {
                     ours.push(run_built_in(load, target, &server).await);
@@ -54,17 +38,11 @@ pub(crate) async fn run() {
                     theirs.push(run_redis_benchmark(load, target, enough as u64, &server).await);
                 }
                 let mut name = load.name();
-                for (generator, rounds) in [("own", &mut ours), ("redis-benchmark", &mut theirs)] {
-                    rounds.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
-                    let Round { per_second, cpu } = rounds[ROUNDS / 2];
+                for (generator, rounds) in [("own", ours), ("redis-benchmark", theirs)] {
+                    let Round { per_second, cpu } = median(rounds, |round| round.per_second);
                     let [server_cpu, generator_cpu] = cpu.map(|us| format!("{us:.1}"));
-                    table.add_row([
-                        std::mem::take(&mut name),
-                        generator.to_owned(),
-                        format!("{per_second:.0}"),
-                        server_cpu,
-                        generator_cpu,
-                    ]);
+                    let (name, rate) = (std::mem::take(&mut name), format!("{per_second:.0}"));
+                    table.add_row([name, generator.to_owned(), rate, server_cpu, generator_cpu]);
                 }
                 eprintln!("{table}");
             }
@@ -80,7 +58,7 @@ async fn run_built_in(load: Load, target: Target, server: &Server) -> Round {
         ("load".to_owned(), std::process::id()),
     ];
     let client_set = ClientSet::connect(target.address, load.clients).await;
-    let (run, ()) = client_set.run_load(load, target, TIMING, &processes, || ()).await;
+    let run = client_set.run(load, target, TIMING, &processes).await;
     assert_eq!(run.first_wrong, None);
     Round {
         per_second: run.per_second(),
@@ -95,11 +73,6 @@ async fn run_redis_benchmark(load: Load, target: Target, operations: u64, server
     let per_second = redis_benchmark::per_second(load, target, operations).await;
     let server_cpu = cpu::per_operation(&before, &cpu::times(&processes), operations);
     let generator_cpu = (cpu::exited_children_seconds() - children) * 1e6 / operations as f64;
-    Round {
-        per_second,
-        cpu: [
-            server_cpu.get("server").copied().unwrap_or_default(),
-            generator_cpu,
-        ],
-    }
+    let cpu = [server_cpu.get("server").copied().unwrap_or(0.0), generator_cpu];
+    Round { per_second, cpu }
 }

@@ -5,7 +5,7 @@
 mod machine;
 mod rig;
 
-use crate::load::{ClientSet, Load, Run, Target, Test, Timing, local, ms};
+use crate::load::{ClientSet, Load, Run, Target, Test, Timing, ms};
 use crate::open::mib;
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
@@ -18,13 +18,7 @@ use tokio::time::Instant;
 
 const WARM_UP: Duration = Duration::from_secs(1);
 /// The load of a neighbour (another journal on the same nodes) that writes as fast as it can.
-const FLOOD: Load = Load {
-    test: Test::Set,
-    clients: 8,
-    pipeline: 1,
-    bytes: 64 << 10,
-    rate: None,
-};
+const FLOOD: Load = Load::new(Test::Set, 8, 64 << 10);
 const FLOOD_QUOTA_MIB: u64 = 4;
 
 #[derive(clap::Args)]
@@ -55,13 +49,7 @@ pub(crate) async fn run(args: JournalsArgs) -> Result<(), String> {
     let budget = Duration::from_secs(args.seconds_max);
     let end = Instant::now() + budget;
     let mut bench = Bench {
-        steady: Load {
-            test: Test::Set,
-            clients: 4,
-            pipeline: 1,
-            bytes: 100,
-            rate: Some(args.rate),
-        },
+        steady: Load::new(Test::Set, 4, 100).at_rate(args.rate),
         timing: Timing {
             warm_up: WARM_UP,
             measured: Duration::from_secs(args.seconds),
@@ -79,14 +67,8 @@ pub(crate) async fn run(args: JournalsArgs) -> Result<(), String> {
         "neighbour | its MiB/s | SETs/s | p50 ms | p99 ms | nodes' CPU % of a core | machine busy % | device flushes/s",
     );
     let mut rig = Rig::new(Layout::Shared);
-    failures.extend(
-        attempt(
-            "neighbours",
-            Instant::now() + budget / 5,
-            bench.measure_neighbours(&mut rig),
-        )
-        .await,
-    );
+    let until = Instant::now() + budget / 5;
+    failures.extend(attempt("neighbours", until, bench.measure_neighbours(&mut rig)).await);
     drop(rig);
 
     println!("\nCPU, memory, threads, files and context switches are sums over all nodes.");
@@ -98,14 +80,11 @@ pub(crate) async fn run(args: JournalsArgs) -> Result<(), String> {
         for layout in [Layout::Shared, Layout::Separate] {
             // The rig is created outside `attempt`, so a panic does not drop it. Otherwise all its programs would print their logs.
             let mut rig = Rig::new(layout);
-            let (part, until) = (
-                format!("{count} journals, {layout}"),
-                end.min(Instant::now() + budget / 3),
-            );
+            let part = format!("{count} journals, {layout}");
+            let until = end.min(Instant::now() + budget / 3);
             failures.extend(attempt(&part, until, bench.measure_states(&mut rig, count.into())).await);
-            bench
-                .details
-                .extend(rig.limits.iter().map(|limit| format!("{part}: {limit}")));
+            let limits = rig.limits.iter().map(|limit| format!("{part}: {limit}"));
+            bench.details.extend(limits);
         }
     }
     println!();
@@ -180,42 +159,33 @@ impl Bench {
             latency_columns(&runs),
         );
         if busy > 0 {
-            let each: Vec<String> = runs.iter().map(detail).collect();
-            self.details.push(format!(
-                "{journals} journals, {layout}, {cells} cells, p50/p99 ms of each: {}",
-                each.join(", ")
-            ));
+            let each = Vec::from_iter(runs.iter().map(detail)).join(", ");
+            let line = format!("{journals} journals, {layout}, {cells} cells, p50/p99 ms of each: {each}");
+            self.details.push(line);
         }
     }
 
     async fn measure_neighbours(&self, rig: &mut Rig) {
         rig.add_journals(2).await;
         rig.add_cells(2).await;
-        self.measure_beside_neighbour(rig, "idle", None).await;
+        self.measure_beside(rig, "idle", None).await;
         // The unlimited flood comes last, because the nodes are still merging its editlogs when it has ended.
         rig.limit_rate(1, Some(FLOOD_QUOTA_MIB << 20)).await;
-        self.measure_beside_neighbour(
-            rig,
-            &format!("64 KiB values, quota of {FLOOD_QUOTA_MIB} MiB/s"),
-            Some(FLOOD),
-        )
-        .await;
+        let name = format!("64 KiB values, quota of {FLOOD_QUOTA_MIB} MiB/s");
+        self.measure_beside(rig, &name, Some(FLOOD)).await;
         rig.limit_rate(1, None).await;
-        self.measure_beside_neighbour(rig, "64 KiB values, no quota", Some(FLOOD))
-            .await;
+        let name = "64 KiB values, no quota";
+        self.measure_beside(rig, name, Some(FLOOD)).await;
     }
 
-    async fn measure_beside_neighbour(&self, rig: &Rig, name: &str, neighbour: Option<Load>) {
+    async fn measure_beside(&self, rig: &Rig, name: &str, neighbour: Option<Load>) {
         let neighbour =
             OptionFuture::from(neighbour.map(|load| self.drive(&rig.cells[1], load, Duration::ZERO)));
-        let (run, flood, activity) = tokio::join!(
-            self.drive(&rig.cells[0], self.steady, Duration::ZERO),
-            neighbour,
-            async {
-                tokio::time::sleep(WARM_UP).await;
-                watch(&rig.pids(), self.timing.measured).await
-            }
-        );
+        let steady = self.drive(&rig.cells[0], self.steady, Duration::ZERO);
+        let (run, flood, activity) = tokio::join!(steady, neighbour, async {
+            tokio::time::sleep(WARM_UP).await;
+            watch(&rig.pids(), self.timing.measured).await
+        });
         println!(
             "| {name} | {:.1} | {:.0} | {:.2} | {:.2} | {:.1} | {} |",
             flood.map_or(0.0, |flood| flood.per_second() * mib(FLOOD.bytes as u64)),
@@ -228,14 +198,10 @@ impl Bench {
     }
 
     async fn drive(&self, cell: &Cell, load: Load, delay: Duration) -> Run {
-        let target = Target {
-            address: local(cell.port),
-            waits: false,
-            keys: 1000,
-        };
+        let target = Target::local(cell.port, 1000);
         let client_set = ClientSet::connect(target.address, load.clients).await;
         tokio::time::sleep(delay).await;
-        let (run, ()) = client_set.run_load(load, target, self.timing, &[], || ()).await;
+        let run = client_set.run(load, target, self.timing, &[]).await;
         assert_eq!(run.first_wrong, None, "a client failed");
         assert!(run.operations > 0, "no SET was answered");
         run
@@ -243,29 +209,20 @@ impl Bench {
 }
 
 fn machine_columns(activity: &Activity) -> String {
-    let flushes = activity
-        .flushes_per_second
-        .map_or("unknown".to_owned(), |n| format!("{n:.0}"));
+    let flushes = activity.flushes_per_second.map(|n| format!("{n:.0}"));
+    let flushes = flushes.as_deref().unwrap_or("unknown");
     format!("{:.0} | {flushes}", activity.machine_percent)
 }
 
 fn latency_columns(runs: &[Run]) -> String {
-    let Some(all) = runs
-        .iter()
-        .map(|run| run.sets.clone())
-        .reduce(|all, one| all + one)
-    else {
+    let each = runs.iter().map(|run| run.sets.clone());
+    let Some(all) = each.reduce(|all, one| all + one) else {
         return "| | | |".to_owned();
     };
     let rate: f64 = runs.iter().map(Run::per_second).sum();
     let worst = |quantile| runs.iter().map(|run| ms(&run.sets, quantile)).fold(0.0, f64::max);
-    format!(
-        "{rate:.0} | {:.2} | {:.2} | {:.2} | {:.2}",
-        ms(&all, 0.5),
-        ms(&all, 0.99),
-        worst(0.5),
-        worst(0.99)
-    )
+    let (p50, p99, worst_p50, worst_p99) = (ms(&all, 0.5), ms(&all, 0.99), worst(0.5), worst(0.99));
+    format!("{rate:.0} | {p50:.2} | {p99:.2} | {worst_p50:.2} | {worst_p99:.2}")
 }
 
 fn detail(run: &Run) -> String {

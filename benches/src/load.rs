@@ -8,7 +8,7 @@ mod client;
 mod commands;
 pub(crate) mod redis_benchmark;
 
-use crate::cpu::{self, Times};
+use crate::cpu::{self, Processes, Times};
 use crate::threads::{ThreadUse, Threads};
 use client::{Client, SendSchedule};
 use commands::Kind;
@@ -68,6 +68,26 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// Returns a load without a pipeline or a rate.
+    pub(crate) const fn new(test: Test, clients: usize, bytes: usize) -> Load {
+        Load {
+            test,
+            clients,
+            pipeline: 1,
+            bytes,
+            rate: None,
+        }
+    }
+
+    pub(crate) fn pipelined(self, pipeline: usize) -> Load {
+        Load { pipeline, ..self }
+    }
+
+    pub(crate) fn at_rate(mut self, rate: u32) -> Load {
+        self.rate = Some(rate);
+        self
+    }
+
     /// Returns the load's name for a table.
     pub(crate) fn name(self) -> String {
         let test = match self.test {
@@ -77,12 +97,7 @@ impl Load {
             Test::Clean => "1 SET : 9 GET of other keys",
         };
         let rate = self.rate.map_or(String::new(), |rate| format!(", {rate}/s"));
-        let Load {
-            clients,
-            pipeline,
-            bytes,
-            ..
-        } = self;
+        let (clients, pipeline, bytes) = (self.clients, self.pipeline, self.bytes);
         format!("{test}, {bytes} B, {clients} clients, pipeline {pipeline}{rate}")
     }
 }
@@ -97,6 +112,17 @@ pub(crate) struct Target {
     pub(crate) keys: u64,
 }
 
+impl Target {
+    /// Returns a target on loopback whose writes wait for no replica.
+    pub(crate) fn local(port: u16, keys: u64) -> Target {
+        Target {
+            address: local(port),
+            waits: false,
+            keys,
+        }
+    }
+}
+
 /// Returns the loopback address with this port.
 pub(crate) fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
@@ -108,6 +134,13 @@ pub(crate) struct Timing {
     /// The time before the measurement begins.
     pub(crate) warm_up: Duration,
     pub(crate) measured: Duration,
+}
+
+impl Timing {
+    pub(crate) const fn without_warm_up(measured: Duration) -> Timing {
+        let warm_up = Duration::ZERO;
+        Timing { warm_up, measured }
+    }
 }
 
 /// The result of a load.
@@ -134,6 +167,11 @@ impl Run {
     /// Returns operations per second.
     pub(crate) fn per_second(&self) -> f64 {
         self.operations as f64 / self.seconds
+    }
+
+    /// Returns the latencies of writes and reads together.
+    pub(crate) fn latencies(&self) -> Histogram<u64> {
+        self.sets.clone() + &self.gets
     }
 }
 
@@ -205,14 +243,18 @@ impl ClientSet {
         ClientSet(self.0.split_off(at))
     }
 
-    /// Runs `load` on all clients, and then closes them. Records the CPU time of `processes` during the measurement. Calls `at_end` when the
-    /// measurement ends, and returns its result too.
+    /// Runs `load` on all clients, and then closes them. Records the CPU time of `processes` during the measurement.
+    pub(crate) async fn run(self, load: Load, target: Target, timing: Timing, processes: &Processes) -> Run {
+        self.run_load(load, target, timing, processes, || ()).await.0
+    }
+
+    /// Like [`Self::run`], but calls `at_end` when the measurement ends, and returns its result too.
     pub(crate) async fn run_load<T>(
         self,
         load: Load,
         target: Target,
         timing: Timing,
-        processes: &[(String, u32)],
+        processes: &Processes,
         at_end: impl FnOnce() -> T,
     ) -> (Run, T) {
         assert_eq!(self.0.len(), load.clients, "the load has as many clients");
@@ -230,29 +272,25 @@ impl ClientSet {
         }
         tokio::time::sleep(timing.warm_up).await;
         let lock = || recorder.lock().expect("no client has failed");
+        let take_records = || std::mem::replace(&mut *lock(), LatencyRecorder::new());
         let threads = Threads::sample(processes);
         let (before, first) = (cpu::times(processes), Instant::now());
-        let warm = std::mem::replace(&mut *lock(), LatencyRecorder::new());
+        let warm = take_records();
         tokio::time::sleep_until(end.into()).await;
-        let LatencyRecorder {
-            sets,
-            gets,
-            wrong,
-            first_wrong,
-        } = std::mem::replace(&mut *lock(), LatencyRecorder::new());
+        let measured = take_records();
         let (seconds, after, end_sample) = (first.elapsed().as_secs_f64(), cpu::times(processes), at_end());
-        let operations = sets.len() + gets.len();
+        let operations = measured.sets.len() + measured.gets.len();
         let threads = Threads::sample(processes).per_operation(&threads, operations);
         let ended = tokio::time::timeout(CLIENT_TIMEOUT, working.join_all()).await;
         ended.unwrap_or_else(|_| panic!("{}: clients wait for answers for {CLIENT_TIMEOUT:?}", load.name()));
-        let late = std::mem::replace(&mut *lock(), LatencyRecorder::new());
+        let late = take_records();
         let run = Run {
             operations,
             seconds,
-            sets,
-            gets,
-            wrong: warm.wrong + wrong + late.wrong,
-            first_wrong: warm.first_wrong.or(first_wrong).or(late.first_wrong),
+            sets: measured.sets,
+            gets: measured.gets,
+            wrong: warm.wrong + measured.wrong + late.wrong,
+            first_wrong: warm.first_wrong.or(measured.first_wrong).or(late.first_wrong),
             cpu: cpu::per_operation(&before, &after, operations),
             threads,
         };
@@ -263,10 +301,8 @@ impl ClientSet {
 /// Gives every key of `target` a value of `bytes` bytes.
 pub(crate) async fn fill(target: Target, bytes: usize) {
     let mut client = Client::connect(target.address, 0).await;
-    client
-        .fill(target.keys, bytes)
-        .await
-        .unwrap_or_else(|error| panic!("keys can't be written: {error}"));
+    let filled = client.fill(target.keys, bytes).await;
+    filled.unwrap_or_else(|error| panic!("keys can't be written: {error}"));
 }
 
 #[cfg(test)]
@@ -282,10 +318,7 @@ mod tests {
             tokio::spawn(async move {
                 let mut reply = "+PONG\r\n";
                 while let Ok(1..) = client.read(&mut [0; 1024]).await {
-                    client
-                        .write_all(reply.as_bytes())
-                        .await
-                        .expect("the client reads");
+                    client.write_all(reply.as_bytes()).await.unwrap();
                     reply = "+OK\r\n";
                 }
                 closed.fetch_add(1, Ordering::Relaxed);
@@ -296,25 +329,12 @@ mod tests {
     #[tokio::test]
     async fn paced_clients_stay_connected_until_all_is_measured() {
         let listener = tokio::net::TcpListener::bind(local(0)).await.expect("a port");
-        let target = Target {
-            address: listener.local_addr().expect("its address"),
-            waits: false,
-            keys: 1,
-        };
+        let target = Target::local(listener.local_addr().expect("its address").port(), 1);
         let closed = Arc::new(AtomicUsize::new(0));
         tokio::spawn(serve(listener, Arc::clone(&closed)));
         // At this rate, only the first client is scheduled to send before the run ends.
-        let load = Load {
-            test: Test::Set,
-            clients: 3,
-            pipeline: 1,
-            bytes: 100,
-            rate: Some(1),
-        };
-        let timing = Timing {
-            warm_up: Duration::ZERO,
-            measured: Duration::from_millis(200),
-        };
+        let load = Load::new(Test::Set, 3, 100).at_rate(1);
+        let timing = Timing::without_warm_up(Duration::from_millis(200));
         let client_set = ClientSet::connect(target.address, load.clients).await;
         let count = || closed.load(Ordering::Relaxed);
         let (run, closed) = client_set.run_load(load, target, timing, &[], count).await;

@@ -211,12 +211,8 @@ pub(crate) async fn drive(
         }
     }
     latencies_ms.sort_by(f64::total_cmp);
-    let quantile = |q: f64| {
-        latencies_ms
-            .get((latencies_ms.len() as f64 * q) as usize)
-            .copied()
-            .unwrap_or_default()
-    };
+    let at = |index: usize| latencies_ms.get(index).copied().unwrap_or_default();
+    let quantile = |q: f64| at((latencies_ms.len() as f64 * q) as usize);
     AppendStats {
         entries: sent,
         seconds: began.elapsed().as_secs_f64(),

@@ -1,8 +1,7 @@
 //! Measures a node's start-up time, memory and open files for journals of several sizes.
 
 use crate::nodes::{Nodes, drive, entry};
-use comfy_table::Table;
-use comfy_table::presets::ASCII_MARKDOWN;
+use crate::targets::markdown;
 use redoubt_client::{Client, TailEvent};
 use redoubt_tests::{free_base, memory};
 use redoubt_types::Offset;
@@ -19,25 +18,14 @@ const DEPTH: usize = 64;
 /// Runs the benchmark and prints the table.
 pub(crate) async fn run(gib: Option<u64>) {
     let gib = gib.unwrap_or(DEFAULT_GIB);
-    let mut table = Table::new();
-    table.load_preset(ASCII_MARKDOWN);
-    table.set_header([
-        "journal",
-        "opened after s",
-        "memory MiB",
-        "open files",
-        "read to its end at MB/s",
-        "memory then MiB",
-        "most MiB",
-    ]);
+    let mut table = markdown(
+        "journal | opened after s | memory MiB | open files | read to its end at MB/s | memory then MiB | most MiB",
+    );
     let large = (1 << 30) / LARGE_BYTES as u64;
+    let small = SMALL_ENTRIES / 5;
     for (name, bytes, counts) in [
-        ("entries of 64 KiB", LARGE_BYTES, vec![large, (gib - 1) * large]),
-        (
-            "entries of 128 B",
-            SMALL_BYTES,
-            vec![SMALL_ENTRIES / 5, SMALL_ENTRIES - SMALL_ENTRIES / 5],
-        ),
+        ("entries of 64 KiB", LARGE_BYTES, [large, (gib - 1) * large]),
+        ("entries of 128 B", SMALL_BYTES, [small, SMALL_ENTRIES - small]),
     ] {
         let mut nodes = Nodes::start(1, free_base()).await;
         let mut total = 0;
@@ -45,10 +33,8 @@ pub(crate) async fn run(gib: Option<u64>) {
             let mut writer = nodes.writer().await;
             let stats = drive(&mut writer, &entry(bytes), DEPTH, |sent, _| sent >= count).await;
             total += count;
-            eprintln!(
-                "{count} {name} more, {:.0} a second",
-                stats.entries as f64 / stats.seconds
-            );
+            let per_second = stats.entries as f64 / stats.seconds;
+            eprintln!("{count} {name} more, {per_second:.0} a second");
             drop(writer);
             nodes.stop().await;
             nodes.drop_page_cache();

@@ -90,29 +90,6 @@ impl Rows {
     }
 }
 
-/// Returns a load for each combination of operation, client count and pipeline depth, in that order.
-fn combinations(
-    tests: &[Test],
-    clients: &[usize],
-    pipelines: &[usize],
-    bytes: usize,
-    rate: Option<u32>,
-) -> Vec<Load> {
-    let mut loads = Vec::new();
-    for &test in tests {
-        for &clients in clients {
-            loads.extend(pipelines.iter().map(|&pipeline| Load {
-                test,
-                clients,
-                pipeline,
-                bytes,
-                rate,
-            }));
-        }
-    }
-    loads
-}
-
 impl TargetsArgs {
     fn timing(&self, load: Load) -> Timing {
         // With 16,000 requests in flight, replies come in bursts that can be a second apart. A round must span several bursts.
@@ -139,8 +116,14 @@ impl TargetsArgs {
             Part::Clean => (&[Test::Clean], &[50, 1000], &[1]),
         };
         let bytes = if part == Part::Large { 4096 } else { SMALL_BYTES };
-        let rate = (part == Part::Clean).then_some(RATE);
-        let mut loads = combinations(tests, clients, pipelines, bytes, rate);
+        let mut loads = Vec::new();
+        for &test in tests {
+            for &clients in clients {
+                let mut load = Load::new(test, clients, bytes);
+                load.rate = (part == Part::Clean).then_some(RATE);
+                loads.extend(pipelines.iter().map(|&pipeline| load.pipelined(pipeline)));
+            }
+        }
         loads.retain(|load| self.rows.selects(load));
         loads
     }
@@ -188,8 +171,12 @@ fn is_selected<T: PartialEq>(args: &[T], item: &T) -> bool {
     args.is_empty() || args.contains(item)
 }
 
-/// Returns an empty Markdown table.
-pub(crate) fn markdown<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
+/// Returns an empty Markdown table. `header` has the names of the columns, separated by ` | `.
+pub(crate) fn markdown(header: &str) -> Table {
+    table_with_columns(header.split(" | "))
+}
+
+fn table_with_columns<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN);
     table.set_header(header);

@@ -44,20 +44,14 @@ impl Threads {
 
 /// Sums a figure over all processes whose name begins with `prefix`.
 pub(crate) fn sum(threads: &[ThreadUse], prefix: &str, figure: fn(&ThreadUse) -> f64) -> f64 {
-    threads
-        .iter()
-        .filter(|t| t.process.starts_with(prefix))
-        .map(figure)
-        .sum()
+    let selected = threads.iter().filter(|t| t.process.starts_with(prefix));
+    selected.map(figure).sum()
 }
 
 /// Lists the threads that used at least 2% as much CPU time as the busiest thread.
 pub(crate) fn format_threads(threads: &[ThreadUse]) -> String {
     let busy = threads.iter().filter(|t| t.cpu_us >= threads[0].cpu_us / 50.0);
-    let each: Vec<_> = busy
-        .map(|t| format!("{} {} {:.1}", t.process, t.thread, t.cpu_us))
-        .collect();
-    each.join(", ")
+    Vec::from_iter(busy.map(|t| format!("{} {} {:.1}", t.process, t.thread, t.cpu_us))).join(", ")
 }
 
 fn read_thread(process: &str, pid: u32, task: &DirEntry) -> Option<(u32, ThreadUse)> {

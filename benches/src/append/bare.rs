@@ -21,10 +21,7 @@ const BATCH_BYTES: usize = 1024 * 1024;
 /// Runs one node until its caller closes the connection.
 pub(crate) fn node(port: u16, path: &Path, followers: &[u16]) -> io::Result<()> {
     let mut disk = Disk::create(path)?;
-    let followers = followers
-        .iter()
-        .map(|p| connect(*p))
-        .collect::<io::Result<Vec<_>>>()?;
+    let followers: Vec<_> = followers.iter().map(|p| connect(*p)).collect::<Result<_, _>>()?;
     let listener = TcpListener::bind(("127.0.0.1", port))?;
     let (caller, _) = listener.accept()?;
     caller.set_nodelay(true)?;
@@ -139,18 +136,15 @@ impl LeaderState {
 fn lead(disk: &mut Disk, caller: TcpStream, followers: Vec<TcpStream>) -> io::Result<()> {
     let state = Arc::new(LeaderState::default());
     let mut batches = Vec::new();
-    for (i, stream) in followers.into_iter().enumerate() {
+    for (i, mut stream) in followers.into_iter().enumerate() {
         let (to_send, sending) = mpsc::channel::<Arc<Vec<u8>>>();
         batches.push(to_send);
         let mut acks = stream.try_clone()?;
-        let mut stream = stream;
         std::thread::spawn(move || {
             for batch in sending {
                 let len = (batch.len() as u32).to_le_bytes();
-                stream
-                    .write_all(&len)
-                    .and_then(|()| stream.write_all(&batch))
-                    .expect("a follower reads");
+                stream.write_all(&len).expect("a follower reads");
+                stream.write_all(&batch).expect("a follower reads");
             }
         });
         let state = state.clone();

@@ -32,9 +32,7 @@ pub(super) async fn watch(pids: &[u32], period: Duration) -> Activity {
     Activity {
         cpu_percent: 100.0 * (cpu_seconds() - used) / seconds,
         machine_percent: 100.0 * (1.0 - (idle_now - idle) / (total_now - total)),
-        flushes_per_second: flushes()
-            .zip(flushed)
-            .map(|(now, before)| (now - before) / seconds),
+        flushes_per_second: flushes().zip(flushed).map(|(now, old)| (now - old) / seconds),
         switches_per_second: sum(&threads, "", |t| t.switches) / seconds,
     }
 }
@@ -87,12 +85,8 @@ fn field(text: &str, name: &str) -> u64 {
 /// Returns the machine's idle and total clock ticks so far. Waiting for the disk counts as idle.
 fn ticks() -> (f64, f64) {
     let stat = std::fs::read_to_string("/proc/stat").expect("/proc is mounted");
-    let ticks: Vec<f64> = stat
-        .split_whitespace()
-        .skip(1)
-        .take(8)
-        .map(|n| n.parse().expect("a number"))
-        .collect();
+    let fields = stat.split_whitespace().skip(1).take(8);
+    let ticks: Vec<f64> = fields.map(|n| n.parse().expect("a number")).collect();
     (ticks[3] + ticks[4], ticks.iter().sum())
 }
 

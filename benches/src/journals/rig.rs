@@ -90,9 +90,7 @@ impl Rig {
                     let more = (self.sets.len()..count).take(STEP).map(|_| NodeSet::start(FLAGS));
                     self.sets.extend(join_all(more).await);
                 }
-                self.journals = (0..self.sets.len())
-                    .map(|set| (set, "default".to_owned()))
-                    .collect();
+                self.journals = Vec::from_iter((0..self.sets.len()).map(|set| (set, "default".to_owned())));
             }
         }
     }

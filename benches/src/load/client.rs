@@ -1,4 +1,4 @@
-//! One client of the load generator.
+//! Runs one client of the load generator.
 
 use super::commands::Requests;
 use super::{LatencyRecorder, Load, Target};

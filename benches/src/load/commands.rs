@@ -9,6 +9,9 @@ const DIGITS: usize = 12;
 /// The prefix of every key. It differs from that of `redis-benchmark`, whose values have another format.
 pub(super) const PREFIX: &str = "row:";
 
+/// `WAIT 1 0`, which returns once one replica has the preceding write.
+const WAIT: &[u8] = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n";
+
 /// The kind of operation that a reply completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -57,11 +60,7 @@ impl Requests {
             get,
             head,
             bytes,
-            wait: if waits {
-                b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"
-            } else {
-                b""
-            },
+            wait: if waits { WAIT } else { b"" },
             expected: VecDeque::new(),
         }
     }
@@ -145,11 +144,8 @@ impl Requests {
 fn check_prefix(input: &[u8], wanted: &[u8]) -> Result<Option<usize>, String> {
     let available = input.len().min(wanted.len());
     if input[..available] != wanted[..available] {
-        return Err(format!(
-            "{} instead of {}",
-            format_excerpt(input),
-            format_excerpt(wanted)
-        ));
+        let (found, wanted) = (format_excerpt(input), format_excerpt(wanted));
+        return Err(format!("{found} instead of {wanted}"));
     }
     Ok((available == wanted.len()).then_some(available))
 }

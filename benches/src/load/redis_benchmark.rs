@@ -31,13 +31,8 @@ pub(crate) async fn per_second(load: Load, target: Target, operations: u64) -> f
 
 /// Parses the second column of the last line.
 fn parse(csv: &str) -> Option<f64> {
-    csv.lines()
-        .last()?
-        .split(',')
-        .nth(1)?
-        .trim_matches('"')
-        .parse()
-        .ok()
+    let rate = csv.lines().last()?.split(',').nth(1)?;
+    rate.trim_matches('"').parse().ok()
 }
 
 #[cfg(test)]
@@ -47,10 +42,8 @@ mod tests {
     #[test]
     fn parses_the_rate_from_the_csv_output() {
         let header = "\"test\",\"rps\",\"avg_latency_ms\"\n";
-        assert_eq!(
-            parse(&format!("{header}\"SET\",\"83333.33\",\"0.3\"\n")),
-            Some(83333.33)
-        );
+        let csv = format!("{header}\"SET\",\"83333.33\",\"0.3\"\n");
+        assert_eq!(parse(&csv), Some(83333.33));
         assert_eq!(parse(header), None);
     }
 }

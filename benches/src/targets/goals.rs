@@ -1,4 +1,4 @@
-//! The table that compares figures with their goals.
+//! Collects the table that compares figures with their goals.
 
 use super::markdown;
 use comfy_table::Table;
@@ -7,25 +7,17 @@ pub(super) struct Goals(Table);
 
 impl Goals {
     pub(super) fn new() -> Goals {
-        Goals(markdown(["what", "figure", "goal", "reached"]))
+        Goals(markdown("what | figure | goal | reached"))
     }
 
     pub(super) fn at_least(&mut self, label: &str, figure: f64, goal: f64) {
-        self.add(
-            label,
-            &format!("{figure:.2}"),
-            &format!("≥ {goal}"),
-            figure >= goal,
-        );
+        let reached = figure >= goal;
+        self.add(label, &format!("{figure:.2}"), &format!("≥ {goal}"), reached);
     }
 
     pub(super) fn at_most(&mut self, label: &str, figure: f64, goal: f64) {
-        self.add(
-            label,
-            &format!("{figure:.2}"),
-            &format!("≤ {goal}"),
-            figure <= goal,
-        );
+        let reached = figure <= goal;
+        self.add(label, &format!("{figure:.2}"), &format!("≤ {goal}"), reached);
     }
 
     pub(super) fn add(&mut self, label: &str, figure: &str, goal: &str, reached: bool) {

@@ -30,15 +30,13 @@ pub(super) async fn one_client(args: &TargetsArgs, goals: &mut Goals) -> Result<
         let runs = lineup.medians(load, round, |run| ms(&run.sets, 0.5)).await?;
         let append = median(appends, |stats| stats.p50_ms).p50_ms;
         let [plain, redoubt] = [Kind::Stock, Kind::Shared].map(|kind| ms(&runs[&kind].sets, 0.5));
-        let mut table = markdown(["bare quorum append", "plain SET", "their sum", "Redoubt's SET"]);
+        let mut table = markdown("bare quorum append | plain SET | their sum | Redoubt's SET");
         table.add_row([append, plain, append + plain, redoubt].map(|ms| format!("{ms:.3}")));
         println!("One client's median latency, in ms:\n\n{table}\n");
         let run = &runs[&Kind::Shared];
         println!("{}\n", costs_table().add_row(costs_row(load, run)));
-        println!(
-            "Per append:\n\n{}\n",
-            appends_table().add_row(appends_row(load, run, 1.0))
-        );
+        let row = appends_row(load, run, 1.0);
+        println!("Per append:\n\n{}\n", appends_table().add_row(row));
         let label = "one client's median SET: × (bare quorum append + plain SET)";
         goals.at_most(label, redoubt / (append + plain), SET_MULTIPLE_MAX);
     }
@@ -48,7 +46,7 @@ pub(super) async fn one_client(args: &TargetsArgs, goals: &mut Goals) -> Result<
 pub(super) async fn clean_reads(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
     let kinds = [Kind::Twemproxy, Kind::Shared];
     let mut lineup = Lineup::start(args.rounds.get(), &kinds, Vec::new()).await;
-    let mut table = markdown(["load", "twemproxy", "Redoubt"]);
+    let mut table = markdown("load | twemproxy | Redoubt");
     let p99 = |run: &Run| ms(&run.gets, 0.99);
     for load in args.loads(Part::Clean) {
         let round = async |system: &mut System| measure(system, load, args.timing(load)).await;

@@ -49,10 +49,8 @@ impl Lineup {
                 }
             }
         }
-        Ok(all
-            .into_iter()
-            .map(|(kind, rounds)| (kind, median(rounds, &figure)))
-            .collect())
+        let median_of = |(kind, rounds)| (kind, median(rounds, &figure));
+        Ok(all.into_iter().map(median_of).collect())
     }
 
     /// Shuts the systems down cleanly.
@@ -85,10 +83,7 @@ pub(super) async fn measure_unchecked(system: &mut System, load: Load, timing: T
     let target = system.target(load.bytes).await;
     let client_set = ClientSet::connect(target.address, load.clients).await;
     tokio::time::sleep(SETTLE).await;
-    let (run, ()) = client_set
-        .run_load(load, target, timing, &system.processes(), || ())
-        .await;
-    run
+    client_set.run(load, target, timing, &system.processes()).await
 }
 
 pub(super) async fn tail(journal: &Client) -> Result<Offset, String> {

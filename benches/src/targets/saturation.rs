@@ -20,13 +20,7 @@ const SHOWN_US_MIN: f64 = 0.05;
 pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
     let env = vec![("REDOUBT_PROXY_THREADS", PROXY_THREADS.to_string())];
     let mut lineup = Lineup::start(args.rounds.get(), &[Kind::Stock, Kind::Shared], env).await;
-    let mut table = markdown([
-        "load",
-        "system",
-        "thread",
-        "CPU µs per operation",
-        "full at operations/s",
-    ]);
+    let mut table = markdown("load | system | thread | CPU µs per operation | full at operations/s");
     for load in args.loads(Part::Threads) {
         let round = async |system: &mut System| measure(system, load, args.timing(load)).await;
         let runs = lineup.medians(load, round, Run::per_second).await?;
@@ -36,33 +30,20 @@ pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), Str
             let mut busy: Vec<_> = run.threads.iter().filter(|t| t.cpu_us >= SHOWN_US_MIN).collect();
             busy.sort_by_key(|t| t.process == GENERATOR);
             for t in busy {
-                let figures = [
-                    label(t),
-                    format!("{:.2}", t.cpu_us),
-                    format!("{:.0}", 1e6 / t.cpu_us),
-                ];
-                table.add_row(std::mem::take(&mut heading).into_iter().chain(figures));
+                let figures = [format!("{:.2}", t.cpu_us), format!("{:.0}", 1e6 / t.cpu_us)];
+                let cells = std::mem::take(&mut heading).into_iter();
+                table.add_row(cells.chain([label(t)]).chain(figures));
             }
         }
         let (proxy, first) = (busiest(redoubt, "proxy")?, busiest(redoubt, "")?);
-        goals.at_most(
-            &format!("{name}: µs of the proxy's busiest thread"),
-            proxy.cpu_us,
-            PROXY_US_MAX,
-        );
+        let what = format!("{name}: µs of the proxy's busiest thread");
+        goals.at_most(&what, proxy.cpu_us, PROXY_US_MAX);
         let is_master = first.process.starts_with("master");
-        goals.add(
-            &format!("{name}: first thread to be full"),
-            &label(first),
-            "the master's",
-            is_master,
-        );
+        let what = format!("{name}: first thread to be full");
+        goals.add(&what, &label(first), "the master's", is_master);
         let multiple = busiest(plain, "")?.cpu_us / first.cpu_us;
-        goals.at_least(
-            &format!("{name}: it is full at × plain Redis's limit"),
-            multiple,
-            SATURATION_MULTIPLE_MIN,
-        );
+        let what = format!("{name}: it is full at × plain Redis's limit");
+        goals.at_least(&what, multiple, SATURATION_MULTIPLE_MIN);
     }
     println!("Threads, with {PROXY_THREADS} in the proxy:\n\n{table}\n");
     Ok(())

@@ -8,21 +8,14 @@ use crate::nodes::{Nodes, drive, entry};
 use redoubt_tests::free_base;
 
 pub(super) async fn run(args: &TargetsArgs) -> Result<(), String> {
-    let (mut plain, mut redoubt) = (
-        System::start(Kind::Stock).await,
-        System::start(Kind::Shared).await,
-    );
-    let (one, three) = (
-        Nodes::start(1, free_base()).await,
-        Nodes::start(3, free_base()).await,
-    );
+    let mut plain = System::start(Kind::Stock).await;
+    let mut redoubt = System::start(Kind::Shared).await;
+    let one = Nodes::start(1, free_base()).await;
+    let three = Nodes::start(3, free_base()).await;
     let (mut to_one, mut to_three) = (one.writer().await, three.writer().await);
     for set in args.loads(Part::Steps) {
         eprintln!("measuring the steps of {}", set.name());
-        let get = Load {
-            test: Test::Get,
-            ..set
-        };
+        let get = Load::new(Test::Get, set.clients, set.bytes).pipelined(set.pipeline);
         let (timing, payload) = (args.timing(set), entry(set.bytes + SET_OVERHEAD_BYTES));
         let should_stop = |_, passed| passed >= args.seconds;
         let mut rounds = Vec::new();
@@ -37,7 +30,7 @@ pub(super) async fn run(args: &TargetsArgs) -> Result<(), String> {
         }
         let [server, proxied, alone, quorum, whole] =
             std::array::from_fn(|step| median(rounds.clone(), |round| round[step])[step]);
-        let mut table = markdown(["step", "ms", "measured as"]);
+        let mut table = markdown("step | ms | measured as");
         for (step, ms, method) in [
             ("client and server", server, "a SET on a plain server"),
             (

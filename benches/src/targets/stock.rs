@@ -7,7 +7,7 @@
 mod report;
 
 use super::lineup::{Lineup, measure_unchecked};
-use super::{Kind, RATE, Rows, System, combinations, is_selected};
+use super::{Kind, RATE, Rows, System, is_selected};
 use crate::load::{Load, Run, Test, Timing};
 use std::time::{Duration, Instant};
 
@@ -39,16 +39,10 @@ pub(crate) struct StockArgs {
 
 impl StockArgs {
     fn systems(&self) -> Vec<Kind> {
-        let all = [
-            Kind::Stock,
-            Kind::Always,
-            Kind::Wait,
-            Kind::Twemproxy,
-            Kind::Dedicated,
-            Kind::Shared,
-        ];
+        use Kind::*;
+        let all = [Stock, Always, Wait, Twemproxy, Dedicated, Shared];
         // The systems that confirm reads by lease or quorum are measured only on request.
-        let optional = [Kind::Lease, Kind::Quorum];
+        let optional = [Lease, Quorum];
         let optional = optional.into_iter().filter(|kind| self.only.contains(kind));
         let all = all.into_iter().filter(|kind| is_selected(&self.only, kind));
         all.chain(optional).collect()
@@ -61,12 +55,11 @@ impl StockArgs {
             for clients in [1, 50, 1000] {
                 for pipeline in [1, 16] {
                     let tests = [Test::Set, Test::Get, Test::Mix];
-                    loads.extend(combinations(&tests, &[clients], &[pipeline], bytes, None));
+                    loads.extend(tests.map(|test| Load::new(test, clients, bytes).pipelined(pipeline)));
                 }
                 // These loads use no pipeline. In a pipeline, a read would wait for earlier writes even if they touch other keys.
-                for rate in [None, Some(RATE)] {
-                    loads.extend(combinations(&[Test::Clean], &[clients], &[1], bytes, rate));
-                }
+                let clean = Load::new(Test::Clean, clients, bytes);
+                loads.extend([clean, clean.at_rate(RATE)]);
             }
         }
         // Keep the clean-read loads only for small values and several clients. A single client does not reach the rate, and no other
@@ -124,10 +117,8 @@ mod tests {
     #[test]
     fn without_options_everything_is_measured() {
         let all = args("");
-        assert_eq!(
-            (all.systems().len(), all.loads().len(), all.rounds),
-            (6, 40, ROUNDS)
-        );
+        assert_eq!((all.systems().len(), all.loads().len()), (6, 40));
+        assert_eq!(all.rounds, ROUNDS);
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! The systems that are compared.
+//! Starts and stops the systems that the benchmarks compare.
 
 use super::twemproxy::Twemproxy;
+use crate::cpu::processes_of;
 use crate::load::{Target, fill, local};
 use redoubt_client::Client;
 use redoubt_tests::{DevCluster, Options, Server, ensure, eventually, info_field};
@@ -99,29 +100,19 @@ impl System {
 
     /// Starts a system, with further environment variables for Redoubt's programs.
     pub(crate) async fn start_in(kind: Kind, env: Vec<(&'static str, String)>) -> System {
-        let named = |servers: &[Server]| {
+        let stock = |servers: Vec<Server>| {
             let name = |i| match i {
                 0 => "server".to_owned(),
                 i => format!("replica-{i}"),
             };
-            let all = servers.iter().enumerate();
-            all.map(|(i, server)| (name(i), server.pid())).collect()
+            let processes = Vec::from_iter(servers.iter().enumerate().map(|(i, s)| (name(i), s.pid())));
+            (local(servers[0].port), processes, Handles::Servers(servers))
         };
         let (address, processes, handles) = match kind {
             Kind::Other(address) => (address, Vec::new(), Handles::External),
-            Kind::Stock | Kind::Always => {
-                let args: &[&str] = if kind == Kind::Always {
-                    &FSYNC_ALWAYS_FLAGS
-                } else {
-                    &[]
-                };
-                let servers = vec![Server::start(args).await];
-                (local(servers[0].port), named(&servers), Handles::Servers(servers))
-            }
-            Kind::Wait => {
-                let servers = start_with_replicas().await;
-                (local(servers[0].port), named(&servers), Handles::Servers(servers))
-            }
+            Kind::Stock => stock(vec![Server::start(&[]).await]),
+            Kind::Always => stock(vec![Server::start(&FSYNC_ALWAYS_FLAGS).await]),
+            Kind::Wait => stock(start_with_replicas().await),
             Kind::Twemproxy => {
                 let server = Server::start(&[]).await;
                 let proxy = Twemproxy::start(server.port).await;
@@ -142,13 +133,9 @@ impl System {
                     ..Options::default()
                 })
                 .await;
-                let components = cluster.components().expect("the cluster is healthy");
-                let processes = components.into_iter().filter_map(|c| Some((c.name, c.pid?)));
-                (
-                    local(cluster.port("proxy-1")),
-                    processes.collect(),
-                    Handles::Cluster(cluster),
-                )
+                let processes = processes_of(&cluster).expect("the cluster is healthy");
+                let address = local(cluster.port("proxy-1"));
+                (address, processes, Handles::Cluster(cluster))
             }
         };
         System {
@@ -213,8 +200,8 @@ async fn start_with_replicas() -> Vec<Server> {
         let count = info_field(&mut conn, "replication", "connected_slaves").await;
         let mut online = 0;
         for i in 0..count.parse().unwrap_or(0) {
-            let told = info_field(&mut conn, "replication", &format!("slave{i}")).await;
-            online += u32::from(told.contains("state=online"));
+            let replica = info_field(&mut conn, "replication", &format!("slave{i}")).await;
+            online += u32::from(replica.contains("state=online"));
         }
         ensure(online == 2, format!("{online} do"))
     };

@@ -2,7 +2,7 @@
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure, tail};
-use super::{GENERATOR, Kind, Part, System, TargetsArgs, markdown};
+use super::{GENERATOR, Kind, Part, System, TargetsArgs, markdown, table_with_columns};
 use crate::load::{Load, Run, Test, Timing, ms, redis_benchmark};
 use crate::threads::sum;
 use comfy_table::Table;
@@ -11,10 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// `redis-benchmark` takes a number of operations, not a time limit. This short round estimates a suitable number.
-const ESTIMATE: Timing = Timing {
-    warm_up: Duration::ZERO,
-    measured: Duration::from_millis(250),
-};
+const ESTIMATE: Timing = Timing::without_warm_up(Duration::from_millis(250));
 /// The goal for large SETs, as a multiple of twemproxy's throughput.
 const LARGE_GOAL: f64 = 0.7;
 
@@ -73,10 +70,8 @@ pub(super) async fn by_redis_benchmark(args: &TargetsArgs, goals: &mut Goals) ->
         let label = format!("{}: × plain Redis, by redis-benchmark", load.name());
         goals.at_least(&label, rates.add(load, &runs, |rate| *rate), goal(load));
     }
-    println!(
-        "Operations a second by redis-benchmark (× plain Redis):\n\n{}\n",
-        rates.table
-    );
+    let table = rates.table;
+    println!("Operations a second by redis-benchmark (× plain Redis):\n\n{table}\n");
     Ok(())
 }
 
@@ -111,17 +106,11 @@ impl Rates {
         };
         let mut columns = vec![named(&baseline)];
         columns.extend(optional.iter().filter(|_| !args.brief).map(named));
-        columns.extend(
-            args.proxy
-                .iter()
-                .map(|(name, at)| (Kind::Other(*at), name.as_str())),
-        );
+        columns.extend(args.proxy.iter().map(|(name, at)| (Kind::Other(*at), &**name)));
         columns.push((Kind::Shared, "Redoubt"));
         let (kinds, names): (_, Vec<_>) = columns.into_iter().unzip();
-        Rates {
-            kinds,
-            table: markdown(["load"].into_iter().chain(names)),
-        }
+        let table = table_with_columns(["load"].into_iter().chain(names));
+        Rates { kinds, table }
     }
 
     /// Adds a row. Returns Redoubt's throughput divided by the baseline's.
@@ -164,24 +153,14 @@ async fn count_appends(
 }
 
 pub(super) fn costs_table() -> Table {
-    markdown([
-        "load",
-        "median ms",
-        "p99 ms",
-        "CPU µs per operation: nodes",
-        "proxy",
-        "master",
-        "generator",
-        "busy cores",
-    ])
+    markdown(
+        "load | median ms | p99 ms | CPU µs per operation: nodes | proxy | master | generator | busy cores",
+    )
 }
 
 pub(super) fn costs_row(load: Load, run: &Run) -> Vec<String> {
-    let latency = if load.test == Test::Set {
-        &run.sets
-    } else {
-        &run.gets
-    };
+    let is_write = load.test == Test::Set;
+    let latency = if is_write { &run.sets } else { &run.gets };
     let cpu_us = |process| sum(&run.threads, process, |t| t.cpu_us);
     let mut row = vec![load.name()];
     row.extend([0.5, 0.99].map(|quantile| format!("{:.2}", ms(latency, quantile))));
@@ -191,24 +170,14 @@ pub(super) fn costs_row(load: Load, run: &Run) -> Vec<String> {
 }
 
 pub(super) fn appends_table() -> Table {
-    markdown([
-        "load",
-        "SETs",
-        "nodes' CPU µs",
-        "context switches: nodes",
-        "proxy",
-        "master",
-    ])
+    markdown("load | SETs | nodes' CPU µs | context switches: nodes | proxy | master")
 }
 
 pub(super) fn appends_row(load: Load, run: &Run, sets_per_append: f64) -> Vec<String> {
     let cpu_us = sum(&run.threads, "journal", |t| t.cpu_us) * sets_per_append;
     let switches = |process| sum(&run.threads, process, |t| t.switches) * sets_per_append;
-    let mut row = vec![
-        load.name(),
-        format!("{sets_per_append:.1}"),
-        format!("{cpu_us:.0}"),
-    ];
+    let mut row = vec![load.name()];
+    row.extend([format!("{sets_per_append:.1}"), format!("{cpu_us:.0}")]);
     row.extend(["journal", "proxy", "master"].map(|process| format!("{:.1}", switches(process))));
     row
 }

@@ -1,4 +1,4 @@
-//! The digest: a 128-bit hash of a dataset's logical content.
+//! Computes the digest, a 128-bit hash of a dataset's logical content.
 //!
 //! It is SipHash-2-4 with 128 bits of output and a fixed key. Every number is hashed in little endian, and every string is preceded by its
 //! length, so the result depends on neither platform nor release. The hashes of unordered parts are added modulo 2^128. The digest detects

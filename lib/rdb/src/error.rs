@@ -1,4 +1,4 @@
-//! The errors of the RDB reader.
+//! Defines the errors of the RDB reader.
 
 use crate::{KeyName, Magic, newest};
 
@@ -111,10 +111,7 @@ impl Fault {
     /// Converts this to an error at byte `at` of a file with `version`.
     pub(crate) fn at(self, at: u64, version: u32) -> RdbError {
         match self {
-            Fault::Empty => RdbError::Broken {
-                what: "a key holds nothing",
-                at,
-            },
+            Fault::Empty => Fault::Broken("a key holds nothing").at(at, version),
             Fault::Broken(what) | Fault::Inconsistent(what) => RdbError::Broken { what, at },
             Fault::TooLarge { bytes, bytes_max } => RdbError::TooLarge { bytes, bytes_max, at },
             Fault::UnknownType(type_byte) => RdbError::UnknownType {

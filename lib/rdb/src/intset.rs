@@ -41,14 +41,10 @@ mod tests {
     #[test]
     fn members_of_each_size_are_read() {
         assert_eq!(read(b"\x02\0\0\0\x02\0\0\0\xff\xff\x05\0"), Some(vec![-1, 5]));
-        assert_eq!(
-            read(b"\x04\0\0\0\x01\0\0\0\0\0\0\x80"),
-            Some(vec![i32::MIN.into()])
-        );
-        assert_eq!(
-            read(b"\x08\0\0\0\x01\0\0\0\xff\xff\xff\xff\xff\xff\xff\x7f"),
-            Some(vec![i64::MAX])
-        );
+        let min = b"\x04\0\0\0\x01\0\0\0\0\0\0\x80";
+        assert_eq!(read(min), Some(vec![i32::MIN.into()]));
+        let max = b"\x08\0\0\0\x01\0\0\0\xff\xff\xff\xff\xff\xff\xff\x7f";
+        assert_eq!(read(max), Some(vec![i64::MAX]));
     }
 
     #[test]

@@ -4,14 +4,12 @@
 //! accepts it. A hash with expiring fields can also be read field by field, for callers that change the expiry times.
 
 use crate::error::{Fault, RdbError};
-use crate::lexer::{HELD_BYTES_MAX, Input, Lexer};
+use crate::lexer::{Input, KEPT_BYTES_MAX, Lexer, check_held_bytes};
 use crate::summary::{KeySeen, Magic};
 use crate::value::each_field;
 use crc_fast::{CrcAlgorithm, checksum};
 use redoubt_types::Db;
 
-/// The buffer capacity that is kept for the next value.
-const KEPT_BYTES_MAX: usize = 1 << 20;
 /// The type byte of a string.
 pub(crate) const TYPE_STRING: u8 = 0;
 
@@ -93,39 +91,31 @@ pub fn empty_dump(version: u32) -> Vec<u8> {
     dump(b"", 0xff, b"", version)
 }
 
-/// Receives the items of the file as the reader reads them.
+/// Receives the items of the file as the reader reads them. By default, it ignores everything except keys.
 pub(crate) trait ItemObserver {
     /// Receives raw bytes of a value or a function library.
-    fn raw(&mut self, bytes: &[u8]) -> Result<(), Fault>;
+    fn raw(&mut self, _bytes: &[u8]) -> Result<(), Fault> {
+        Ok(())
+    }
     /// Reports that the raw bytes so far were a complete function library.
-    fn function(&mut self) -> Result<(), Fault>;
+    fn function(&mut self) -> Result<(), Fault> {
+        Ok(())
+    }
     /// Reports that the raw bytes so far were this key's complete value. The first `metadata_bytes` of them are its module metadata.
     fn key(&mut self, seen: &KeySeen<'_>, type_byte: u8, magic: Magic, version: u32, metadata_bytes: usize);
     /// Reports that the raw bytes so far were an empty value, which is skipped.
-    fn empty_value(&mut self);
+    fn empty_value(&mut self) {}
     /// Reports that the reader has read a module's global data, which belongs to no key.
-    fn module_aux(&mut self);
+    fn module_aux(&mut self) {}
 }
 
 /// Reports keys and buffers nothing.
 pub(crate) struct KeyReporter<F>(pub(crate) F);
 
 impl<F: FnMut(&KeySeen<'_>)> ItemObserver for KeyReporter<F> {
-    fn raw(&mut self, _: &[u8]) -> Result<(), Fault> {
-        Ok(())
-    }
-
-    fn function(&mut self) -> Result<(), Fault> {
-        Ok(())
-    }
-
     fn key(&mut self, seen: &KeySeen<'_>, _: u8, _: Magic, _: u32, _: usize) {
         (self.0)(seen);
     }
-
-    fn empty_value(&mut self) {}
-
-    fn module_aux(&mut self) {}
 }
 
 /// Reports every item, and buffers one value at a time.
@@ -143,13 +133,7 @@ impl<F> ItemReporter<F> {
 
 impl<F: FnMut(Item<'_>)> ItemObserver for ItemReporter<F> {
     fn raw(&mut self, bytes: &[u8]) -> Result<(), Fault> {
-        let held = (self.held.len() + bytes.len()) as u64;
-        if held > HELD_BYTES_MAX {
-            return Err(Fault::TooLarge {
-                bytes: held,
-                bytes_max: HELD_BYTES_MAX,
-            });
-        }
+        check_held_bytes((self.held.len() + bytes.len()) as u64)?;
         self.held.extend_from_slice(bytes);
         Ok(())
     }

@@ -10,9 +10,21 @@ use crate::lzf::Lzf;
 use crate::number::Decimal;
 
 /// The maximum size of a string that is buffered whole. Servers limit a listpack to 1 GiB, and a key to 512 MB by default.
-pub(crate) const HELD_BYTES_MAX: u64 = 1 << 30;
-/// The buffer capacity that is kept for the next string.
-const KEPT_BYTES_MAX: usize = 1 << 20;
+const HELD_BYTES_MAX: u64 = 1 << 30;
+/// The buffer capacity that is kept for the next string or value.
+pub(crate) const KEPT_BYTES_MAX: usize = 1 << 20;
+
+/// The result of a parsing step. It is `Ok(None)` while the step needs more input.
+pub(crate) type Parsed<T> = Result<Option<T>, Fault>;
+
+/// Checks that `bytes` bytes may be buffered whole.
+pub(crate) fn check_held_bytes(bytes: u64) -> Result<(), Fault> {
+    let bytes_max = HELD_BYTES_MAX;
+    if bytes > bytes_max {
+        return Err(Fault::TooLarge { bytes, bytes_max });
+    }
+    Ok(())
+}
 
 /// The available input, and the position in it.
 pub(crate) struct Input<'a> {
@@ -76,12 +88,7 @@ impl Sink for DiscardSink {
 
 impl Sink for Vec<u8> {
     fn begin(&mut self, bytes: u64) -> Result<(), Fault> {
-        if bytes > HELD_BYTES_MAX {
-            return Err(Fault::TooLarge {
-                bytes,
-                bytes_max: HELD_BYTES_MAX,
-            });
-        }
+        check_held_bytes(bytes)?;
         self.clear();
         self.shrink_to(KEPT_BYTES_MAX);
         Ok(())
@@ -148,7 +155,7 @@ impl Lexer {
         self.fixed(input).map(i64::from_le_bytes)
     }
 
-    fn length_or_encoding(&mut self, input: &mut Input<'_>) -> Result<Option<Length>, Fault> {
+    fn length_or_encoding(&mut self, input: &mut Input<'_>) -> Parsed<Length> {
         let first = match (self.filled, input.rest().first()) {
             (0, None) => return Ok(None),
             (0, Some(first)) => *first,
@@ -175,7 +182,7 @@ impl Lexer {
     }
 
     /// Reads a length or a count.
-    pub(crate) fn length(&mut self, input: &mut Input<'_>) -> Result<Option<u64>, Fault> {
+    pub(crate) fn length(&mut self, input: &mut Input<'_>) -> Parsed<u64> {
         match self.length_or_encoding(input)? {
             Some(Length::Plain(n)) => Ok(Some(n)),
             Some(Length::Encoded(_)) => Err(Fault::Broken("a string's encoding stands for a length")),
@@ -255,10 +262,7 @@ impl Lexer {
     }
 
     /// Returns a whole string, once all of it has arrived.
-    pub(crate) fn whole_string<'s, 'a: 's>(
-        &'s mut self,
-        input: &mut Input<'a>,
-    ) -> Result<Option<&'s [u8]>, Fault> {
+    pub(crate) fn whole_string<'s, 'a: 's>(&'s mut self, input: &mut Input<'a>) -> Parsed<&'s [u8]> {
         if let Some(bytes) = self.borrow_short_string(input) {
             return Ok(Some(bytes));
         }

@@ -48,6 +48,11 @@ impl Item<'_> {
     }
 }
 
+/// An iterator over the elements of any packed encoding.
+pub(crate) trait Items<'a>: Iterator<Item = Result<Item<'a>, Fault>> {}
+
+impl<'a, I: Iterator<Item = Result<Item<'a>, Fault>>> Items<'a> for I {}
+
 /// Takes `N` bytes off the front.
 pub(crate) fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [u8; N]> {
     let (front, rest) = bytes.split_first_chunk()?;
@@ -72,7 +77,6 @@ pub(crate) struct Listpack<'a> {
     rest: &'a [u8],
     /// The number of remaining elements, if the header gives a count.
     left: Option<u16>,
-    ended: bool,
 }
 
 impl<'a> Listpack<'a> {
@@ -89,29 +93,21 @@ impl<'a> Listpack<'a> {
         }
         let count = u16::from_le_bytes(*count);
         let left = (count < u16::MAX).then_some(count);
-        Ok(Listpack {
-            rest,
-            left,
-            ended: false,
-        })
+        Ok(Listpack { rest, left })
     }
 
     fn step(&mut self) -> Result<Option<Item<'a>>, Fault> {
         const TRUNCATED: Fault = Fault::Inconsistent("a listpack's element does not end in it");
-        if self.ended {
-            return Ok(None);
-        }
         if let [0xff] = self.rest {
-            self.ended = true;
-            return match self.left {
+            // Taking the count makes every later call report a plain end.
+            return match self.left.take() {
                 None | Some(0) => Ok(None),
                 Some(_) => Err(Fault::Inconsistent("a listpack has fewer elements than it says")),
             };
         }
         if let Some(left) = &mut self.left {
-            *left = left
-                .checked_sub(1)
-                .ok_or(Fault::Inconsistent("a listpack has more elements than it says"))?;
+            let too_many = Fault::Inconsistent("a listpack has more elements than it says");
+            *left = left.checked_sub(1).ok_or(too_many)?;
         }
         let begin = self.rest.len();
         let item = element(&mut self.rest)?.ok_or(TRUNCATED)?;
@@ -126,6 +122,7 @@ impl<'a> Listpack<'a> {
 
 /// Reads an element up to its backward length. Returns `None` if it is truncated.
 fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
+    const UNKNOWN: Fault = Fault::Inconsistent("a listpack's element has an unknown encoding");
     let Some(&[first]) = take::<1>(rest) else {
         return Ok(None);
     };
@@ -137,23 +134,15 @@ fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
             let bits = u16::from(first & 0x1f) << 8 | u16::from(*low);
             Item::Number(i64::from((bits << 3).cast_signed() >> 3))
         }),
-        0xe0..0xf0 => match take::<1>(rest) {
-            Some([low]) => string(rest, usize::from(first & 0x0f) << 8 | usize::from(*low)),
-            None => None,
-        },
-        0xf0 => match take::<4>(rest) {
-            Some(bytes) => string(rest, u32::from_le_bytes(*bytes) as usize),
-            None => None,
-        },
+        0xe0..0xf0 => {
+            take(rest).and_then(|&[low]| string(rest, usize::from(first & 0x0f) << 8 | usize::from(low)))
+        }
+        0xf0 => take(rest).and_then(|bytes| string(rest, u32::from_le_bytes(*bytes) as usize)),
         0xf1 => take(rest).map(|n| Item::Number(i16::from_le_bytes(*n).into())),
         0xf2 => take(rest).map(|n| Item::Number(int24(*n))),
         0xf3 => take(rest).map(|n| Item::Number(i32::from_le_bytes(*n).into())),
         0xf4 => take(rest).map(|n| Item::Number(i64::from_le_bytes(*n))),
-        _ => {
-            return Err(Fault::Inconsistent(
-                "a listpack's element has an unknown encoding",
-            ));
-        }
+        _ => return Err(UNKNOWN),
     })
 }
 
@@ -211,11 +200,7 @@ pub(crate) fn write(items: &[Item<'_>]) -> Vec<u8> {
             },
         }
         let bytes = body.len() - begin;
-        let size = [127, 16_382, 2_097_150, 268_435_454]
-            .iter()
-            .filter(|max| bytes > **max)
-            .count()
-            + 1;
+        let size = 1 + [127, 16_382, 2_097_150, 268_435_454].partition_point(|max| bytes > *max);
         for i in (0..size).rev() {
             let septet = (bytes >> (7 * i) & 0x7f) as u8;
             body.push(if i + 1 == size { septet } else { septet | 0x80 });
@@ -247,13 +232,8 @@ mod tests {
         let bytes = b"\x1a\0\0\0\x05\0\x81a\x02\x01\x01\xcf\xff\x02\xd0\0\x02\xf2\xa0\x86\x01\x04\xff";
         let mut bytes = bytes.to_vec();
         bytes[0] = bytes.len() as u8;
-        let want = [
-            Item::Bytes(b"a"),
-            Item::Number(1),
-            Item::Number(4095),
-            Item::Number(-4096),
-            Item::Number(100_000),
-        ];
+        let mut want = vec![Item::Bytes(b"a")];
+        want.extend([1, 4095, -4096, 100_000].map(Item::Number));
         assert_eq!(read(&bytes).unwrap(), want);
         assert_eq!(write(&want), bytes);
     }
@@ -262,13 +242,8 @@ mod tests {
     fn redundant_fields_must_agree() {
         let good = write(&[Item::Bytes(b"abc"), Item::Number(1)]);
         assert!(read(&good).is_ok());
-        for (at, what) in [
-            (0, "length"),
-            (4, "count"),
-            (6, "element"),
-            (10, "backwards"),
-            (good.len() - 1, "end"),
-        ] {
+        let places = [0, 4, 6, 10, good.len() - 1].into_iter();
+        for (at, what) in places.zip(["length", "count", "element", "backwards", "end"]) {
             for change in [1, 0xff] {
                 let mut bad = good.clone();
                 bad[at] ^= change;

@@ -54,14 +54,10 @@ impl Lzf {
         while let Some((&byte, rest)) = packed.split_first() {
             self.state = match self.state {
                 LzfState::Control if byte < 32 => LzfState::Literals(usize::from(byte) + 1),
-                LzfState::Control => {
-                    let (bytes, high) = (usize::from(byte >> 5) + 2, usize::from(byte & 31) << 8);
-                    if bytes == 9 {
-                        LzfState::ExtraLength(high)
-                    } else {
-                        LzfState::Distance { bytes, high }
-                    }
-                }
+                LzfState::Control => match (usize::from(byte >> 5) + 2, usize::from(byte & 31) << 8) {
+                    (9, high) => LzfState::ExtraLength(high),
+                    (bytes, high) => LzfState::Distance { bytes, high },
+                },
                 LzfState::ExtraLength(high) => LzfState::Distance {
                     bytes: usize::from(byte) + 9,
                     high,
@@ -170,10 +166,7 @@ mod tests {
 
     #[test]
     fn literals_and_overlapping_copies_are_unpacked() {
-        assert_eq!(
-            unpack(b"\x01ab\x80\x01\x00c", 9, 1).unwrap(),
-            b"abababab".iter().chain(b"c").copied().collect::<Vec<_>>()
-        );
+        assert_eq!(unpack(b"\x01ab\x80\x01\x00c", 9, 1).unwrap(), b"ababababc");
         assert_eq!(unpack(b"\x00x\xe0\x0a\x00", 20, 2).unwrap(), b"x".repeat(20));
         assert!(unpack(b"\x00x\xe0\x0a\x01", 20, 5).is_err(), "before the begin");
         assert!(unpack(b"\x00x", 2, 5).is_err(), "too short");
@@ -194,11 +187,8 @@ mod tests {
         let plain = reference_output(&packed).unwrap();
         let (mut lzf, mut out) = (Lzf::new(packed.len() as u64, plain.len() as u64), Vec::new());
         lzf.unpack(&packed, &mut out).unwrap();
-        assert!(
-            lzf.plain.capacity() < 3 * PORTION_BYTES,
-            "{}",
-            lzf.plain.capacity()
-        );
+        let capacity = lzf.plain.capacity();
+        assert!(capacity < 3 * PORTION_BYTES, "{capacity}");
         assert!(out == plain && plain.len() > 2_000_000);
     }
 

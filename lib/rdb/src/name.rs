@@ -30,12 +30,8 @@ impl KeyName {
                 shown += &format!("\\x{byte:02x}");
             }
         }
-        let cut = (bytes > front.len() as u64).then_some(bytes);
-        KeyName {
-            db,
-            shown,
-            shortened: cut,
-        }
+        let shortened = (bytes > front.len() as u64).then_some(bytes);
+        KeyName { db, shown, shortened }
     }
 }
 
@@ -56,15 +52,11 @@ mod tests {
     #[test]
     fn a_name_is_quoted_and_short() {
         let shown = |name: &[u8]| KeyName::new(Db::new(3), name).to_string();
-        assert_eq!(
-            shown("größe:\"1\"\n".as_bytes()),
-            r#""größe:\"1\"\n" of database 3"#
-        );
+        let quoted = shown("größe:\"1\"\n".as_bytes());
+        assert_eq!(quoted, r#""größe:\"1\"\n" of database 3"#);
         assert_eq!(shown(b"\0\xff"), r#""\0\xff" of database 3"#);
         let long = shown(&[b'x'; 1 << 20]);
-        assert!(
-            long.len() < 150 && long.contains("x…\" (1048576 bytes)"),
-            "{long}"
-        );
+        assert!(long.len() < 150, "{long}");
+        assert!(long.contains("x…\" (1048576 bytes)"), "{long}");
     }
 }

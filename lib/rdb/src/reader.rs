@@ -35,9 +35,8 @@ pub(crate) const VALKEY_SINCE: u32 = 80;
 pub fn reads_files_of(dump: &[u8]) -> Result<(), RdbError> {
     let version = dump.len().checked_sub(10).and_then(|at| dump[at..].first_chunk());
     let Some(version) = version.copied().map(u16::from_le_bytes).map(u32::from) else {
-        return Err(RdbError::NotAnRdb {
-            found: dump.escape_ascii().to_string(),
-        });
+        let found = dump.escape_ascii().to_string();
+        return Err(RdbError::NotAnRdb { found });
     };
     let magic = match version {
         ..VALKEY_SINCE => Magic::Redis,
@@ -172,10 +171,8 @@ impl RdbReader {
     /// # Errors
     /// In the same cases as [`feed`](Self::feed).
     pub fn feed_items(&mut self, bytes: &[u8], each: impl FnMut(Item<'_>)) -> Result<(), RdbError> {
-        let mut items = ItemReporter {
-            held: std::mem::take(&mut self.held),
-            each,
-        };
+        let held = std::mem::take(&mut self.held);
+        let mut items = ItemReporter { held, each };
         let taken = self.consume(bytes, &mut items);
         self.held = items.held;
         self.check_no_trailing_bytes(taken?, bytes)
@@ -183,11 +180,8 @@ impl RdbReader {
 
     fn check_no_trailing_bytes(&mut self, taken: usize, bytes: &[u8]) -> Result<(), RdbError> {
         if taken < bytes.len() {
-            let error = RdbError::BytesBehind {
-                at: self.summary.bytes,
-            };
-            self.failed = Some(error.clone());
-            return Err(error);
+            let at = self.summary.bytes;
+            return Err(self.failed.insert(RdbError::BytesBehind { at }).clone());
         }
         Ok(())
     }

@@ -146,10 +146,8 @@ fn recover_differing_key(at: usize, own: &Bucket, their: &Bucket) -> Option<Diff
     let (db, bytes) = (Db::new((words[0] >> 32) as u32), words[0] & 0xffff_ffff);
     let name: Vec<u8> = words[1..].iter().flat_map(|word| word.to_le_bytes()).collect();
     let known = usize::try_from(bytes).map_or(NAME_BYTES_MAX, |n| n.min(NAME_BYTES_MAX));
-    Some(Differing {
-        key: KeyName::shortened(db, &name[..known], bytes),
-        how,
-    })
+    let key = KeyName::shortened(db, &name[..known], bytes);
+    Some(Differing { key, how })
 }
 
 /// Returns the inverse of an odd number modulo 2^128. The first guess has three correct bits, and each step doubles them.
@@ -164,16 +162,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn digest_from(n: u128) -> Digest {
-        Digest::from_bytes(n.to_be_bytes())
-    }
-
     type Keys = std::collections::BTreeMap<(u32, Vec<u8>), u128>;
 
     fn sketch(keys: &Keys) -> Sketch {
         let mut sketch = Sketch::default();
         for ((db, name), value) in keys {
-            sketch.add_key(Db::new(*db), name, digest_from(*value));
+            sketch.add_key(Db::new(*db), name, Digest::from_bytes(value.to_be_bytes()));
         }
         sketch
     }
@@ -206,21 +200,14 @@ mod tests {
     #[test]
     fn with_many_differences_only_differing_keys_are_named() {
         let value = |n: u32| {
-            u128::from_be_bytes({
-                let mut hasher = FieldHasher::new(b't');
-                hasher.number(n.into());
-                hasher.finish().to_bytes()
-            })
+            let mut hasher = FieldHasher::new(b't');
+            hasher.number(n.into());
+            u128::from_be_bytes(hasher.finish().to_bytes())
         };
-        let keys = |from: u32| -> Keys {
-            let all = 0..20_000_u32;
-            all.map(|n| {
-                (
-                    (0, format!("key:{n}").into_bytes()),
-                    value(n + if n < from { 1 << 20 } else { 0 }),
-                )
-            })
-            .collect()
+        let keys = |changed: u32| -> Keys {
+            let key = |n| (0, format!("key:{n}").into_bytes());
+            let entry = |n| (key(n), value(n + if n < changed { 1 << 20 } else { 0 }));
+            (0..20_000).map(entry).collect()
         };
         let equal = sketch(&keys(0)).differing(&sketch(&keys(0)), 10);
         assert_eq!(equal, (Vec::new(), 0));
@@ -241,9 +228,7 @@ mod tests {
         let one = Keys::from([((7, long.clone()), 5)]);
         let (found, _) = sketch(&one).differing(&sketch(&Keys::new()), 1);
         let text = found[0].to_string();
-        assert!(
-            text.starts_with("key \"long long ") && text.contains("(500 bytes) of database 7 is missing"),
-            "{text}"
-        );
+        assert!(text.starts_with("key \"long long "), "{text}");
+        assert!(text.contains("(500 bytes) of database 7 is missing"), "{text}");
     }
 }

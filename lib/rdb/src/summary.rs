@@ -1,4 +1,4 @@
-//! The results of reading an RDB to its end.
+//! Defines what the reader reports about an RDB and its keys.
 
 use crate::{Digest, KeyName};
 use redoubt_types::{Db, Offset, ReplId};

@@ -1,5 +1,6 @@
 //! Parses an RDB that a master sends to a replica: a header line that says how its end is marked, and then the RDB. This module is pure.
 
+use crate::lexer::Input;
 use crate::{KeySeen, RdbError, RdbReader, Summary};
 use redoubt_types::BaseChecksum;
 use std::ops::Range;
@@ -70,13 +71,9 @@ impl Transfer {
         seen: impl FnMut(&KeySeen<'_>),
     ) -> Result<ConsumedInput, TransferError> {
         let mut used = 0;
-        while !self.begun {
-            let Some(byte) = input.get(used) else {
-                return Ok(ConsumedInput {
-                    used,
-                    rdb: used..used,
-                });
-            };
+        while !self.begun
+            && let Some(byte) = input.get(used)
+        {
             used += 1;
             match byte {
                 b'\n' if self.header.is_empty() => {}
@@ -85,21 +82,14 @@ impl Transfer {
                 byte => self.header.push(*byte),
             }
         }
-        if self.is_whole() {
-            return Ok(ConsumedInput {
-                used,
-                rdb: used..used,
-            });
+        if !self.begun || self.is_whole() {
+            let rdb = used..used;
+            return Ok(ConsumedInput { used, rdb });
         }
         // The mark and the stream follow the RDB. The reader stops before them, and returns how much it consumed.
         let left = self.length.map_or(u64::MAX, |length| length - self.read);
-        let bytes_max = usize::try_from(left)
-            .unwrap_or(usize::MAX)
-            .min(input.len() - used);
-        let rdb = used..used
-            + self
-                .reader
-                .feed_until_end_with(&input[used..used + bytes_max], seen)?;
+        let available = Input::new(&input[used..]).take_up_to(left);
+        let rdb = used..used + self.reader.feed_until_end_with(available, seen)?;
         self.checksum = self.checksum.extend(&input[rdb.clone()]);
         self.read += rdb.len() as u64;
         Ok(ConsumedInput { used: rdb.end, rdb })
@@ -166,9 +156,7 @@ mod tests {
         for bytes in [&b"-ERR no\r\n"[..], b"$EOF:short\r\n", b"$x\r\n", &[b'a'; 100]] {
             assert!(matches!(transfer(bytes, 5), Err(TransferError::NoRdb(_))));
         }
-        assert!(matches!(
-            transfer(&[b"$18\r\n", &EMPTY[..9]].concat(), 5),
-            Err(TransferError::Rdb(_))
-        ));
+        let cut = [b"$18\r\n", &EMPTY[..9]].concat();
+        assert!(matches!(transfer(&cut, 5), Err(TransferError::Rdb(_))));
     }
 }

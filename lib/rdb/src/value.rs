@@ -28,7 +28,7 @@ pub(crate) use module::ModuleData;
 
 use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
-use crate::lexer::{Input, Lexer};
+use crate::lexer::{Input, Lexer, Parsed};
 use crate::{Kind, Magic};
 use array::Array;
 use flat::{ElementLayout, FlatValue};
@@ -68,12 +68,15 @@ pub(crate) struct ValueDigests {
     pub(crate) meaning: Option<Digest>,
 }
 
+impl ValueDigests {
+    fn new(written: Digest, meaning: Option<Digest>) -> ValueDigests {
+        ValueDigests { written, meaning }
+    }
+}
+
 impl From<Digest> for ValueDigests {
     fn from(digest: Digest) -> ValueDigests {
-        ValueDigests {
-            written: digest,
-            meaning: Some(digest),
-        }
+        ValueDigests::new(digest, Some(digest))
     }
 }
 
@@ -82,14 +85,6 @@ fn unordered_digest(parts: &UnorderedSum) -> Digest {
     let mut hasher = FieldHasher::new(tag::UNORDERED);
     parts.write_to(&mut hasher);
     hasher.finish()
-}
-
-/// Returns the result for an inconsistent value, whose bytes have the digest `written`.
-fn uninterpreted(written: Digest) -> ValueDigests {
-    ValueDigests {
-        written,
-        meaning: None,
-    }
 }
 
 /// Returns the bits of a score to hash, with -0 turned into 0.
@@ -111,10 +106,14 @@ pub(crate) enum Value {
 impl Value {
     /// Starts a value of the type that `type_byte` denotes in a file of `magic`.
     pub(crate) fn new(type_byte: u8, magic: Magic, version: u32) -> Result<(Kind, Value), Fault> {
-        let flat = |shape| Value::Flat(FlatValue::new(shape));
-        let packed = |form| Value::Packed(PackedValue::new(form));
+        let flat = |layout| Value::Flat(FlatValue::new(layout));
+        let packed = |encoding| Value::Packed(PackedValue::new(encoding));
+        let stream = |version| Value::Stream(Box::new(Stream::new(version)));
+        let leading_expiry = |relative| flat(ElementLayout::HashLeadingExpiry { relative });
+        let packed_expiry = |has_earliest| packed(PackedEncoding::HashListpackTimes { has_earliest });
+        let redis_since = |first| magic == Magic::Redis && version >= first;
         // Field expiries came with version 12 in Redis and version 80 in Valkey, which use the same numbers.
-        let fields_expire = magic == Magic::Redis && version >= 12;
+        let fields_expire = redis_since(12);
         Ok(match type_byte {
             0 => (Kind::String, Value::Text(StringValue::new())),
             1 => (Kind::List, flat(ElementLayout::List)),
@@ -128,51 +127,29 @@ impl Value {
             11 => (Kind::Set, packed(PackedEncoding::SetIntset)),
             12 => (Kind::Zset, packed(PackedEncoding::ZsetZiplist)),
             13 => (Kind::Hash, packed(PackedEncoding::HashZiplist)),
-            14 => (Kind::List, Value::Nodes(Quicklist::ziplists())),
-            15 => (Kind::Stream, Value::Stream(Box::new(Stream::new(1)))),
+            14 => (Kind::List, Value::Nodes(Quicklist::new(true))),
+            15 => (Kind::Stream, stream(1)),
             16 => (Kind::Hash, packed(PackedEncoding::HashListpack)),
             17 => (Kind::Zset, packed(PackedEncoding::ZsetListpack)),
-            18 => (Kind::List, Value::Nodes(Quicklist::listpacks())),
-            19 => (Kind::Stream, Value::Stream(Box::new(Stream::new(2)))),
+            18 => (Kind::List, Value::Nodes(Quicklist::new(false))),
+            19 => (Kind::Stream, stream(2)),
             20 => (Kind::Set, packed(PackedEncoding::SetListpack)),
-            21 => (Kind::Stream, Value::Stream(Box::new(Stream::new(3)))),
-            26 if magic == Magic::Redis && version >= 13 => {
-                (Kind::Stream, Value::Stream(Box::new(Stream::new(4))))
-            }
-            27 if magic == Magic::Redis && version >= 14 => {
-                (Kind::Stream, Value::Stream(Box::new(Stream::new(5))))
-            }
-            28 if magic == Magic::Redis && version >= 14 => {
-                (Kind::Array, Value::Array(Box::new(Array::new())))
-            }
+            21 => (Kind::Stream, stream(3)),
+            26 if redis_since(13) => (Kind::Stream, stream(4)),
+            27 if redis_since(14) => (Kind::Stream, stream(5)),
+            28 if redis_since(14) => (Kind::Array, Value::Array(Box::new(Array::new()))),
             22 if magic == Magic::Valkey => (Kind::Hash, flat(ElementLayout::HashTrailingExpiry)),
             // Release candidates of Redis 7.4 wrote types 22 and 23.
-            22 if fields_expire => (
-                Kind::Hash,
-                flat(ElementLayout::HashLeadingExpiry { relative: false }),
-            ),
-            23 if fields_expire => (
-                Kind::Hash,
-                packed(PackedEncoding::HashListpackTimes { has_earliest: false }),
-            ),
-            24 if fields_expire => (
-                Kind::Hash,
-                flat(ElementLayout::HashLeadingExpiry { relative: true }),
-            ),
-            25 if fields_expire => (
-                Kind::Hash,
-                packed(PackedEncoding::HashListpackTimes { has_earliest: true }),
-            ),
+            22 if fields_expire => (Kind::Hash, leading_expiry(false)),
+            23 if fields_expire => (Kind::Hash, packed_expiry(false)),
+            24 if fields_expire => (Kind::Hash, leading_expiry(true)),
+            25 if fields_expire => (Kind::Hash, packed_expiry(true)),
             other => return Err(Fault::UnknownType(other)),
         })
     }
 
     /// Continues reading. Returns the digests once the value has ended.
-    pub(crate) fn advance(
-        &mut self,
-        lexer: &mut Lexer,
-        input: &mut Input<'_>,
-    ) -> Result<Option<ValueDigests>, Fault> {
+    pub(crate) fn advance(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Parsed<ValueDigests> {
         match self {
             Value::Text(text) => Ok(lexer.string(input, text)?.then(|| text.finish())),
             Value::Flat(value) => Ok(value.advance(lexer, input)?.map(ValueDigests::from)),

@@ -30,10 +30,10 @@ impl<'a> Ziplist<'a> {
     /// Checks the header of the ziplist in `bytes`.
     pub(crate) fn open(bytes: &'a [u8]) -> Result<Self, Fault> {
         let mut rest = bytes;
-        let head = take::<4>(&mut rest)
-            .zip(take::<4>(&mut rest))
-            .zip(take::<2>(&mut rest));
-        let ((total, tail), count) = head.ok_or(Fault::Broken("a ziplist is too short"))?;
+        let (Some(total), Some(tail), Some(count)) = (take(&mut rest), take(&mut rest), take(&mut rest))
+        else {
+            return Err(Fault::Broken("a ziplist is too short"));
+        };
         if u32::from_le_bytes(*total) as usize != bytes.len() {
             return Err(Fault::Broken("a ziplist's length is not its own"));
         }
@@ -64,9 +64,8 @@ impl<'a> Ziplist<'a> {
             };
         }
         if let Some(left) = &mut self.left {
-            *left = left
-                .checked_sub(1)
-                .ok_or(Fault::Broken("a ziplist has more elements than it says"))?;
+            let too_many = Fault::Broken("a ziplist has more elements than it says");
+            *left = left.checked_sub(1).ok_or(too_many)?;
         }
         let begin = self.bytes - self.rest.len();
         let previous_len = match take::<1>(&mut self.rest).ok_or(TRUNCATED)? {
@@ -90,14 +89,10 @@ fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
     let string = |rest: &mut &'a [u8], bytes: usize| take_slice(rest, bytes).map(Item::Bytes);
     Ok(match first {
         0..0x40 => string(rest, usize::from(first)),
-        0x40..0x80 => match take::<1>(rest) {
-            Some([low]) => string(rest, usize::from(first & 0x3f) << 8 | usize::from(*low)),
-            None => None,
-        },
-        0x80 => match take::<4>(rest) {
-            Some(bytes) => string(rest, u32::from_be_bytes(*bytes) as usize),
-            None => None,
-        },
+        0x40..0x80 => {
+            take(rest).and_then(|&[low]| string(rest, usize::from(first & 0x3f) << 8 | usize::from(low)))
+        }
+        0x80 => take(rest).and_then(|bytes| string(rest, u32::from_be_bytes(*bytes) as usize)),
         0xc0 => take(rest).map(|n| Item::Number(i16::from_le_bytes(*n).into())),
         0xd0 => take(rest).map(|n| Item::Number(i32::from_le_bytes(*n).into())),
         0xe0 => take(rest).map(|n| Item::Number(i64::from_le_bytes(*n))),

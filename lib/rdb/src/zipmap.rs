@@ -57,10 +57,7 @@ mod tests {
         let want = [&b"foo"[..], b"bar", b"hello", b"world"].map(Item::Bytes);
         assert_eq!(read(good).unwrap(), want);
         let long = [&b"\x01\xfe\x2c\x01\0\0"[..], &[b'n'; 300], b"\0\0\xff"].concat();
-        assert_eq!(
-            read(&long).unwrap(),
-            [Item::Bytes(&[b'n'; 300]), Item::Bytes(b"")]
-        );
+        assert_eq!(read(&long).unwrap(), [&[b'n'; 300][..], b""].map(Item::Bytes));
         for cut in 0..good.len() {
             assert!(read(&good[..cut]).is_err());
         }

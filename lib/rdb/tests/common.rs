@@ -1,11 +1,6 @@
 //! Runs stock servers on loopback, each in a temporary directory. Dropping a server kills its process.
-#![allow(
-    dead_code,
-    unreachable_pub,
-    reason = "shared by test binaries, each of which uses a part"
-)]
 
-pub mod fill;
+pub(crate) mod fill;
 
 use redoubt_rdb::{RdbReader, Summary};
 use redoubt_test_server::ServerProcess;
@@ -18,7 +13,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All servers that are tested: the system's own, and those that `make versions` fetches.
-pub const VERSIONS: [&str; 9] = [
+pub(crate) const VERSIONS: [&str; 9] = [
     "redis-6.2.5",
     "redis-7.0",
     "redis-7.2.4",
@@ -39,16 +34,14 @@ fn program(name: &str) -> PathBuf {
     let relative_path = Path::new("servers").join(name).join(format!("{kind}-server"));
     // A test binary is in TARGET/PROFILE/deps, and the fetched servers are in TARGET/servers.
     let exe = std::env::current_exe().unwrap();
-    let found = exe
-        .ancestors()
-        .map(|dir| dir.join(&relative_path))
-        .find(|p| p.is_file());
+    let mut candidates = exe.ancestors().map(|dir| dir.join(&relative_path));
+    let found = candidates.find(|path| path.is_file());
     found.unwrap_or_else(|| panic!("{name} is not there: `make versions` fetches it"))
 }
 
 /// A server's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub(crate) enum Reply {
     Text(Vec<u8>),
     Number(i64),
     Null,
@@ -57,7 +50,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         match self {
             Reply::Text(text) => String::from_utf8_lossy(&text).into_owned(),
             other => panic!("{other:?} is no text"),
@@ -66,10 +59,10 @@ impl Reply {
 }
 
 /// A connection to a server.
-pub struct Client(pub BufReader<TcpStream>);
+pub(crate) struct Client(pub BufReader<TcpStream>);
 
 impl Client {
-    pub fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) {
+    pub(crate) fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) {
         let mut out = format!("*{}\r\n", args.len()).into_bytes();
         for arg in args {
             out.extend_from_slice(format!("${}\r\n", arg.as_ref().len()).as_bytes());
@@ -79,17 +72,15 @@ impl Client {
         self.0.get_mut().write_all(&out).unwrap();
     }
 
-    pub fn line(&mut self) -> String {
+    pub(crate) fn line(&mut self) -> String {
         let mut line = Vec::new();
         self.0.read_until(b'\n', &mut line).unwrap();
-        assert!(
-            line.ends_with(b"\r\n") || line == b"\n",
-            "the server closed the connection"
-        );
+        let is_whole = line.ends_with(b"\r\n") || line == b"\n";
+        assert!(is_whole, "the server closed the connection");
         String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 
-    pub fn read_reply(&mut self) -> Reply {
+    pub(crate) fn read_reply(&mut self) -> Reply {
         let line = self.line();
         let (kind, rest) = line.split_at(1);
         match kind {
@@ -109,71 +100,70 @@ impl Client {
     }
 
     /// Sends a command and returns its reply, which may be an error.
-    pub fn try_call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
+    pub(crate) fn try_call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
         self.send(args);
         self.read_reply()
     }
 
     /// Sends a command that must succeed, and returns its reply.
-    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
+    pub(crate) fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
         let reply = self.try_call(args);
         if let Reply::Error(error) = &reply {
-            let args: Vec<_> = args
-                .iter()
-                .map(|a| a.as_ref().escape_ascii().to_string())
-                .collect();
-            panic!(
-                "{}: {error}",
-                args.join(" ").chars().take(200).collect::<String>()
-            );
+            let args = Vec::from_iter(args.iter().map(|a| a.as_ref().escape_ascii().to_string()));
+            panic!("{:.200}: {error}", args.join(" "));
         }
         reply
     }
 
+    /// Like `run`, with further arguments that may hold any bytes.
+    pub(crate) fn run_with(&mut self, words: &str, args: &[&[u8]]) -> Reply {
+        let words = words.split(' ').map(str::as_bytes);
+        self.call(&Vec::from_iter(words.chain(args.iter().copied())))
+    }
+
     /// Like `call`, for a command whose words are separated by spaces.
-    pub fn run(&mut self, words: &str) -> Reply {
+    pub(crate) fn run(&mut self, words: &str) -> Reply {
         self.call(&words.split(' ').collect::<Vec<_>>())
     }
 }
 
 /// A server process that is killed on drop.
-pub struct Server {
+pub(crate) struct Server {
     process: ServerProcess,
     pub port: u16,
 }
 
 impl Server {
     /// Starts the server `name` on a copy of the file `rdb`, if any. `packed_max` limits the number of elements in a packed encoding.
-    pub fn start(name: &str, rdb: Option<&[u8]>, packed_max: Option<u32>, args: &[&str]) -> Server {
-        let mut all = ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"]
-            .map(str::to_owned)
-            .to_vec();
-        all.extend(
-            packed_max
-                .into_iter()
-                .flat_map(|packed_max| thresholds(name, packed_max)),
-        );
-        all.extend(args.iter().map(|arg| (*arg).to_owned()));
+    pub(crate) fn start(name: &str, rdb: Option<&[u8]>, packed_max: Option<u32>, args: &[&str]) -> Server {
+        let mut flags = "--repl-diskless-sync yes --repl-diskless-sync-delay 0".to_owned();
+        flags.extend(packed_max.map(|packed_max| thresholds(name, packed_max)));
+        let all = Vec::from_iter(flags.split(' ').chain(args.iter().copied()));
         let process = ServerProcess::start(program(name), &all, rdb);
         let port = process.port;
         Server { process, port }
     }
 
-    pub fn client(&self) -> Client {
+    /// Starts the server `name` without data or further flags.
+    pub(crate) fn empty(name: &str) -> Server {
+        Server::start(name, None, None, &[])
+    }
+
+    pub(crate) fn client(&self) -> Client {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
         Client(BufReader::new(stream))
     }
 
     /// Runs SAVE and returns the RDB file.
-    pub fn save(&self) -> Vec<u8> {
+    pub(crate) fn save(&self) -> Vec<u8> {
         self.client().run("SAVE");
         self.process.rdb()
     }
 }
 
 /// Starts the server `name`, and fills it with every kind of data that it supports.
-pub fn filled(name: &str, packed_max: Option<u32>) -> Server {
+pub(crate) fn filled(name: &str, packed_max: Option<u32>) -> Server {
     let server = Server::start(name, None, packed_max, &[]);
     let mut c = server.client();
     fill::common_data(&mut c);
@@ -186,35 +176,24 @@ pub fn filled(name: &str, packed_max: Option<u32>) -> Server {
     server
 }
 
-/// Returns the flags that limit packed encodings to `packed_max` elements.
-fn thresholds(name: &str, packed_max: u32) -> Vec<String> {
-    let packed = if name == "redis-6.2.5" {
-        "ziplist"
-    } else {
-        "listpack"
-    };
-    let mut all = vec![
-        (format!("hash-max-{packed}-entries"), packed_max),
-        (format!("zset-max-{packed}-entries"), packed_max),
-        (format!("list-max-{packed}-size"), packed_max.max(1)),
-        ("set-max-intset-entries".to_owned(), packed_max),
-        ("stream-node-max-entries".to_owned(), packed_max.max(1)),
-        ("hll-sparse-max-bytes".to_owned(), packed_max),
-    ];
-    if !["redis-6.2.5", "redis-7.0"].contains(&name) {
-        all.push(("set-max-listpack-entries".to_owned(), packed_max));
+/// Returns the flags that limit packed encodings to `packed_max` elements. A space precedes each flag.
+fn thresholds(name: &str, packed_max: u32) -> String {
+    let is_oldest = name == "redis-6.2.5";
+    let packed = if is_oldest { "ziplist" } else { "listpack" };
+    let node_max = packed_max.max(1);
+    let mut flags = format!(
+        " --hash-max-{packed}-entries {packed_max} --zset-max-{packed}-entries {packed_max} --list-max-{packed}-size {node_max} \
+         --set-max-intset-entries {packed_max} --stream-node-max-entries {node_max} --hll-sparse-max-bytes {packed_max}"
+    );
+    if !is_oldest && name != "redis-7.0" {
+        flags += &format!(" --set-max-listpack-entries {packed_max}");
     }
-    let mut args: Vec<_> = all
-        .into_iter()
-        .flat_map(|(k, v)| [format!("--{k}"), v.to_string()])
-        .collect();
     // Also change the compression of the file and of a list's inner nodes.
-    args.extend(["--rdbcompression", "no", "--list-compress-depth", "1"].map(str::to_owned));
-    args
+    flags + " --rdbcompression no --list-compress-depth 1"
 }
 
 /// Waits until `f` returns true.
-pub fn wait_until(description: &str, mut f: impl FnMut() -> bool) {
+pub(crate) fn wait_until(description: &str, mut f: impl FnMut() -> bool) {
     for _ in 0..1500 {
         if f() {
             return;
@@ -225,7 +204,7 @@ pub fn wait_until(description: &str, mut f: impl FnMut() -> bool) {
 }
 
 /// Reads the file `rdb` in pieces of `piece_bytes` bytes, and returns its summary.
-pub fn read(rdb: &[u8], piece_bytes: usize) -> Summary {
+pub(crate) fn read(rdb: &[u8], piece_bytes: usize) -> Summary {
     let mut reader = RdbReader::new();
     for piece in rdb.chunks(piece_bytes) {
         reader.feed(piece).unwrap();

@@ -2,14 +2,14 @@
 //! its logical content.
 
 use crate::common::{Reply, Server, read, wait_until};
-use redoubt_rdb::Sketch;
+use redoubt_rdb::{Item, RdbReader, Sketch};
 
 const WITH_VECTORS: [&str; 2] = ["redis-8.2.3", "redis-8.6.2"];
 
 #[test]
 fn counting_a_hyperloglog_changes_no_meaning() {
     for name in ["redis-7.0", "valkey-9.1.2"] {
-        let server = Server::start(name, None, None, &[]);
+        let server = Server::empty(name);
         let mut c = server.client();
         c.run("PFADD h a b c");
         let before = read(&server.save(), 1 << 20);
@@ -39,10 +39,7 @@ fn fill_vectors(server: &Server) {
 #[test]
 fn a_vector_sets_meaning_ignores_its_search_graph() {
     for name in WITH_VECTORS {
-        let (one, other) = (
-            Server::start(name, None, None, &[]),
-            Server::start(name, None, None, &[]),
-        );
+        let (one, other) = (Server::empty(name), Server::empty(name));
         fill_vectors(&one);
         fill_vectors(&other);
         let (first, second) = (one.save(), other.save());
@@ -60,23 +57,17 @@ fn a_vector_sets_meaning_ignores_its_search_graph() {
             "VADD less REDUCE 2 VALUES 4 1 2 3 4 new",
         ] {
             other.client().run(change);
-            assert!(
-                seen.insert(read(&other.save(), 1 << 20).meaning),
-                "{name}: {change}"
-            );
+            let meaning = read(&other.save(), 1 << 20).meaning;
+            assert!(seen.insert(meaning), "{name}: {change}");
         }
     }
 }
 
 /// Returns `rdb` with its only occurrence of `from` replaced by `to`, and with a zero checksum.
 fn replace_bytes(rdb: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
-    let at: Vec<_> = rdb
-        .windows(from.len())
-        .enumerate()
-        .filter(|(_, w)| *w == from)
-        .collect();
+    let at = Vec::from_iter((0..rdb.len()).filter(|at| rdb[*at..].starts_with(from)));
     assert_eq!(at.len(), 1, "{from:?} is there {} times", at.len());
-    let at = at[0].0;
+    let at = at[0];
     let end = rdb.len() - 8;
     [&rdb[..at], to, &rdb[at + from.len()..end], &[0; 8]].concat()
 }
@@ -86,7 +77,7 @@ fn replace_bytes(rdb: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
 #[test]
 fn a_streams_wrong_length_is_kept_as_servers_keep_it() {
     for name in ["redis-7.0", "redis-7.4.1", "redis-8.6.2", "valkey-8.1.8"] {
-        let server = Server::start(name, None, None, &[]);
+        let server = Server::empty(name);
         let mut c = server.client();
         for i in 1..=3 {
             c.run(&format!("XADD stream {i}-77 field value"));
@@ -94,11 +85,8 @@ fn a_streams_wrong_length_is_kept_as_servers_keep_it() {
         c.run("XGROUP CREATE stream g 0");
         let right = server.save();
         // These bytes are the stream's length, last id and first id.
-        let wrong = replace_bytes(
-            &right,
-            &[3, 3, 0x40, 77, 1, 0x40, 77],
-            &[5, 3, 0x40, 77, 1, 0x40, 77],
-        );
+        let header = |length| [length, 3, 0x40, 77, 1, 0x40, 77];
+        let wrong = replace_bytes(&right, &header(3), &header(5));
         let summary = read(&wrong, 3);
         assert_ne!(summary.meaning, read(&right, 1 << 20).meaning, "{name}");
         let loaded = Server::start(name, Some(&wrong), None, &[]);
@@ -112,7 +100,7 @@ fn a_streams_wrong_length_is_kept_as_servers_keep_it() {
 #[test]
 fn a_keys_module_metadata_does_not_change_the_meaning() {
     let name = "redis-8.6.2";
-    let server = Server::start(name, None, None, &[]);
+    let server = Server::empty(name);
     let mut c = server.client();
     c.run("SET key value PXAT 4000000000000");
     c.run("SET other 1");
@@ -120,16 +108,8 @@ fn a_keys_module_metadata_does_not_change_the_meaning() {
     let key = b"\0\x03key\x05value";
     // Two classes that the server may ignore. The first has an unsigned number, a string and a double. The second has a number.
     let class = |name: u8| [1, name, 0, 0];
-    let metadata = [
-        &[243, 2][..],
-        &class(1),
-        &[
-            2, 0x40, 99, 5, 3, b'a', b'b', b'c', 4, 0, 0, 0, 0, 0, 0, 0xf0, 0x3f, 0,
-        ],
-        &class(2),
-        &[1, 7, 0],
-    ]
-    .concat();
+    let first = b"\x02\x40\x63\x05\x03abc\x04\0\0\0\0\0\0\xf0\x3f\0";
+    let metadata = [&[243, 2][..], &class(1), first, &class(2), &[1, 7, 0]].concat();
     let rdb = replace_bytes(&plain, key, &[&metadata[..], key].concat());
     let loaded = Server::start(name, Some(&rdb), None, &[]);
     assert_eq!(loaded.client().run("GET key"), Reply::Text(b"value".to_vec()));
@@ -140,11 +120,11 @@ fn a_keys_module_metadata_does_not_change_the_meaning() {
         assert_eq!(with.meaning, without.meaning);
         assert_ne!(with.digest, without.digest);
     }
-    let mut reader = redoubt_rdb::RdbReader::new();
+    let mut reader = RdbReader::new();
     let mut restored = 0;
     reader
         .feed_items(&rdb, |item| {
-            if let redoubt_rdb::Item::Key(key) = item {
+            if let Item::Key(key) = item {
                 c.run("DEL copy");
                 let dump = key.dump();
                 assert_eq!(dump.starts_with(&metadata), key.key == b"key");
@@ -160,7 +140,7 @@ fn a_keys_module_metadata_does_not_change_the_meaning() {
 #[test]
 fn a_replica_matches_its_master_and_a_differing_key_is_named() {
     for name in ["redis-7.0", "redis-8.6.2", "valkey-9.1.2"] {
-        let master = Server::start(name, None, None, &[]);
+        let master = Server::empty(name);
         let port = master.port.to_string();
         let replica = Server::start(name, None, Some(0), &["--replicaof", "127.0.0.1", &port]);
         let mut c = master.client();
@@ -175,25 +155,17 @@ fn a_replica_matches_its_master_and_a_differing_key_is_named() {
         r.run("PFCOUNT hll:small");
         let sketch = |rdb: &[u8]| {
             let mut sketch = Sketch::default();
-            redoubt_rdb::RdbReader::new()
-                .feed_with(rdb, |key| sketch.add(key))
-                .unwrap();
+            RdbReader::new().feed_with(rdb, |key| sketch.add(key)).unwrap();
             sketch
         };
         let replica_sketch = sketch(&replica.save());
-        assert_eq!(
-            sketch(&master.save()).differing(&replica_sketch, 9),
-            (Vec::new(), 0),
-            "{name}"
-        );
+        let differing = || sketch(&master.save()).differing(&replica_sketch, 9);
+        assert_eq!(differing(), (Vec::new(), 0), "{name}");
         c.run("SELECT 3");
         c.run("APPEND here x");
-        let (found, buckets) = sketch(&master.save()).differing(&replica_sketch, 9);
+        let (found, buckets) = differing();
         assert_eq!((found.len(), buckets), (1, 1), "{name}");
-        assert_eq!(
-            found[0].to_string(),
-            "key \"here\" of database 3 has another value, type or time to live",
-            "{name}"
-        );
+        let expected = "key \"here\" of database 3 has another value, type or time to live";
+        assert_eq!(found[0].to_string(), expected, "{name}");
     }
 }

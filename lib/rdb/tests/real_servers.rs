@@ -2,6 +2,8 @@
 //! different data has a different `meaning`.
 
 use crate::common::{Server, VERSIONS, fill, filled, read};
+use redoubt_rdb::RdbReader;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Asserts that the meaning is the same with default and with other encoding thresholds, also after a load under different thresholds.
 fn assert_same_in_any_encoding(name: &str) {
@@ -14,21 +16,15 @@ fn assert_same_in_any_encoding(name: &str) {
     assert_eq!(summary.bytes, rdb.len() as u64);
     assert_eq!(summary.functions, if fill::has_functions(name) { 2 } else { 0 });
     assert_eq!(summary.expires, 6);
-    assert_eq!(
-        summary.keys_by_db.values().copied().collect::<Vec<_>>(),
-        [summary.keys - 4, 2, 2]
-    );
+    let keys_by_db = Vec::from_iter(summary.keys_by_db.values().copied());
+    assert_eq!(keys_by_db, [summary.keys - 4, 2, 2]);
     for cut in [1, 7, 4096] {
         assert_eq!(read(&rdb, cut), summary, "cut at {cut}");
     }
     if name != "redis-6.2.5" {
         // The two files differ in their encodings, and so in size.
-        assert!(
-            other.len() > rdb.len() * 11 / 10,
-            "{} and {}",
-            rdb.len(),
-            other.len()
-        );
+        let (packed, unpacked) = (rdb.len(), other.len());
+        assert!(unpacked > packed * 11 / 10, "{packed} and {unpacked}");
     }
     assert_same(name, &rdb, &other);
     for (from, packed_max) in [(&rdb, Some(0)), (&rdb, Some(20)), (&other, None)] {
@@ -51,8 +47,8 @@ fn assert_same(name: &str, one: &[u8], other: &[u8]) {
 /// Returns the keys that differ.
 fn differing_keys(one: &[u8], other: &[u8]) -> Vec<String> {
     let keys = |rdb: &[u8]| {
-        let mut keys = std::collections::BTreeMap::new();
-        let mut reader = redoubt_rdb::RdbReader::new();
+        let mut keys = BTreeMap::new();
+        let mut reader = RdbReader::new();
         reader
             .feed_with(rdb, |k| {
                 let name = format!("{}/{:.60}", k.db.get(), k.key.escape_ascii());
@@ -62,11 +58,9 @@ fn differing_keys(one: &[u8], other: &[u8]) -> Vec<String> {
         keys
     };
     let (one, other) = (keys(one), keys(other));
-    let all: std::collections::BTreeSet<_> = one.keys().chain(other.keys()).collect();
-    all.into_iter()
-        .filter(|k| one.get(*k) != other.get(*k))
-        .cloned()
-        .collect()
+    let all: BTreeSet<_> = one.keys().chain(other.keys()).collect();
+    let differing = all.into_iter().filter(|k| one.get(*k) != other.get(*k));
+    differing.cloned().collect()
 }
 
 #[test]
@@ -107,8 +101,8 @@ fn redis_8_8_is_the_same_in_any_encoding() {
 #[test]
 fn each_change_of_an_array_or_a_released_entry_gives_another_digest() {
     let name = "redis-8.8.0";
-    let server = Server::start(name, None, None, &[]);
-    let mut seen = std::collections::BTreeMap::new();
+    let server = Server::empty(name);
+    let mut seen = BTreeMap::new();
     for change in [
         "ARSET a 0 short 1 3.5 a-string-that-is-too-long-to-be-kept-inline",
         "ARSET a 0 other",
@@ -151,7 +145,7 @@ fn valkey_9_1_is_the_same_in_any_encoding() {
 fn servers_since_7_0_give_equal_data_the_same_meaning() {
     let mut first: Option<Vec<u8>> = None;
     for name in VERSIONS.into_iter().filter(|name| fill::has_functions(name)) {
-        let server = Server::start(name, None, None, &[]);
+        let server = Server::empty(name);
         fill::common_data(&mut server.client());
         fill::functions(&mut server.client());
         let rdb = server.save();
@@ -200,7 +194,7 @@ const NOT_REPLICATED: [&str; 4] = [
 fn every_change_that_a_client_can_see_changes_the_digest() {
     let name = "redis-7.4.1";
     let filled = || {
-        let server = Server::start(name, None, None, &[]);
+        let server = Server::empty(name);
         let mut c = server.client();
         for command in [
             "SET change:string v",
@@ -219,10 +213,8 @@ fn every_change_that_a_client_can_see_changes_the_digest() {
         }
         server
     };
-    let server = filled();
-    let rdb = server.save();
+    let rdb = filled().save();
     let unchanged = read(&rdb, 1 << 20).meaning;
-    drop(server);
     for change in NOT_REPLICATED {
         let server = filled();
         server.client().run(change);
@@ -230,7 +222,7 @@ fn every_change_that_a_client_can_see_changes_the_digest() {
         assert_eq!(changed.meaning, unchanged, "{change}");
         assert_ne!(changed.digest, read(&rdb, 1 << 20).digest, "{change}");
     }
-    let mut seen = std::collections::BTreeMap::from([(unchanged.to_bytes(), "nothing")]);
+    let mut seen = BTreeMap::from([(unchanged.to_bytes(), "nothing")]);
     for change in CHANGES {
         let server = filled();
         server.client().run(change);
@@ -245,7 +237,7 @@ fn every_change_that_a_client_can_see_changes_the_digest() {
 fn a_truncated_or_damaged_file_is_refused() {
     let rdb = filled("redis-7.4.1", None).save();
     let refused = |bytes: &[u8]| {
-        let mut reader = redoubt_rdb::RdbReader::new();
+        let mut reader = RdbReader::new();
         reader.feed(bytes).is_err() || reader.finish().is_err()
     };
     assert!(!refused(&rdb));

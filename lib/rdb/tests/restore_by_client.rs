@@ -1,7 +1,6 @@
 //! An ordinary client can load the contents of an RDB file into an empty server, which then holds the same data.
 
-use crate::common;
-use crate::common::{Client, Reply, Server, fill, filled, read};
+use crate::common::{Client, Reply, Server, VERSIONS, fill, filled, read};
 use redoubt_rdb::{Item, KeyItem, RdbReader, empty_dump};
 
 /// Writes one key to the server: field by field for a hash whose fields may expire, and otherwise with RESTORE.
@@ -9,27 +8,14 @@ fn restore_key(c: &mut Client, key: &KeyItem<'_>) {
     c.run(&format!("SELECT {}", key.db.get()));
     let expires = key.expires_at_ms.unwrap_or(0).to_string();
     if !key.fields_may_expire() {
-        c.call(&[
-            &b"RESTORE"[..],
-            key.key,
-            expires.as_bytes(),
-            &key.dump(),
-            b"ABSTTL",
-        ]);
+        c.run_with("RESTORE", &[key.key, expires.as_bytes(), &key.dump(), b"ABSTTL"]);
         return;
     }
     key.each_field(|name, value, time| {
         c.call(&[&b"HSET"[..], key.key, name, value]);
         if let Some(time) = time {
             let time = time.to_string();
-            c.call(&[
-                &b"HPEXPIREAT"[..],
-                key.key,
-                time.as_bytes(),
-                b"FIELDS",
-                b"1",
-                name,
-            ]);
+            c.run_with("HPEXPIREAT", &[key.key, time.as_bytes(), b"FIELDS", b"1", name]);
         }
     })
     .unwrap();
@@ -39,7 +25,7 @@ fn check_restore(name: &str, packed_max: Option<u32>) {
     let server = filled(name, packed_max);
     let rdb = server.save();
     let summary = read(&rdb, 1 << 20);
-    let target = Server::start(name, None, None, &[]);
+    let target = Server::empty(name);
     let mut c = target.client();
     let (mut reader, mut hashes) = (RdbReader::new(), 0);
     for piece in rdb.chunks(9_999) {
@@ -55,16 +41,12 @@ fn check_restore(name: &str, packed_max: Option<u32>) {
     }
     let restored = read(&target.save(), 1 << 20);
     assert_eq!(restored.digest, summary.digest, "{name}");
-    assert_eq!(
-        (restored.keys, restored.functions),
-        (summary.keys, summary.functions)
-    );
+    assert_eq!(restored.keys, summary.keys);
+    assert_eq!(restored.functions, summary.functions);
     assert_eq!(hashes > 0, fill::has_field_expiry(name), "{name}");
     // A server checks a dump's version before its value, so the error shows whether it reads that version.
-    for (version, expected_error) in [
-        (summary.version, "Bad data format"),
-        (9999, "version or checksum"),
-    ] {
+    let version = summary.version;
+    for (version, expected_error) in [(version, "Bad data format"), (9999, "version or checksum")] {
         let probed = c.try_call(&[b"RESTORE", &b"probe"[..], b"0", &empty_dump(version)]);
         assert!(
             matches!(&probed, Reply::Error(error) if error.contains(expected_error)),
@@ -75,7 +57,7 @@ fn check_restore(name: &str, packed_max: Option<u32>) {
 
 #[test]
 fn a_client_can_restore_a_files_content_into_a_server() {
-    for name in common::VERSIONS {
+    for name in VERSIONS {
         check_restore(name, None);
     }
     for name in ["redis-7.4.1", "valkey-9.1.2"] {

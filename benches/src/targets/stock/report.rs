@@ -10,35 +10,22 @@ pub(crate) type Measurement = (Load, BTreeMap<Kind, Run>);
 
 /// Returns a table with the median round of each load and system, and its throughput relative to the first system.
 pub(crate) fn table(kinds: &[Kind], measured: &[Measurement]) -> String {
-    let mut table = markdown([
-        "load",
-        "system",
-        "operations/s",
-        &format!("× {}", kinds.first().map_or("", |kind| kind.name())),
-        "SET p50 ms",
-        "p99",
-        "GET p50 ms",
-        "p99",
-        "CPU µs per operation",
-    ]);
-    for (load, handles) in measured {
-        let base = kinds.first().and_then(|kind| handles.get(kind));
+    let first = kinds.first().map_or("", |kind| kind.name());
+    let mut table = markdown(&format!(
+        "load | system | operations/s | × {first} | SET p50 ms | p99 | GET p50 ms | p99 | CPU µs per operation"
+    ));
+    for (load, runs) in measured {
+        let base = kinds.first().and_then(|kind| runs.get(kind));
         let base = base.map(Run::per_second);
         // Only a load's first row shows its name.
         let mut name = load.name();
         for kind in kinds {
-            let Some(run) = handles.get(kind) else {
+            let Some(run) = runs.get(kind) else {
                 continue;
             };
-            let share = base
-                .map(|base| format_ratio(run.per_second(), base))
-                .unwrap_or_default();
-            let mut row = vec![
-                std::mem::take(&mut name),
-                kind.name().to_owned(),
-                format!("{:.0}", run.per_second()),
-                share,
-            ];
+            let share = base.map_or(String::new(), |base| format_ratio(run.per_second(), base));
+            let rate = format!("{:.0}", run.per_second());
+            let mut row = vec![std::mem::take(&mut name), kind.name().to_owned(), rate, share];
             for histogram in [&run.sets, &run.gets] {
                 for quantile in [0.5, 0.99] {
                     let cell = (!histogram.is_empty()).then(|| format!("{:.2}", ms(histogram, quantile)));
@@ -58,16 +45,11 @@ pub(crate) fn table(kinds: &[Kind], measured: &[Measurement]) -> String {
 /// - The master's CPU time per operation, relative to a stock server.
 /// - How much higher the latency of clean reads is than with twemproxy. A clean read touches no key with an uncommitted write.
 pub(crate) fn targets(measured: &[Measurement]) -> String {
-    let mut table = markdown([
-        "load",
-        "redoubt",
-        "× twemproxy",
-        "× WAIT 1",
-        "master's CPU × stock's",
-        "clean GET p99 − twemproxy's, µs",
-    ]);
-    for (load, handles) in measured {
-        let median_of = |kind: Kind| handles.get(&kind);
+    let mut table = markdown(
+        "load | redoubt | × twemproxy | × WAIT 1 | master's CPU × stock's | clean GET p99 − twemproxy's, µs",
+    );
+    for (load, runs) in measured {
+        let median_of = |kind: Kind| runs.get(&kind);
         let mut name = load.name();
         for kind in [Kind::Dedicated, Kind::Shared] {
             let Some(run) = median_of(kind) else {
@@ -81,19 +63,15 @@ pub(crate) fn targets(measured: &[Measurement]) -> String {
                 let (master, server) = (run.cpu.get("master-1")?, stock.cpu.get("server")?);
                 Some(format_ratio(*master, *server))
             });
-            let later = median_of(Kind::Twemproxy)
-                .filter(|_| load.test == Test::Clean)
-                .map(|proxy| {
-                    let later = ms(&run.gets, 0.99) - ms(&proxy.gets, 0.99);
-                    format!("{:+.0}", later * 1e3)
-                });
+            let twemproxy = median_of(Kind::Twemproxy).filter(|_| load.test == Test::Clean);
+            let extra_ms = twemproxy.map(|proxy| ms(&run.gets, 0.99) - ms(&proxy.gets, 0.99));
             table.add_row([
                 std::mem::take(&mut name),
                 kind.name().to_owned(),
                 ratio_to(Kind::Twemproxy),
                 ratio_to(Kind::Wait),
                 cpu.unwrap_or_default(),
-                later.unwrap_or_default(),
+                extra_ms.map_or(String::new(), |ms| format!("{:+.0}", ms * 1e3)),
             ]);
         }
     }
@@ -130,13 +108,7 @@ mod tests {
     use crate::targets::median;
     use hdrhistogram::Histogram;
 
-    const LOAD: Load = Load {
-        test: Test::Clean,
-        clients: 50,
-        pipeline: 1,
-        bytes: 100,
-        rate: None,
-    };
+    const LOAD: Load = Load::new(Test::Clean, 50, 100);
 
     /// Returns a run in which every read took `us` microseconds.
     fn measured(operations: u64, us: u64, cpu: &[(&str, f64)]) -> Run {
@@ -167,11 +139,8 @@ mod tests {
         let table = targets(&[(LOAD, all.into())]);
         let row = table.lines().last().unwrap();
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        assert_eq!(
-            cells[2..7],
-            ["redoubt, shared", "0.50", "", "0.25", "+50"],
-            "{table}"
-        );
+        let expected = ["redoubt, shared", "0.50", "", "0.25", "+50"];
+        assert_eq!(cells[2..7], expected, "{table}");
     }
 
     #[test]
@@ -180,9 +149,7 @@ mod tests {
         assert_eq!(check_replies(Kind::Stock, LOAD, &run), Ok(()));
         run.wrong = 3;
         run.first_wrong = Some("-ERR".to_owned());
-        assert!(
-            check_replies(Kind::Stock, LOAD, &run)
-                .is_err_and(|told| told.contains("3 clients") && told.contains("-ERR"))
-        );
+        let error = check_replies(Kind::Stock, LOAD, &run).unwrap_err();
+        assert!(error.contains("3 clients") && error.contains("-ERR"));
     }
 }

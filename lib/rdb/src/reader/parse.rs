@@ -317,10 +317,9 @@ impl RdbReader {
         }
         let digest = hasher.finish();
         let as_written = found.meaning == Some(found.written) && key_meta.is_none();
-        let meaning = if as_written {
-            digest
-        } else {
-            key_hasher(found.meaning).finish()
+        let meaning = match as_written {
+            true => digest,
+            false => key_hasher(found.meaning).finish(),
         };
         let is_read = found.meaning.is_some() && key_meta.is_none();
         let summary = &mut self.summary;
@@ -344,13 +343,8 @@ impl RdbReader {
             meaning,
             is_read,
         };
-        watch.key(
-            &seen,
-            self.type_byte,
-            summary.magic,
-            summary.version,
-            metadata_bytes,
-        );
+        let (magic, version) = (summary.magic, summary.version);
+        watch.key(&seen, self.type_byte, magic, version, metadata_bytes);
     }
 }
 
@@ -373,9 +367,8 @@ fn record_aux_field(summary: &mut Summary, name: &[u8], value: &[u8]) -> Result<
         }
         b"repl-offset" => {
             let offset = number().and_then(|n| u64::try_from(n).ok());
-            summary.repl_offset = Some(Offset::new(
-                offset.ok_or(Fault::Broken("repl-offset is no offset"))?,
-            ));
+            let offset = offset.ok_or(Fault::Broken("repl-offset is no offset"))?;
+            summary.repl_offset = Some(Offset::new(offset));
         }
         b"ctime" => summary.created_s = number(),
         // Servers also skip unknown fields.

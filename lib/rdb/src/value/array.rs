@@ -1,4 +1,4 @@
-//! Arrays of Redis 8.8: values at sparse indexes.
+//! Reads the arrays of Redis 8.8, which hold values at sparse indexes.
 //!
 //! The digest covers each index with its value, and the cursor at which `ARINSERT` continues.
 //!
@@ -11,7 +11,7 @@
 use super::tag;
 use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
-use crate::lexer::{Input, Lexer};
+use crate::lexer::{Input, Lexer, Parsed};
 
 #[derive(Clone, Copy)]
 enum Stage {
@@ -46,11 +46,7 @@ impl Array {
     }
 
     /// Continues reading. Returns the digest once the value has ended.
-    pub(super) fn advance(
-        &mut self,
-        lexer: &mut Lexer,
-        input: &mut Input<'_>,
-    ) -> Result<Option<Digest>, Fault> {
+    pub(super) fn advance(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Parsed<Digest> {
         loop {
             let next = match self.stage {
                 Stage::Index if self.left == 0 => {

@@ -7,7 +7,7 @@ use crate::listpack::{Item, Listpack};
 use crate::number::Decimal;
 
 const TRUNCATED: Fault = Fault::Broken("a hash does not end in its value");
-const EXPIRY_OVERFLOW: Fault = Fault::Broken("a field expires after the end of time");
+pub(super) const EXPIRY_OVERFLOW: Fault = Fault::Broken("a field expires after the end of time");
 
 /// A callback that receives a field's name, value and expiry.
 type FieldCallback<'a> = &'a mut dyn FnMut(&[u8], &[u8], Option<i64>);
@@ -21,7 +21,7 @@ pub(crate) fn each_field(
 ) -> Result<(), Fault> {
     let (mut lexer, mut input) = (Lexer::default(), Input::new(bytes));
     match (magic, type_byte) {
-        (Magic::Valkey, 22) => read_with_trailing_expiry(&mut lexer, &mut input, each),
+        (Magic::Valkey, 22) => read_with_trailing_expiry(bytes, each),
         (Magic::Redis, 22) => read_with_leading_expiry(&mut lexer, &mut input, None, each),
         (Magic::Redis, 24) => {
             let earliest_ms = lexer.millis(&mut input).ok_or(TRUNCATED)?;
@@ -37,11 +37,8 @@ pub(crate) fn each_field(
     }
 }
 
-fn read_with_trailing_expiry(
-    lexer: &mut Lexer,
-    input: &mut Input<'_>,
-    each: FieldCallback<'_>,
-) -> Result<(), Fault> {
+fn read_with_trailing_expiry(bytes: &[u8], each: FieldCallback<'_>) -> Result<(), Fault> {
+    let (lexer, input) = (&mut Lexer::default(), &mut Input::new(bytes));
     for _ in 0..lexer.length(input)?.ok_or(TRUNCATED)? {
         let name = lexer.whole_string(input)?.ok_or(TRUNCATED)?.to_vec();
         let value = lexer.whole_string(input)?.ok_or(TRUNCATED)?.to_vec();

@@ -1,9 +1,10 @@
 //! Reads values whose elements are written one by one, such as those that a server keeps in a hash table.
 
+use super::fields::EXPIRY_OVERFLOW;
 use super::{score_bits, tag, unordered_digest};
 use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
-use crate::lexer::{Input, Lexer};
+use crate::lexer::{Input, Lexer, Parsed};
 use crate::number::score;
 
 /// The layout of an element.
@@ -22,6 +23,18 @@ pub(super) enum ElementLayout {
     },
     /// Field, value, expiry as eight bytes (-1: none).
     HashTrailingExpiry,
+}
+
+impl ElementLayout {
+    /// Starts the hash of an element, or of a whole list.
+    fn hasher(self) -> FieldHasher {
+        FieldHasher::new(match self {
+            Self::List => tag::LIST,
+            Self::Set => tag::MEMBER,
+            Self::ZsetText | Self::ZsetBinary => tag::SCORED,
+            Self::Hash | Self::HashLeadingExpiry { .. } | Self::HashTrailingExpiry => tag::FIELD,
+        })
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -56,14 +69,6 @@ impl FlatValue {
             ElementLayout::HashLeadingExpiry { relative: true } => Stage::EarliestExpiry,
             _ => Stage::Count,
         };
-        let tag = match layout {
-            ElementLayout::List => tag::LIST,
-            ElementLayout::Set => tag::MEMBER,
-            ElementLayout::ZsetText | ElementLayout::ZsetBinary => tag::SCORED,
-            ElementLayout::Hash
-            | ElementLayout::HashLeadingExpiry { .. }
-            | ElementLayout::HashTrailingExpiry => tag::FIELD,
-        };
         FlatValue {
             layout,
             stage,
@@ -71,7 +76,7 @@ impl FlatValue {
             earliest_ms: 0,
             time_ms: None,
             score: Vec::new(),
-            part: FieldHasher::new(tag),
+            part: layout.hasher(),
             parts: UnorderedSum::default(),
         }
     }
@@ -98,17 +103,13 @@ impl FlatValue {
             if self.left == 0 {
                 return Some(unordered_digest(&self.parts));
             }
-            self.part = match self.layout {
-                ElementLayout::Set => FieldHasher::new(tag::MEMBER),
-                ElementLayout::ZsetText | ElementLayout::ZsetBinary => FieldHasher::new(tag::SCORED),
-                _ => FieldHasher::new(tag::FIELD),
-            };
+            self.part = self.layout.hasher();
         }
         self.stage = self.first_stage();
         None
     }
 
-    fn end_scored(&mut self, score: f64) -> Result<Option<Digest>, Fault> {
+    fn end_scored(&mut self, score: f64) -> Parsed<Digest> {
         if score.is_nan() {
             return Err(Fault::Broken("a score is no number"));
         }
@@ -129,20 +130,13 @@ impl FlatValue {
             (n, true) => n - 1,
             (n, false) => n,
         };
-        let time_ms = i64::try_from(delta_ms)
-            .ok()
-            .and_then(|n| self.earliest_ms.checked_add(n));
-        time_ms
-            .map(Some)
-            .ok_or(Fault::Broken("a field expires after the end of time"))
+        let delta_ms = i64::try_from(delta_ms).map_err(|_| EXPIRY_OVERFLOW)?;
+        let time_ms = self.earliest_ms.checked_add(delta_ms);
+        time_ms.map(Some).ok_or(EXPIRY_OVERFLOW)
     }
 
     /// Continues reading. Returns the digest once the value has ended.
-    pub(super) fn advance(
-        &mut self,
-        lexer: &mut Lexer,
-        input: &mut Input<'_>,
-    ) -> Result<Option<Digest>, Fault> {
+    pub(super) fn advance(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Parsed<Digest> {
         loop {
             let ended = match self.stage {
                 Stage::EarliestExpiry => {

@@ -43,10 +43,7 @@ impl StringValue {
     pub(super) fn finish(&self) -> ValueDigests {
         let written = self.hasher.finish();
         let registers = self.held.as_deref().and_then(registers);
-        ValueDigests {
-            written,
-            meaning: Some(registers.unwrap_or(written)),
-        }
+        ValueDigests::new(written, registers.or(Some(written)))
     }
 }
 
@@ -182,13 +179,8 @@ mod tests {
         let one_less = encode_sparse(&[0; REGISTERS - 1], 0, REGISTERS);
         let one_more = encode_sparse(&[0; REGISTERS + 1], 0, REGISTERS);
         let unknown = [&b"HYLL\x02"[..], &zeros[5..]].concat();
-        for bytes in [
-            &one_less[..],
-            &one_more,
-            &unknown,
-            &zeros[..16],
-            b"HYLM 1234567890123",
-        ] {
+        let other = b"HYLM 1234567890123";
+        for bytes in [&one_less[..], &one_more, &unknown, &zeros[..16], other] {
             let mut text = StringValue::new();
             text.begin(bytes.len() as u64).unwrap();
             text.piece(bytes);

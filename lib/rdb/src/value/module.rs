@@ -5,9 +5,9 @@
 
 use super::vectorset::VectorSet;
 use super::{ValueDigests, tag};
-use crate::digest::{Digest, FieldHasher};
+use crate::digest::FieldHasher;
 use crate::error::Fault;
-use crate::lexer::{Input, Lexer, Sink};
+use crate::lexer::{Input, Lexer, Parsed, Sink};
 
 /// The alphabet of module type names. A type's id has nine characters of six bits each, and ten bits for its encoding's version.
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -60,10 +60,8 @@ impl ModuleData {
 
     /// Starts reading a module's metadata about a key. `class` is the four bytes that precede the metadata and name its class.
     pub(crate) fn for_key_metadata(class: [u8; 4]) -> ModuleData {
-        let mut data = ModuleData {
-            stage: Stage::Opcode,
-            ..Self::new()
-        };
+        let mut data = Self::new();
+        data.stage = Stage::Opcode;
         data.hasher.raw(&class);
         data
     }
@@ -89,11 +87,7 @@ impl ModuleData {
     }
 
     /// Continues reading. Returns the digests once the data has ended.
-    pub(crate) fn advance(
-        &mut self,
-        lexer: &mut Lexer,
-        input: &mut Input<'_>,
-    ) -> Result<Option<ValueDigests>, Fault> {
+    pub(crate) fn advance(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Parsed<ValueDigests> {
         loop {
             match self.stage {
                 Stage::Module => {
@@ -153,11 +147,8 @@ impl ModuleData {
     }
 
     fn end(&self) -> ValueDigests {
-        let written: Digest = self.hasher.finish();
-        ValueDigests {
-            written,
-            meaning: self.vectors.as_ref().and_then(VectorSet::finish),
-        }
+        let meaning = self.vectors.as_ref().and_then(VectorSet::finish);
+        ValueDigests::new(self.hasher.finish(), meaning)
     }
 }
 

@@ -3,8 +3,8 @@
 use super::{ValueDigests, tag};
 use crate::digest::FieldHasher;
 use crate::error::Fault;
-use crate::lexer::{Input, Lexer};
-use crate::listpack::{Item, Listpack};
+use crate::lexer::{Input, Lexer, Parsed};
+use crate::listpack::{Items, Listpack};
 use crate::ziplist::Ziplist;
 
 #[derive(Clone, Copy)]
@@ -23,15 +23,14 @@ pub(crate) struct Quicklist {
     left: u64,
     hasher: FieldHasher,
     count: u64,
-    /// Whether a node is inconsistent.
     is_inconsistent: bool,
 }
 
 impl Quicklist {
-    /// Starts a list in the format before Redis 7.0.
-    pub(super) fn ziplists() -> Quicklist {
+    /// Starts a list. Its nodes are ziplists before Redis 7.0, and listpacks since then.
+    pub(super) fn new(ziplists: bool) -> Quicklist {
         Quicklist {
-            ziplists: true,
+            ziplists,
             stage: Stage::Count,
             left: 0,
             hasher: FieldHasher::new(tag::LIST),
@@ -40,20 +39,8 @@ impl Quicklist {
         }
     }
 
-    /// Starts a list in the format of Redis 7.0 and later.
-    pub(super) fn listpacks() -> Quicklist {
-        Quicklist {
-            ziplists: false,
-            ..Self::ziplists()
-        }
-    }
-
     /// Continues reading. Returns the digests once the value has ended.
-    pub(super) fn advance(
-        &mut self,
-        lexer: &mut Lexer,
-        input: &mut Input<'_>,
-    ) -> Result<Option<ValueDigests>, Fault> {
+    pub(super) fn advance(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Parsed<ValueDigests> {
         loop {
             match self.stage {
                 Stage::Count => {
@@ -67,10 +54,8 @@ impl Quicklist {
                 Stage::Between if self.left == 0 => {
                     self.hasher.number(self.count);
                     let written = self.hasher.finish();
-                    return Ok(Some(ValueDigests {
-                        written,
-                        meaning: (!self.is_inconsistent).then_some(written),
-                    }));
+                    let meaning = (!self.is_inconsistent).then_some(written);
+                    return Ok(Some(ValueDigests { written, meaning }));
                 }
                 Stage::Between if self.ziplists => self.stage = Stage::Packed,
                 Stage::Between => {
@@ -115,10 +100,7 @@ impl Quicklist {
         self.stage = Stage::Between;
     }
 
-    fn hash_elements<'a>(
-        &mut self,
-        items: impl Iterator<Item = Result<Item<'a>, Fault>>,
-    ) -> Result<(), Fault> {
+    fn hash_elements<'a>(&mut self, items: impl Items<'a>) -> Result<(), Fault> {
         for item in items {
             item?.write_to(&mut self.hasher);
             self.count += 1;

@@ -1,11 +1,11 @@
 //! Reads small values that are packed into one string.
 
-use super::{ValueDigests, score_bits, tag, uninterpreted, unordered_digest};
+use super::{ValueDigests, score_bits, tag, unordered_digest};
 use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
 use crate::intset;
-use crate::lexer::{Input, Lexer};
-use crate::listpack::{Item, Listpack};
+use crate::lexer::{Input, Lexer, Parsed};
+use crate::listpack::{Item, Items, Listpack};
 use crate::ziplist::Ziplist;
 use crate::zipmap;
 
@@ -43,11 +43,7 @@ impl PackedValue {
     }
 
     /// Continues reading. Returns the digests once the value has ended.
-    pub(super) fn advance(
-        &mut self,
-        lexer: &mut Lexer,
-        input: &mut Input<'_>,
-    ) -> Result<Option<ValueDigests>, Fault> {
+    pub(super) fn advance(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Parsed<ValueDigests> {
         if self.awaits_earliest_expiry {
             if lexer.millis(input).is_none() {
                 return Ok(None);
@@ -73,7 +69,7 @@ impl PackedValue {
             Err(Fault::Inconsistent(_)) => {
                 let mut hasher = FieldHasher::new(tag::UNREAD);
                 hasher.str(bytes);
-                Ok(Some(uninterpreted(hasher.finish())))
+                Ok(Some(ValueDigests::new(hasher.finish(), None)))
             }
             Err(fault) => Err(fault),
         }
@@ -82,7 +78,7 @@ impl PackedValue {
 
 const HALF_ELEMENT: Fault = Fault::Inconsistent("a packed value has half an element");
 
-fn list<'a>(items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<Digest, Fault> {
+fn list<'a>(items: impl Items<'a>) -> Result<Digest, Fault> {
     let (mut hasher, mut count) = (FieldHasher::new(tag::LIST), 0);
     for item in items {
         item?.write_to(&mut hasher);
@@ -95,7 +91,7 @@ fn list<'a>(items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<Dige
     Ok(hasher.finish())
 }
 
-fn set<'a>(items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<Digest, Fault> {
+fn set<'a>(items: impl Items<'a>) -> Result<Digest, Fault> {
     let mut parts = UnorderedSum::default();
     for item in items {
         let mut hasher = FieldHasher::new(tag::MEMBER);
@@ -105,24 +101,20 @@ fn set<'a>(items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<Diges
     digest_unless_empty(parts)
 }
 
-fn zset<'a>(mut items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<Digest, Fault> {
+fn zset<'a>(mut items: impl Items<'a>) -> Result<Digest, Fault> {
     let mut parts = UnorderedSum::default();
     while let Some(member) = items.next() {
         let mut hasher = FieldHasher::new(tag::SCORED);
         member?.write_to(&mut hasher);
         let score = items.next().ok_or(HALF_ELEMENT)??.score();
-        hasher.number(score_bits(
-            score.ok_or(Fault::Inconsistent("a score is no number"))?,
-        ));
+        let score = score.ok_or(Fault::Inconsistent("a score is no number"))?;
+        hasher.number(score_bits(score));
         parts.add(hasher.finish());
     }
     digest_unless_empty(parts)
 }
 
-fn hash<'a>(
-    mut items: impl Iterator<Item = Result<Item<'a>, Fault>>,
-    has_expiries: bool,
-) -> Result<Digest, Fault> {
+fn hash<'a>(mut items: impl Items<'a>, has_expiries: bool) -> Result<Digest, Fault> {
     let mut parts = UnorderedSum::default();
     while let Some(field) = items.next() {
         let mut hasher = FieldHasher::new(tag::FIELD);

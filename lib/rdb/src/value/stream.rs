@@ -26,7 +26,7 @@
 use super::{ValueDigests, tag};
 use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
-use crate::lexer::{DiscardSink, Input, Lexer};
+use crate::lexer::{DiscardSink, Input, Lexer, Parsed};
 use crate::listpack::{Item, Listpack};
 
 /// Milliseconds and sequence number.
@@ -152,11 +152,7 @@ impl Stream {
     }
 
     /// Continues reading. Returns the digests once the value has ended.
-    pub(super) fn advance(
-        &mut self,
-        lexer: &mut Lexer,
-        input: &mut Input<'_>,
-    ) -> Result<Option<ValueDigests>, Fault> {
+    pub(super) fn advance(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Parsed<ValueDigests> {
         loop {
             self.stage = match self.stage {
                 Stage::NodeId | Stage::Node if self.nodes_left == 0 => {
@@ -206,12 +202,7 @@ impl Stream {
     }
 
     /// Reads one primitive. Returns the next stage, or `None` if it needs more input.
-    fn step(
-        &mut self,
-        stage: Stage,
-        lexer: &mut Lexer,
-        input: &mut Input<'_>,
-    ) -> Result<Option<Stage>, Fault> {
+    fn step(&mut self, stage: Stage, lexer: &mut Lexer, input: &mut Input<'_>) -> Parsed<Stage> {
         let next = match stage {
             Stage::NodeId => lexer.whole_string(input)?.map(|bytes| match bytes.try_into() {
                 Ok(raw) => {
@@ -357,16 +348,13 @@ impl Stream {
     }
 
     fn end_consumer_group(&mut self) {
-        let mut consumer_group = std::mem::replace(&mut self.consumer_group, ConsumerGroup::new());
-        consumer_group.pending.write_to(&mut consumer_group.hasher);
-        consumer_group.consumers.write_to(&mut consumer_group.hasher);
-        self.consumer_groups.add(consumer_group.hasher.finish());
-        consumer_group
-            .pending_ids
-            .write_to(&mut consumer_group.replicated);
-        consumer_group.owners.write_to(&mut consumer_group.replicated);
-        self.replicated_consumer_groups
-            .add(consumer_group.replicated.finish());
+        let mut ended = std::mem::replace(&mut self.consumer_group, ConsumerGroup::new());
+        ended.pending.write_to(&mut ended.hasher);
+        ended.consumers.write_to(&mut ended.hasher);
+        self.consumer_groups.add(ended.hasher.finish());
+        ended.pending_ids.write_to(&mut ended.replicated);
+        ended.owners.write_to(&mut ended.replicated);
+        self.replicated_consumer_groups.add(ended.replicated.finish());
         self.consumer_groups_left -= 1;
     }
 
@@ -398,10 +386,9 @@ impl Stream {
         // An entry stores its id as differences from the node's id. They may be negative, and wrap around in 64 bits.
         let ms = self.node.0.wrapping_add_signed(number(items)?);
         let id = (ms, self.node.1.wrapping_add_signed(number(items)?));
-        let fields = if same_fields {
-            names.len() as i64
-        } else {
-            number(items)?
+        let fields = match same_fields {
+            true => names.len() as i64,
+            false => number(items)?,
         };
         // A deleted entry is read into a hash that is discarded.
         let mut unused = FieldHasher::new(tag::STREAM);
@@ -409,20 +396,17 @@ impl Stream {
         hasher.number(id.0);
         hasher.number(id.1);
         hasher.number(fields.cast_unsigned());
-        if same_fields {
+        let span = if same_fields {
             for name in names {
                 name.write_to(hasher);
                 item(items)?.write_to(hasher);
             }
+            fields.checked_add(3)
         } else {
             for _ in 0..fields {
                 item(items)?.write_to(hasher);
                 item(items)?.write_to(hasher);
             }
-        }
-        let span = if same_fields {
-            fields.checked_add(3)
-        } else {
             fields.checked_mul(2).and_then(|n| n.checked_add(4))
         };
         if Some(number(items)?) != span {

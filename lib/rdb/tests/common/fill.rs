@@ -1,26 +1,19 @@
 //! Fills a server with small and large values of every type, using commands whose effects do not depend on the clock.
 
-use super::Client;
+use super::{Client, Reply};
 
 /// Whether the server `name` has functions, and streams that count the entries ever added.
-pub fn has_functions(name: &str) -> bool {
+pub(crate) fn has_functions(name: &str) -> bool {
     name != "redis-6.2.5"
 }
 
 /// Whether the server `name` supports the expiry of hash fields.
-pub fn has_field_expiry(name: &str) -> bool {
-    [
-        "redis-7.4.1",
-        "redis-8.2.3",
-        "redis-8.6.2",
-        "redis-8.8.0",
-        "valkey-9.1.2",
-    ]
-    .contains(&name)
+pub(crate) fn has_field_expiry(name: &str) -> bool {
+    !["redis-6.2.5", "redis-7.0", "redis-7.2.4", "valkey-8.1.8"].contains(&name)
 }
 
 /// Returns incompressible bytes.
-pub fn random_bytes(bytes: usize) -> Vec<u8> {
+pub(crate) fn random_bytes(bytes: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {
         state ^= state << 13;
@@ -32,16 +25,14 @@ pub fn random_bytes(bytes: usize) -> Vec<u8> {
 }
 
 /// Writes the data that all servers since 7.0 hold identically.
-pub fn common_data(c: &mut Client) {
+pub(crate) fn common_data(c: &mut Client) {
     strings(c);
     collections(c, "small", 7);
     collections(c, "large", 1500);
-    for (score, member) in ["inf", "-inf", "-0", "0.1", "1e300", "9007199254740993", "-17"]
-        .into_iter()
-        .zip(b'a'..)
-    {
-        c.run(&format!("ZADD zset:odd {score} {}", member as char));
-        c.run(&format!("ZADD zset:large {score} {}", member as char));
+    let scores = ["inf", "-inf", "-0", "0.1", "1e300", "9007199254740993", "-17"];
+    for (score, member) in scores.into_iter().zip('a'..) {
+        c.run(&format!("ZADD zset:odd {score} {member}"));
+        c.run(&format!("ZADD zset:large {score} {member}"));
     }
     streams(c);
     hyperloglogs(c);
@@ -61,29 +52,14 @@ fn strings(c: &mut Client) {
     c.run("SET text hello");
     c.run("SET empty x");
     c.call(&["SET", "empty", ""]);
-    for n in [
-        "0",
-        "-1",
-        "127",
-        "128",
-        "-32769",
-        "2147483647",
-        "2147483648",
-        "9223372036854775807",
-        "007",
-        "-0",
-    ] {
+    for n in "0 -1 127 128 -32769 2147483647 2147483648 9223372036854775807 007 -0".split(' ') {
         c.run(&format!("SET number:{n} {n}"));
     }
     c.call(&[&b"SET"[..], b"\0binary\xff\r\n", b"\x80\0\r\n"]);
     c.call(&[&b"SET"[..], &random_bytes(20_000), b"long name"]);
-    c.call(&[&b"SET"[..], b"noise", &random_bytes(3_000_000)]);
-    c.call(&[
-        &b"SET"[..],
-        b"compressible",
-        &b"what repeats itself ".repeat(200_000),
-    ]);
-    c.call(&[&b"SET"[..], b"twice", &random_bytes(5_000).repeat(3)]);
+    c.run_with("SET noise", &[&random_bytes(3_000_000)]);
+    c.run_with("SET compressible", &[&b"what repeats itself ".repeat(200_000)]);
+    c.run_with("SET twice", &[&random_bytes(5_000).repeat(3)]);
 }
 
 fn collections(c: &mut Client, name: &str, count: u64) {
@@ -96,37 +72,16 @@ fn collections(c: &mut Client, name: &str, count: u64) {
         _ => format!("element {i}").into_bytes(),
     };
     for i in 0..count {
-        let (n, e) = (
-            i.to_string(),
-            [element(i), i.to_be_bytes()[7 - usize::from(i > 255)..].to_vec()].concat(),
-        );
-        c.call(&[b"RPUSH", format!("list:{name}").as_bytes(), &element(i)]);
-        c.call(&[b"SADD", format!("set:{name}").as_bytes(), &e]);
-        c.call(&[
-            b"SADD",
-            format!("numbers:{name}").as_bytes(),
-            (i * i * i * 77).to_string().as_bytes(),
-        ]);
-        c.call(&[
-            b"HSET",
-            format!("hash:{name}").as_bytes(),
-            n.as_bytes(),
-            &element(i + 3),
-        ]);
-        c.call(&[
-            &b"ZADD"[..],
-            format!("zset:{name}").as_bytes(),
-            format!("{}", i as f64 / 8.0 - 50.0).as_bytes(),
-            &e,
-        ]);
+        let member = [element(i), i.to_be_bytes()[7 - usize::from(i > 255)..].to_vec()].concat();
+        c.run_with(&format!("RPUSH list:{name}"), &[&element(i)]);
+        c.run_with(&format!("SADD set:{name}"), &[&member]);
+        c.run(&format!("SADD numbers:{name} {}", i * i * i * 77));
+        c.run_with(&format!("HSET hash:{name} {i}"), &[&element(i + 3)]);
+        c.run_with(&format!("ZADD zset:{name} {}", i as f64 / 8.0 - 50.0), &[&member]);
     }
     // A set of 16-bit integers, and a list element that needs a node of its own.
     c.run(&format!("SADD tiny:{name} 1 -2 300"));
-    c.call(&[
-        b"RPUSH",
-        format!("list:{name}").as_bytes(),
-        &random_bytes(100_000),
-    ]);
+    c.run_with(&format!("RPUSH list:{name}"), &[&random_bytes(100_000)]);
 }
 
 /// Writes small and large HyperLogLogs, with and without a cached count.
@@ -141,21 +96,16 @@ fn hyperloglogs(c: &mut Client) {
 }
 
 fn streams(c: &mut Client) {
-    for i in 1..=700_u64 {
-        let fields = if i % 9 == 0 {
-            "other 1 more 2"
-        } else {
-            "field 1 value x"
+    let id = |i: u64| format!("{}-{}", 1_000_000 + i * 3 % 5 + i * 10, 9 - i % 4);
+    for i in 1..=700 {
+        let fields = match i % 9 {
+            0 => "other 1 more 2",
+            _ => "field 1 value x",
         };
-        c.run(&format!(
-            "XADD stream:large {}-{} {fields} number n{i}",
-            1_000_000 + i * 3 % 5 + i * 10,
-            9 - i % 4
-        ));
+        c.run(&format!("XADD stream:large {} {fields} number n{i}", id(i)));
     }
     for i in [1, 4, 5, 6, 100, 350, 699] {
-        let id = format!("{}-{}", 1_000_000 + i * 3 % 5 + i * 10, 9 - i % 4);
-        c.run(&format!("XDEL stream:large {id}"));
+        c.run(&format!("XDEL stream:large {}", id(i)));
     }
     c.run("XTRIM stream:large MAXLEN = 600");
     c.run("XGROUP CREATE stream:large g 1000500-0");
@@ -167,10 +117,10 @@ fn streams(c: &mut Client) {
     ] {
         // Look up an id that exists. The ids are about ten apart, with one of five remainders.
         let begin = 1_000_000 + id;
-        let super::Reply::Array(found) = c.run(&format!("XRANGE stream:large {begin} + COUNT 1")) else {
+        let Reply::Array(found) = c.run(&format!("XRANGE stream:large {begin} + COUNT 1")) else {
             panic!("no range");
         };
-        let super::Reply::Array(entry) = &found[0] else {
+        let Reply::Array(entry) = &found[0] else {
             panic!("no entry");
         };
         let id = entry[0].clone().text();
@@ -188,7 +138,7 @@ fn streams(c: &mut Client) {
 }
 
 /// Loads two function libraries, which all servers with functions hold identically.
-pub fn functions(c: &mut Client) {
+pub(crate) fn functions(c: &mut Client) {
     for name in ["one", "two"] {
         let code = format!(
             "#!lua name={name}\nredis.register_function('{name}', function() return 1 end)\n{}",
@@ -199,15 +149,13 @@ pub fn functions(c: &mut Client) {
 }
 
 /// Writes hashes with expiring fields, which all servers with that feature hold identically.
-pub fn field_expiry(c: &mut Client) {
+pub(crate) fn field_expiry(c: &mut Client) {
     for (name, count) in [("small", 7), ("large", 1500)] {
         for i in 0..count {
             c.run(&format!("HSET times:{name} f{i} {i}"));
             if i % 3 == 0 {
-                c.run(&format!(
-                    "HPEXPIREAT times:{name} {} FIELDS 1 f{i}",
-                    4_000_000_000_000_u64 + i * 7919 % 1000
-                ));
+                let time_ms = 4_000_000_000_000_u64 + i * 7919 % 1000;
+                c.run(&format!("HPEXPIREAT times:{name} {time_ms} FIELDS 1 f{i}"));
             }
         }
     }

@@ -15,7 +15,10 @@ pub(super) async fn run(args: &TargetsArgs) -> Result<(), String> {
     let (mut to_one, mut to_three) = (one.writer().await, three.writer().await);
     for set in args.loads(Part::Steps) {
         eprintln!("measuring the steps of {}", set.name());
-        let get = Load::new(Test::Get, set.clients, set.bytes).pipelined(set.pipeline);
+        let get = Load {
+            test: Test::Get,
+            ..set
+        };
         let (timing, payload) = (args.timing(set), entry(set.bytes + SET_OVERHEAD_BYTES));
         let should_stop = |_, passed| passed >= args.seconds;
         let mut rounds = Vec::new();

@@ -10,8 +10,8 @@
 //!
 //! It ignores encodings, the order of unordered elements, compression, and how a list or a stream is divided into nodes.
 //!
-//! Some values can't be interpreted, and only their existence counts ([`ValueDigests`]). These are the values of other modules, and inconsistent
-//! packed values that a server loads without checking.
+//! Some values can't be interpreted, and only their existence counts ([`ValueDigests`]). These are the values of other modules, and
+//! inconsistent packed values that a server loads without checking.
 
 mod array;
 mod fields;
@@ -127,11 +127,11 @@ impl Value {
             11 => (Kind::Set, packed(PackedEncoding::SetIntset)),
             12 => (Kind::Zset, packed(PackedEncoding::ZsetZiplist)),
             13 => (Kind::Hash, packed(PackedEncoding::HashZiplist)),
-            14 => (Kind::List, Value::Nodes(Quicklist::new(true))),
+            14 => (Kind::List, Value::Nodes(Quicklist::ziplists())),
             15 => (Kind::Stream, stream(1)),
             16 => (Kind::Hash, packed(PackedEncoding::HashListpack)),
             17 => (Kind::Zset, packed(PackedEncoding::ZsetListpack)),
-            18 => (Kind::List, Value::Nodes(Quicklist::new(false))),
+            18 => (Kind::List, Value::Nodes(Quicklist::listpacks())),
             19 => (Kind::Stream, stream(2)),
             20 => (Kind::Set, packed(PackedEncoding::SetListpack)),
             21 => (Kind::Stream, stream(3)),

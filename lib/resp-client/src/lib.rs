@@ -1,4 +1,4 @@
-//! A small client for RESP servers. It sends commands, reads replies, and asks for an RDB or the stream as a replica would.
+//! Implements a small client for RESP servers. It sends commands, reads replies, and asks for an RDB or the stream as a replica would.
 //!
 //! The caller connects, logs in, chooses the deadlines and limits, and decides what an error reply means. After any [`Error`], the
 //! connection is out of step and must be dropped.
@@ -91,10 +91,8 @@ impl<C: Conn> Connection<C> {
     pub async fn send(&mut self, commands: &[&[&str]]) -> io::Result<()> {
         let mut output = BytesMut::new();
         for command in commands {
-            encode_command(
-                &Vec::from_iter(command.iter().map(|word| word.as_bytes())),
-                &mut output,
-            );
+            let args = Vec::from_iter(command.iter().map(|word| word.as_bytes()));
+            encode_command(&args, &mut output);
         }
         self.write(&output).await
     }

@@ -27,12 +27,8 @@ fn measure(name: &str, bytes: &[u8], mut round: impl FnMut(&[u8]) -> usize) {
         best = best.min(begin.elapsed().as_secs_f64());
         assert_eq!(seen, COMMANDS, "{name}");
     }
-    let mb = bytes.len() as f64 / 1e6;
-    println!(
-        "{name:<44} {:>7.0} MB/s {:>6.1} ns each",
-        mb / best,
-        best * 1e9 / COMMANDS as f64
-    );
+    let (rate, ns) = (bytes.len() as f64 / 1e6 / best, best * 1e9 / COMMANDS as f64);
+    println!("{name:<44} {rate:>7.0} MB/s {ns:>6.1} ns each");
 }
 
 fn count_requests(input: &[u8], chunk: usize) -> usize {
@@ -70,23 +66,14 @@ fn main() {
         measure(&format!("stream::commands, SET of {size} B"), &sets, |bytes| {
             commands(bytes).count()
         });
-        measure(
-            &format!("request, SET of {size} B, 64 KiB reads"),
-            &sets,
-            |bytes| count_requests(bytes, CHUNK),
-        );
-        measure(
-            &format!("request, SET of {size} B, 2 KiB reads"),
-            &sets,
-            |bytes| count_requests(bytes, 2048),
-        );
+        for chunk in [CHUNK, 2048] {
+            let name = format!("request, SET of {size} B, {} KiB reads", chunk / 1024);
+            measure(&name, &sets, |bytes| count_requests(bytes, chunk));
+        }
     }
     let oks = b"+OK\r\n".repeat(COMMANDS);
-    let mut bulks = BytesMut::new();
-    for _ in 0..COMMANDS {
-        bulks.extend_from_slice(format!("$100\r\n{}\r\n", "x".repeat(100)).as_bytes());
-    }
-    for (name, bytes) in [("+OK", &oks[..]), ("bulk of 100 B", &bulks[..])] {
+    let bulks = format!("$100\r\n{}\r\n", "x".repeat(100)).repeat(COMMANDS);
+    for (name, bytes) in [("+OK", &oks[..]), ("bulk of 100 B", bulks.as_bytes())] {
         measure(&format!("reply, {name}"), bytes, |bytes| {
             let (mut scanner, mut frames) = (ReplyScanner::new(), 0);
             for part in bytes.chunks(CHUNK) {

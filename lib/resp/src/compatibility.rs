@@ -90,12 +90,10 @@ impl ServerCapabilities {
             !(common && understands_stream)
         };
         if older {
+            let (own, last) = (self.name(), last.name());
             return Some(format!(
-                "the server is {}, and the journal was last written by {}: what it does not understand of that it would \
-                 pass over without a word; use {} or newer",
-                self.name(),
-                last.name(),
-                last.name()
+                "the server is {own}, and the journal was last written by {last}: what it does not understand of that it would \
+                 pass over without a word; use {last} or newer"
             ));
         }
         if let (Some(own), Some(want)) = (self.databases, last.databases)
@@ -109,14 +107,11 @@ impl ServerCapabilities {
         let has =
             |(name, version): &(String, u64)| self.modules.iter().any(|(n, v)| n == name && v >= version);
         // Compare modules only within a flavor: one flavor's built-in module is not a module in the other.
-        let missing = last
-            .modules
-            .iter()
-            .find(|m| self.flavor == last.flavor && !has(m))?;
+        let same_flavor = self.flavor == last.flavor;
+        let (name, version) = last.modules.iter().find(|m| same_flavor && !has(m))?;
         Some(format!(
-            "the server does not have the module {} {} (or newer) that the journal was last written with: load it, and \
-             start the server empty",
-            missing.0, missing.1
+            "the server does not have the module {name} {version} (or newer) that the journal was last written with: load it, and \
+             start the server empty"
         ))
     }
 }
@@ -141,7 +136,7 @@ impl fmt::Display for ServerCapabilities {
 mod tests {
     use super::*;
 
-    fn fitness(text: &str) -> ServerCapabilities {
+    fn server(text: &str) -> ServerCapabilities {
         ServerCapabilities::parse(text).unwrap()
     }
 
@@ -154,7 +149,7 @@ mod tests {
             // An older record, which has only the version.
             "redis 7.0.15",
         ] {
-            assert_eq!(fitness(text).to_string(), text);
+            assert_eq!(server(text).to_string(), text);
         }
         for invalid in [
             "",
@@ -170,7 +165,7 @@ mod tests {
 
     #[test]
     fn modules_that_do_not_fit_in_a_record_are_omitted() {
-        let mut long = fitness("redis 7.4.1, 16 databases");
+        let mut long = server("redis 7.4.1, 16 databases");
         long.modules = (0..40).map(|n| (format!("module-{n}"), 1)).collect();
         let text = long.to_string();
         assert!(text.len() <= TEXT_BYTES_MAX, "{text}");
@@ -179,7 +174,7 @@ mod tests {
 
     #[test]
     fn h17_an_older_server_could_skip_a_newer_servers_commands() {
-        let fits = |own: &str, last: &str| fitness(own).passes_over(&fitness(last)).is_none();
+        let fits = |own: &str, last: &str| server(own).passes_over(&server(last)).is_none();
         // 8.0.6 sends HSETEX where 8.0.2 sent HSET.
         for (newer, older) in [
             ("redis 8.0.6", "redis 8.0.2"),
@@ -204,26 +199,16 @@ mod tests {
 
     #[test]
     fn h17_databases_and_modules_must_be_those_of_the_last_master() {
-        let last = fitness("redis 7.4.1, 32 databases, module bf 20802");
-        let skip_reason = |own: &str| fitness(own).passes_over(&last);
-        assert_eq!(
-            skip_reason("redis 7.4.1, 32 databases, module bf 20900, module search 1"),
-            None
-        );
-        assert!(
-            skip_reason("redis 7.4.1, 16 databases, module bf 20802")
-                .unwrap()
-                .contains("--databases 32")
-        );
-        assert!(
-            skip_reason("redis 7.4.1, 32 databases")
-                .unwrap()
-                .contains("bf 20802")
-        );
-        assert!(
-            skip_reason("redis 7.4.1, 32 databases, module bf 20801")
-                .unwrap()
-                .contains("bf 20802")
-        );
+        let last = server("redis 7.4.1, 32 databases, module bf 20802");
+        let skip_reason = |own: &str| server(own).passes_over(&last);
+        let newer = "redis 7.4.1, 32 databases, module bf 20900, module search 1";
+        assert_eq!(skip_reason(newer), None);
+        for (own, reason) in [
+            ("redis 7.4.1, 16 databases, module bf 20802", "--databases 32"),
+            ("redis 7.4.1, 32 databases", "bf 20802"),
+            ("redis 7.4.1, 32 databases, module bf 20801", "bf 20802"),
+        ] {
+            assert!(skip_reason(own).unwrap().contains(reason), "{own}");
+        }
     }
 }

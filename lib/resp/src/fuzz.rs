@@ -1,15 +1,16 @@
-//! The targets of `cargo fuzz` (`tests/fuzz/`). They pass arbitrary bytes to every parser of network input.
+//! Defines the targets of `cargo fuzz` (`tests/fuzz/`). They pass arbitrary bytes to every parser of network input.
 //!
 //! Each target splits its bytes into pieces, as the input specifies. The pieces must give the same result as the unsplit bytes, and as a
 //! simple reference parser. A bug in the tested code makes the target panic or hang.
 
 mod psync;
 mod reply;
-mod request;
+pub(crate) mod request;
 mod stream;
 #[path = "../../../tests/fuzz/target.rs"]
 pub mod target;
 
+use std::fmt::Debug;
 use target::Target;
 
 /// All fuzz targets of this crate.
@@ -48,8 +49,8 @@ pub fn run(name: &str, bytes: &[u8]) {
 pub const SPLIT_HEADER_BYTES: usize = 4;
 /// An escape for a run of equal bytes. The next byte gives the count, and the one after it the value.
 const RUN_ESCAPE: u8 = 0xf5;
-/// The run after [`RUN_ESCAPE`] has this many bytes for each unit of its count. A high count gives more than 64 KB, which crosses the parsers'
-/// limits.
+/// The run after [`RUN_ESCAPE`] has this many bytes for each unit of its count. A high count gives more than 64 KB, which crosses the
+/// parsers' limits.
 const RUN_UNIT_BYTES: usize = 500;
 /// The maximum size of an expanded input: a few times the buffer limit for a command.
 const BYTES_MAX: usize = 300_000;
@@ -97,6 +98,13 @@ impl SplitInput {
             (n > 0).then_some(piece)
         })
     }
+}
+
+/// Asserts that `parse` returns the same for the pieces as for the unsplit bytes. Returns that result.
+fn parse_both_ways<'a, T: PartialEq + Debug>(split: &'a SplitInput, parse: impl Fn(Vec<&'a [u8]>) -> T) -> T {
+    let whole = parse(vec![split.bytes.as_slice()]);
+    assert_eq!(parse(split.pieces().collect()), whole, "the cutting is seen");
+    whole
 }
 
 /// Returns an input that splits these bytes into small and larger pieces.

@@ -210,22 +210,15 @@ pub fn parse_server(text: &[u8]) -> Result<ServerInfo, InfoError> {
     let info = parse_info(text);
     let run_id = info.get("run_id").and_then(|id| RunId::parse(id.as_bytes()).ok());
     let (flavor, version) = match (info.get("valkey_version"), info.get("redis_version")) {
-        (Some(valkey), _) => (
-            Flavor::Valkey,
-            parse_version(valkey).ok_or_else(|| bad_field("valkey_version"))?,
-        ),
+        (Some(valkey), _) => (Flavor::Valkey, parse_version(valkey).ok_or("valkey_version")),
         (None, redis) => {
             let forked =
                 info.get("redict_version").is_some() || info.get("server_name").is_some_and(|n| n != "redis");
             let flavor = if forked { Flavor::Other } else { Flavor::Redis };
-            (
-                flavor,
-                redis
-                    .and_then(parse_version)
-                    .ok_or_else(|| bad_field("redis_version"))?,
-            )
+            (flavor, redis.and_then(parse_version).ok_or("redis_version"))
         }
     };
+    let version = version.map_err(bad_field)?;
     Ok(ServerInfo {
         run_id: run_id.ok_or_else(|| bad_field("run_id"))?,
         version,
@@ -267,27 +260,20 @@ pub enum BarrierReply {
 
 /// Classifies the reply to `INFO replication`. Only a master's well-formed reply gives a barrier offset.
 pub fn classify_barrier_reply(reply: &Value) -> BarrierReply {
-    if let Some(error) = reply.as_error() {
-        let busy = ["BUSY ", "LOADING "].iter().any(|code| error.starts_with(code));
-        return if busy {
-            BarrierReply::Busy
-        } else {
-            BarrierReply::Malformed
-        };
+    let is_busy = |error: &str| ["BUSY ", "LOADING "].iter().any(|code| error.starts_with(code));
+    if reply.as_error().is_some_and(is_busy) {
+        return BarrierReply::Busy;
     }
     let Value::Bulk(text) = reply else {
         return BarrierReply::Malformed;
     };
     match parse_replication(text) {
         Ok(ReplicationInfo {
-            role: Role::Master,
-            replid,
-            offset,
-            ..
-        }) => BarrierReply::Master { replid, offset },
-        Ok(ReplicationInfo {
-            role: Role::Replica, ..
-        }) => BarrierReply::NotMaster,
+            role, replid, offset, ..
+        }) => match role {
+            Role::Master => BarrierReply::Master { replid, offset },
+            Role::Replica => BarrierReply::NotMaster,
+        },
         Err(_) => BarrierReply::Malformed,
     }
 }

@@ -1,4 +1,4 @@
-//! RESP and PSYNC as pure state machines, shared by redis-proxy, replay, journal and cli.
+//! Implements RESP and PSYNC as pure state machines, for the proxy, the replay, the journal and the CLI.
 //!
 //! The crate uses no I/O, clock, task or randomness. Its input is untrusted. Every scanner accepts input that is split at any byte, takes
 //! linear time and uses bounded memory. The scanners find all frame boundaries. The crate `redis-protocol` is used only to decode single
@@ -17,4 +17,6 @@ pub mod psync;
 pub mod reply;
 pub mod request;
 pub mod stream;
+#[cfg(test)]
+mod testing;
 pub use compat::*;

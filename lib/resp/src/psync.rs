@@ -1,4 +1,4 @@
-//! Both sides of PSYNC, the handshake in which a replica and a master agree where the stream continues.
+//! Implements both sides of PSYNC, the handshake in which a replica and a master agree where the stream continues.
 //!
 //! This module decides whether a replica may continue, and from which offset. A replica whose offset lies beyond the end of its replid may
 //! never continue (H15). Every reply names the newest replid. The module is pure: it knows no socket or clock, nor where the stream is

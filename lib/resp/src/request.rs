@@ -12,7 +12,7 @@ mod inline;
 #[cfg(any(test, fuzzing))]
 pub(crate) use inline::split_args as split_line;
 
-use crate::number::{parse_complete_header, parse_signed};
+use crate::number::{parse_complete_header, parse_signed, parse_unsigned};
 use bytes::{Buf, Bytes, BytesMut};
 use redoubt_types::limits::{
     BULK_BYTES_MAX, LINE_BYTES_MAX, REQUEST_HEAD_ARG_BYTES_MAX, REQUEST_HEAD_ARGS_MAX,
@@ -98,9 +98,8 @@ impl RequestHead {
 
     /// Whether argument `i` (0 is the name) is `word`, in any case.
     pub fn is(&self, i: usize, word: &str) -> bool {
-        self.args
-            .get(i)
-            .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+        let arg = self.args.get(i);
+        arg.is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 }
 
@@ -238,25 +237,16 @@ impl RequestScanner {
         self.record_consumed(piece);
         self.phase = if complete { Phase::Start } else { Phase::Streaming };
         self.pending = Some((bytes, complete));
-        Ok(Some(RequestEvent::Head(RequestHead {
-            args,
-            arg_count: self.arg_count,
-        })))
+        let arg_count = self.arg_count;
+        Ok(Some(RequestEvent::Head(RequestHead { args, arg_count })))
     }
 
     /// Returns the next bytes of a command whose head was returned. Bytes that precede an error are returned before the error.
     fn next_piece(&mut self, input: &mut BytesMut) -> Result<Option<RequestEvent>, RequestError> {
         let (last, piece, error) = match self.walk(input) {
             Ok(last) => (last, self.walked_len(input.len()), None),
-            Err(e) => (
-                false,
-                if self.trailer_due {
-                    self.next_at - 2
-                } else {
-                    self.next_at
-                },
-                Some(e),
-            ),
+            Err(e) if self.trailer_due => (false, self.next_at - 2, Some(e)),
+            Err(e) => (false, self.next_at, Some(e)),
         };
         if piece == 0 {
             return error.map_or(Ok(None), Err);
@@ -365,10 +355,8 @@ impl RequestScanner {
     /// The slow path for an incomplete or malformed header. It checks in the same order as Redis, to return the same error.
     #[inline(never)]
     fn bulk_header_slow(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, RequestError> {
-        let Some(cr) = self
-            .line_end(bytes, self.next_at)
-            .map_err(|_| RequestError::TooBigBulkCount)?
-        else {
+        let line_end = self.line_end(bytes, self.next_at);
+        let Some(cr) = line_end.map_err(|_| RequestError::TooBigBulkCount)? else {
             return Ok(None);
         };
         let line = &bytes[self.next_at..cr];
@@ -376,9 +364,7 @@ impl RequestScanner {
             Some(b'$') => {}
             first => return Err(RequestError::ExpectedDollar(first.copied().unwrap_or(b'\r'))),
         }
-        let len = parse_signed(&line[1..])
-            .and_then(|n| u64::try_from(n).ok())
-            .ok_or(RequestError::InvalidBulkLength)?;
+        let len = parse_unsigned(&line[1..]).ok_or(RequestError::InvalidBulkLength)?;
         if bytes[cr + 1] != b'\n' {
             return Err(RequestError::InvalidBulkLength);
         }
@@ -409,11 +395,8 @@ impl RequestScanner {
     fn parse_inline(&mut self, input: &mut BytesMut) -> Result<InlineOutcome, RequestError> {
         let until = input.len().min(LINE_BYTES_MAX + 1);
         let begin = self.searched_end.min(until);
-        let Some(lf) = input[begin..until]
-            .iter()
-            .position(|b| *b == b'\n')
-            .map(|at| begin + at)
-        else {
+        let found = input[begin..until].iter().position(|b| *b == b'\n');
+        let Some(lf) = found.map(|at| begin + at) else {
             if input.len() > LINE_BYTES_MAX {
                 return Err(RequestError::TooBigInline);
             }

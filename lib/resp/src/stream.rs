@@ -198,10 +198,8 @@ impl StreamScanner {
                     pos += used;
                     if command_ended && !self.in_multi {
                         self.db = self.pending_db;
-                        on_transaction(TransactionEnd {
-                            end: pos,
-                            db: self.db,
-                        });
+                        let db = self.db;
+                        on_transaction(TransactionEnd { end: pos, db });
                     }
                 }
                 Err(e) => {
@@ -234,12 +232,7 @@ impl StreamScanner {
                 if self.needs_argument() {
                     self.arg_prefix.extend(&bytes[..available]);
                 }
-                let left = left - available as u64;
-                self.phase = if left == 0 {
-                    Phase::BodyCr
-                } else {
-                    Phase::Body(left)
-                };
+                self.begin_body(left - available as u64);
                 Ok(Step::mid_command(available))
             }
             _ => self.step_byte(bytes[0]),
@@ -275,44 +268,35 @@ impl StreamScanner {
     /// The slow path for split input and errors, one byte at a time.
     #[inline(never)]
     fn step_byte(&mut self, byte: u8) -> Result<Step, StreamError> {
+        let expect = |want: u8, e| if byte == want { Ok(()) } else { Err(e) };
         match self.phase {
             Phase::Count(digits) => {
-                self.phase = if byte == b'\r' {
-                    Phase::CountLf(digits.value().ok_or(StreamError::BadCount)?)
-                } else {
-                    Phase::Count(digits.push(byte).ok_or(StreamError::BadCount)?)
+                self.phase = match byte {
+                    b'\r' => Phase::CountLf(digits.value().ok_or(StreamError::BadCount)?),
+                    _ => Phase::Count(digits.push(byte).ok_or(StreamError::BadCount)?),
                 };
             }
             Phase::CountLf(count) => {
-                if byte != b'\n' {
-                    return Err(StreamError::BadCount);
-                }
+                expect(b'\n', StreamError::BadCount)?;
                 self.begin_command(count)?;
             }
             Phase::Length(digits) => {
-                self.phase = if byte == b'\r' {
-                    Phase::LengthLf(digits.value().ok_or(StreamError::BadLength)?)
-                } else {
-                    Phase::Length(digits.push(byte).ok_or(StreamError::BadLength)?)
+                self.phase = match byte {
+                    b'\r' => Phase::LengthLf(digits.value().ok_or(StreamError::BadLength)?),
+                    _ => Phase::Length(digits.push(byte).ok_or(StreamError::BadLength)?),
                 };
             }
             Phase::LengthLf(length) => {
-                if byte != b'\n' {
-                    return Err(StreamError::BadLength);
-                }
+                expect(b'\n', StreamError::BadLength)?;
                 check_length(length)?;
                 self.begin_body(length);
             }
             Phase::BodyCr => {
-                if byte != b'\r' {
-                    return Err(StreamError::BadTrailer);
-                }
+                expect(b'\r', StreamError::BadTrailer)?;
                 self.phase = Phase::BodyLf;
             }
             Phase::BodyLf => {
-                if byte != b'\n' {
-                    return Err(StreamError::BadTrailer);
-                }
+                expect(b'\n', StreamError::BadTrailer)?;
                 let arg_prefix = std::mem::take(&mut self.arg_prefix);
                 let command_ended = self.end_argument(arg_prefix.as_slice())?;
                 return Ok(Step {
@@ -341,10 +325,9 @@ impl StreamScanner {
     }
 
     fn begin_body(&mut self, length: u64) {
-        self.phase = if length == 0 {
-            Phase::BodyCr
-        } else {
-            Phase::Body(length)
+        self.phase = match length {
+            0 => Phase::BodyCr,
+            _ => Phase::Body(length),
         };
     }
 

@@ -62,11 +62,8 @@ impl Server {
 fn read_more(stream: &mut TcpStream, input: &mut BytesMut) {
     let mut buffer = [0; 4096];
     let n = stream.read(&mut buffer).unwrap();
-    assert!(
-        n > 0,
-        "the server closed the connection after {}",
-        input.escape_ascii()
-    );
+    let received = input.escape_ascii();
+    assert!(n > 0, "the server closed the connection after {received}");
     input.extend_from_slice(&buffer[..n]);
 }
 
@@ -125,17 +122,12 @@ fn a_stock_replica_syncs_resumes_and_keeps_its_offset_when_promoted() {
 
     // The replica is empty. Send the empty RDB at offset 0, in `$len` framing, so the stream may follow at once.
     let (mut link, request) = accept(&listener);
-    assert_eq!(
-        (request.ask, request.eof, request.psync2),
-        (PsyncAsk::Full, true, true)
-    );
+    assert_eq!(request.ask, PsyncAsk::Full);
+    assert!(request.eof && request.psync2);
     assert_eq!(request.port, Some(server.0.port));
     let mut out = BytesMut::new();
-    PsyncAnswer::FullResync {
-        replid,
-        at: Offset::ZERO,
-    }
-    .encode(request.psync2, &mut out);
+    let at = Offset::ZERO;
+    PsyncAnswer::FullResync { replid, at }.encode(request.psync2, &mut out);
     out.extend_from_slice(format!("${}\r\n", empty_rdb().len()).as_bytes());
     out.extend_from_slice(empty_rdb());
     let mut first = BytesMut::new();
@@ -146,14 +138,9 @@ fn a_stock_replica_syncs_resumes_and_keeps_its_offset_when_promoted() {
     let held = Offset::new(first.len() as u64);
     await_ack(&mut link, held);
     let info = server.replication();
-    assert_eq!(
-        (info.role, info.replid, info.offset),
-        (Role::Replica, replid, held)
-    );
-    assert_eq!(
-        (info.link_up, info.sync_in_progress, info.slave_repl_offset),
-        (true, false, Some(held))
-    );
+    assert_eq!((info.role, info.replid), (Role::Replica, replid));
+    assert_eq!((info.offset, info.slave_repl_offset), (held, Some(held)));
+    assert!(info.link_up && !info.sync_in_progress);
 
     // After a broken link, the replica asks for the first byte that it lacks.
     drop(link);
@@ -178,16 +165,12 @@ fn a_stock_replica_syncs_resumes_and_keeps_its_offset_when_promoted() {
     };
     assert_eq!(ask_for_stream(&server, replid, held), promoted);
     assert_eq!(ask_for_stream(&server, replid, Offset::ZERO), promoted);
-    assert!(matches!(
-        ask_for_stream(&server, replid, held.advance(1)),
-        HandshakeOutcome::FullResync { .. }
-    ));
+    let beyond = ask_for_stream(&server, replid, held.advance(1));
+    assert!(matches!(beyond, HandshakeOutcome::FullResync { .. }));
     let server_info = server.call(&["INFO"]);
     let server_info = parse_server(server_info.as_bytes().unwrap()).unwrap();
-    assert_eq!(
-        (server_info.tcp_port, server_info.unexpected_error_replies),
-        (Some(server.0.port), Some(0))
-    );
+    assert_eq!(server_info.tcp_port, Some(server.0.port));
+    assert_eq!(server_info.unexpected_error_replies, Some(0));
     assert!(server_info.version >= (7, 0, 0) && !server_info.loading);
 }
 
@@ -196,20 +179,8 @@ fn a_refusal_arrives_in_order_and_aborts_its_transaction() {
     let server = Server::start(&[]);
     let mut stream = server.connect();
     let mut sent = BytesMut::new();
-    for command in [
-        "SET k v",
-        "rdbt:1 x y",
-        "MULTI",
-        "GET k",
-        "rdbt:2",
-        "EXEC",
-        "nothing",
-        "GET k",
-    ] {
-        encode_command(
-            &command.split(' ').map(str::as_bytes).collect::<Vec<_>>(),
-            &mut sent,
-        );
+    for command in "SET k v; rdbt:1 x y; MULTI; GET k; rdbt:2; EXEC; nothing; GET k".split("; ") {
+        encode_command(&Vec::from_iter(command.split(' ').map(str::as_bytes)), &mut sent);
     }
     stream.write_all(&sent).unwrap();
     let mut rewriter = ReplyRewriter::new("rdbt:");
@@ -291,10 +262,7 @@ fn the_scanner_sees_the_commands_and_the_errors_that_the_server_sees() {
             }
             read_more(&mut stream, &mut input);
         }
-        assert_eq!(
-            (replies, server_error),
-            (commands, Some(error.unwrap_or_default())),
-            "{shown}"
-        );
+        assert_eq!(replies, commands, "{shown}");
+        assert_eq!(server_error, Some(error.unwrap_or_default()), "{shown}");
     }
 }

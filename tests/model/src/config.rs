@@ -1,5 +1,4 @@
-//! The settings of a search: the size of the modelled system (the *world*), the faults that may happen, and the rules that are broken on
-//! purpose.
+//! Defines a search's settings: the size of the modelled system (the *world*), its faults, and the rules that are broken on purpose.
 
 /// Defines an enum whose variants have names on the command line. Their doc comments are the help text.
 macro_rules! named {

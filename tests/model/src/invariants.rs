@@ -2,7 +2,7 @@
 //! before a client could notice.
 
 use crate::config::Config;
-use crate::state::{Phase, Progress, World};
+use crate::state::{Phase, Progress, Server, World};
 
 /// Describes the invariant that the step from `before` to `after` breaks, if any.
 pub(crate) fn find_step_violation(before: &World, after: &World) -> Option<String> {
@@ -13,22 +13,17 @@ pub(crate) fn find_step_violation(before: &World, after: &World) -> Option<Strin
 /// Describes the invariant that `state` breaks, if any.
 pub(crate) fn find_violation(state: &World, config: &Config) -> Option<String> {
     let violation = check_guarantees(state, config);
-    violation.or_else(|| {
-        if config.clients_only {
-            None
-        } else {
-            check_internal_invariants(state, config)
-        }
-    })
+    if violation.is_some() || config.clients_only {
+        return violation;
+    }
+    check_internal_invariants(state, config)
 }
 
 fn check_guarantees(state: &World, config: &Config) -> Option<String> {
     let journal = state.journal.stream;
     if let Some(write) = (1..=config.writes).find(|write| journal.count(*write) > 1) {
-        return Some(format!(
-            "write {} is in the journal twice: {journal:?}",
-            write - 1
-        ));
+        let write = write - 1;
+        return Some(format!("write {write} is in the journal twice: {journal:?}"));
     }
     for (at, request) in state.requests.iter().enumerate() {
         if request.progress == Progress::Forwarded && request.forwarded_by >> request.proxy & 1 == 1 {
@@ -84,11 +79,8 @@ fn format_writes(effects: u8) -> String {
 
 fn check_internal_invariants(state: &World, config: &Config) -> Option<String> {
     let journal = &state.journal;
-    if let Some(at) = state
-        .servers
-        .iter()
-        .position(|server| config.is_calm && server.is_loading)
-    {
+    let needs_full_sync = |server: &Server| config.is_calm && server.is_loading;
+    if let Some(at) = state.servers.iter().position(needs_full_sync) {
         return Some(format!("server {at} needs a full sync, although nothing failed"));
     }
     if journal.is_mixed {
@@ -114,16 +106,11 @@ fn check_internal_invariants(state: &World, config: &Config) -> Option<String> {
             return Some(format!("cell {at} believes that more is committed than is"));
         }
     }
-    if state
-        .proxies
-        .iter()
-        .filter(|proxy| proxy.epoch > 0 && proxy.lease > 0)
-        .count()
-        > 1
-    {
+    let holders = state.proxies.iter().filter(|p| p.epoch > 0 && p.lease > 0);
+    if holders.count() > 1 {
         return Some("two cells hold a valid lease at once".to_owned());
     }
-    let differs = |server: &&crate::state::Server| {
+    let differs = |server: &&Server| {
         !server.is_master && server.link != 0 && server.data != journal.stream.prefix(server.offset)
     };
     let differing = state.servers.iter().find(differs)?;

@@ -46,11 +46,8 @@ impl Journal {
     /// Returns where the bytes of `replid` end: at the start of the next replid, or at the tail.
     pub(crate) fn end_of(&self, replid: u8) -> Option<u8> {
         let at = self.lineage.iter().position(|step| step.replid == replid)?;
-        Some(
-            self.lineage
-                .get(at + 1)
-                .map_or(self.stream.len(), |next| next.start),
-        )
+        let next = self.lineage.get(at + 1);
+        Some(next.map_or(self.stream.len(), |next| next.start))
     }
 
     /// Whether the leader may propose a claim of the proxy `claimant`.
@@ -93,13 +90,10 @@ impl Journal {
             Body::Granted { .. } | Body::Renewed => true,
             _ => false,
         };
+        let is_grant = matches!(body, Body::Granted { .. });
         let response = Message {
             proxy: entry.proxy,
-            epoch: if matches!(body, Body::Granted { .. }) {
-                self.epoch
-            } else {
-                entry.epoch
-            },
+            epoch: if is_grant { self.epoch } else { entry.epoch },
             lease: if counts { entry.lease } else { 0 },
             covers: if counts { entry.covers } else { 0 },
             body,
@@ -168,10 +162,8 @@ impl Journal {
             return Body::Refused;
         }
         let epoch = self.epoch;
-        self.is_mixed |= self
-            .lineage
-            .iter()
-            .any(|step| step.epoch == epoch || step.replid == replid);
+        let conflicts = |step: &LineageStep| step.epoch == epoch || step.replid == replid;
+        self.is_mixed |= self.lineage.iter().any(conflicts);
         self.lineage.push(LineageStep { replid, start, epoch });
         Body::Recorded
     }

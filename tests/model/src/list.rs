@@ -1,4 +1,4 @@
-//! A short list that does not allocate, because a search copies millions of states.
+//! Provides a short list that does not allocate, because a search copies millions of states.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -32,9 +32,9 @@ impl<T: Copy + Default, const MAX: usize> List<T, MAX> {
     pub(crate) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
         let old = *self;
         self.len = 0;
-        old.iter()
-            .filter(|item| keep(item))
-            .for_each(|item| self.push(*item));
+        for item in old.iter().filter(|item| keep(item)) {
+            self.push(*item);
+        }
     }
 }
 

@@ -12,13 +12,13 @@ fn usage() {
         "settings: writes reads epochs proxies messages lease idle data forwards caches calm pauses recovers clients_only; states (how many at most)"
     );
     println!("\nfaults:");
-    Fault::ALL
-        .iter()
-        .for_each(|(_, name, description)| println!("  {name:28}{description}"));
+    for (_, name, description) in Fault::ALL {
+        println!("  {name:28}{description}");
+    }
     println!("\nbugs:");
-    Bug::ALL
-        .iter()
-        .for_each(|(_, name, description)| println!("  {name:28}{description}"));
+    for (_, name, description) in Bug::ALL {
+        println!("  {name:28}{description}");
+    }
 }
 
 fn main() -> ExitCode {

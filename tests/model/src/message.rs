@@ -1,4 +1,4 @@
-//! The messages between cells and the journal. A request also serves as its own log entry.
+//! Defines the messages between cells and the journal. A request also serves as its own log entry.
 
 use crate::stream::Stream;
 

@@ -29,8 +29,9 @@ impl Recovery {
 
     /// Returns a description if the cell can never serve again, or if the search reaches its limit.
     pub(crate) fn is_stuck(&mut self, from: &World, config: &Config) -> Option<String> {
+        let cell = self.cell;
         // A cell whose replay hangs is not required to serve. The other cell is.
-        if from.servers[self.cell].is_unfed {
+        if from.servers[cell].is_unfed {
             return None;
         }
         let mut config = config.clone();
@@ -49,10 +50,7 @@ impl Recovery {
                 return None;
             }
             if tried.len() > TRIED_MAX {
-                return Some(format!(
-                    "cell {} is far from serving again: no way was found",
-                    self.cell
-                ));
+                return Some(format!("cell {cell} is far from serving again: no way was found"));
             }
             steps(&state, &config, &mut next);
             for step in next.drain(..) {
@@ -63,8 +61,7 @@ impl Recovery {
             }
         }
         Some(format!(
-            "cell {} can never serve again, even if nothing fails any more",
-            self.cell
+            "cell {cell} can never serve again, even if nothing fails any more"
         ))
     }
 
@@ -88,11 +85,8 @@ impl Recovery {
         let proxies = state.proxies.iter().skip(self.cell).step_by(2);
         let steps = proxies.map(|proxy| {
             let is_current = proxy.epoch == state.journal.epoch;
-            let phase = if proxy.phase <= Phase::Serving {
-                proxy.phase as i32
-            } else {
-                0
-            };
+            let is_on_its_way = proxy.phase <= Phase::Serving;
+            let phase = if is_on_its_way { proxy.phase as i32 } else { 0 };
             phase + if is_current { 10 } else { 0 }
         });
         steps.max().unwrap_or(0) - state.network.len() as i32

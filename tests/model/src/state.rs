@@ -1,4 +1,4 @@
-//! One state of the whole modelled system: servers, proxies, journal, clients, and the messages in flight.
+//! Defines one state of the whole modelled system: servers, proxies, journal, clients, and the messages in flight.
 
 use crate::config::{Bug, Config, FAULTS};
 use crate::journal::{Journal, LineageStep};
@@ -253,11 +253,8 @@ impl World {
         if self.journal.holder as usize == proxy {
             self.journal.holder = NO_PROXY;
         }
-        for request in self
-            .requests
-            .iter_mut()
-            .filter(|r| r.standby as usize == proxy + 1)
-        {
+        let is_at_proxy = |r: &&mut Request| r.standby as usize == proxy + 1;
+        for request in self.requests.iter_mut().filter(is_at_proxy) {
             if matches!(request.progress, Progress::AtStandby | Progress::Forwarded) {
                 request.progress = Progress::Lost;
             }

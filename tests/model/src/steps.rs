@@ -103,16 +103,15 @@ impl Steps<'_> {
         if requests >= self.config.messages as usize {
             return;
         }
-        let renews = body.renews();
+        let (lease, covers) = match body.renews() {
+            true => (self.config.lease, next.covered(proxy, self.config)),
+            false => (0, 0),
+        };
         next.network.push(Message {
             proxy: proxy as u8,
             epoch: next.proxies[proxy].epoch,
-            lease: if renews { self.config.lease } else { 0 },
-            covers: if renews {
-                next.covered(proxy, self.config)
-            } else {
-                0
-            },
+            lease,
+            covers,
             body,
         });
         self.add(Actor::Cell(proxy), description, next);
@@ -131,11 +130,8 @@ impl Steps<'_> {
         }
         let mut next = *self.state;
         let leases = next.proxies.iter_mut().map(|p| &mut p.lease);
-        let sent = next
-            .network
-            .iter_mut()
-            .chain(next.log.iter_mut())
-            .map(|m| &mut m.lease);
+        let messages = next.network.iter_mut().chain(next.log.iter_mut());
+        let sent = messages.map(|m| &mut m.lease);
         let mut passes = false;
         for lease in leases.chain(sent).chain([&mut next.journal.lease]) {
             passes |= *lease > 0;

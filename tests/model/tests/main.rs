@@ -150,6 +150,9 @@ fn a_promoted_server_has_no_client_of_its_own() {
     );
 }
 
+const TWO_LEASES: &str = "two cells hold a valid lease";
+const STUCK: &str = "can never serve again";
+
 /// Worlds with a broken rule, each with words from the expected violation's description. Each expects a violation that clients can see,
 /// unless that would take too long to find.
 const BROKEN_RULES: &[(&str, &str)] = &[
@@ -159,18 +162,12 @@ const BROKEN_RULES: &[(&str, &str)] = &[
     ),
     ("bug=repeated_by_offset writes=2 reads=0 messages=1", "is dirty"),
     ("bug=claim_ignores_renewals clients_only=1 messages=1", "is stale"),
-    (
-        "bug=grant_is_no_renewal idle=1 reads=0",
-        "two cells hold a valid lease",
-    ),
-    (
-        "bug=leader_does_not_wait leader=1",
-        "two cells hold a valid lease",
-    ),
+    ("bug=grant_is_no_renewal idle=1 reads=0", TWO_LEASES),
+    ("bug=leader_does_not_wait leader=1", TWO_LEASES),
     ("bug=releases_without_lease messages=1", "is stale"),
     ("bug=any_round_counts messages=1", "is stale"),
-    ("bug=lease_from_answer", "two cells hold a valid lease"),
-    ("bug=repeated_renews twice=1", "two cells hold a valid lease"),
+    ("bug=lease_from_answer", TWO_LEASES),
+    ("bug=repeated_renews twice=1", TWO_LEASES),
     ("bug=resumes_by_old_record proxy=1", "serves a history"),
     ("bug=serves_before_lineage", "serves a history"),
     (
@@ -183,18 +180,12 @@ const BROKEN_RULES: &[(&str, &str)] = &[
         "is dirty",
     ),
     ("bug=does_not_hold reads=0", "is dirty"),
-    (
-        "bug=known_by_newest_replid recovers=1 promoted=1 reads=0",
-        "can never serve again",
-    ),
+    ("bug=known_by_newest_replid recovers=1 promoted=1 reads=0", STUCK),
     (
         "bug=tries_capture_for_ever recovers=1 proxies=1 proxy=1 backlog=1 reads=0",
-        "can never serve again",
+        STUCK,
     ),
-    (
-        "bug=releases_before_last_reply handover=1",
-        "two cells hold a valid lease",
-    ),
+    ("bug=releases_before_last_reply handover=1", TWO_LEASES),
     (
         "bug=releases_before_last_reply handover=1 calm=1 clients_only=1",
         "is never answered",
@@ -214,7 +205,7 @@ const BROKEN_RULES: &[(&str, &str)] = &[
     ),
     (
         "bug=pins_unconfirmed_cluster other_cluster=1 recovers=1 proxies=1 reads=0 messages=1",
-        "can never serve again",
+        STUCK,
     ),
     (
         "bug=promotion_keeps_clients direct=1 reads=0 messages=1",
@@ -223,7 +214,7 @@ const BROKEN_RULES: &[(&str, &str)] = &[
     ("bug=keeps_caching_clients caches=1 messages=1", "is stale"),
     (
         "bug=keeps_lease_without_progress hang=1 recovers=1 reads=0 messages=1",
-        "can never serve again",
+        STUCK,
     ),
 ];
 
@@ -254,11 +245,8 @@ fn the_guarantees_hold_when_a_redundant_rule_is_broken() {
 fn each_bug_has_its_world() {
     for (_, name, _) in Bug::ALL {
         let planted = format!("bug={name}");
-        let worlds = BROKEN_RULES.iter().map(|(world, _)| world).chain(REDUNDANT_RULES);
-        let is_planted = |world: &&str| world.split(' ').any(|word| word == planted);
-        assert!(
-            worlds.copied().any(|world| is_planted(&world)),
-            "{name} is planted nowhere"
-        );
+        let mut worlds = BROKEN_RULES.iter().map(|(world, _)| world).chain(REDUNDANT_RULES);
+        let is_planted = worlds.any(|world| world.split(' ').any(|word| word == planted));
+        assert!(is_planted, "{name} is planted nowhere");
     }
 }

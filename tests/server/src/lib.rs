@@ -62,10 +62,8 @@ impl ServerProcess {
                 std::thread::sleep(POLL_INTERVAL);
             }
             let (name, log) = (server.program.display(), server.log());
-            assert!(
-                log.contains("ddress already in use"),
-                "{name} did not come up:\n{log}"
-            );
+            let is_port_taken = log.contains("ddress already in use");
+            assert!(is_port_taken, "{name} did not come up:\n{log}");
         }
         panic!("no port for {}", program.as_ref().display());
     }
@@ -74,14 +72,8 @@ impl ServerProcess {
     pub fn respawn(&mut self, args: &[impl AsRef<OsStr>]) {
         self.kill();
         let child = Command::new(&self.program)
-            .args([
-                "--port",
-                &self.port.to_string(),
-                "--bind",
-                "127.0.0.1",
-                "--save",
-                "",
-            ])
+            .args(["--port", &self.port.to_string()])
+            .args(["--bind", "127.0.0.1", "--save", ""])
             .arg("--dir")
             .arg(self.dir.path())
             .args(args)

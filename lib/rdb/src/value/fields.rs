@@ -48,7 +48,8 @@ fn read_with_trailing_expiry(bytes: &[u8], each: FieldCallback<'_>) -> Result<()
     Ok(())
 }
 
-/// Reads fields that begin with their expiry. Without `earliest_ms`, the times are absolute. With it, a stored n means `earliest_ms` + n - 1.
+/// Reads fields that begin with their expiry. The times are absolute, unless `earliest_ms` is given.
+/// Then a stored n means `earliest_ms` + n - 1.
 fn read_with_leading_expiry(
     lexer: &mut Lexer,
     input: &mut Input<'_>,

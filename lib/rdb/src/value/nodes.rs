@@ -23,19 +23,28 @@ pub(crate) struct Quicklist {
     left: u64,
     hasher: FieldHasher,
     count: u64,
+    /// Whether a node is inconsistent.
     is_inconsistent: bool,
 }
 
 impl Quicklist {
-    /// Starts a list. Its nodes are ziplists before Redis 7.0, and listpacks since then.
-    pub(super) fn new(ziplists: bool) -> Quicklist {
+    /// Starts a list in the format before Redis 7.0.
+    pub(super) fn ziplists() -> Quicklist {
         Quicklist {
-            ziplists,
+            ziplists: true,
             stage: Stage::Count,
             left: 0,
             hasher: FieldHasher::new(tag::LIST),
             count: 0,
             is_inconsistent: false,
+        }
+    }
+
+    /// Starts a list in the format of Redis 7.0 and later.
+    pub(super) fn listpacks() -> Quicklist {
+        Quicklist {
+            ziplists: false,
+            ..Self::ziplists()
         }
     }
 

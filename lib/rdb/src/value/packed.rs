@@ -20,8 +20,8 @@ pub(super) enum PackedEncoding {
     HashZipmap,
     HashZiplist,
     HashListpack,
-    /// Field, value and expiry (0: none) of each element. With `has_earliest`, the earliest expiry precedes the string. The reader skips that
-    /// time, because the elements repeat it.
+    /// Field, value and expiry (0: none) of each element. With `has_earliest`, the earliest expiry precedes the string. The reader skips
+    /// that time, because the elements repeat it.
     HashListpackTimes {
         has_earliest: bool,
     },

@@ -1,10 +1,10 @@
 //! Fuzzes both sides of the replication handshake, and the INFO parser.
 
-use super::SplitInput;
-use crate::info::{classify_barrier_reply, parse_info, parse_replication, parse_server};
+use super::{SplitInput, parse_both_ways};
+use crate::info::{BarrierReply, classify_barrier_reply, parse_info, parse_replication, parse_server};
 use crate::psync::{
-    Ack, Auth, HandshakeError, HandshakeOutcome, MasterHandshake, PsyncRequest, ReplicaAcks,
-    ReplicaHandshake, ReplicaIdentity,
+    Ack, Auth, HandshakeOutcome, MasterHandshake, PsyncRequest, ReplicaAcks, ReplicaHandshake,
+    ReplicaIdentity,
 };
 use crate::reply::Value;
 use bytes::BytesMut;
@@ -19,7 +19,6 @@ pub(super) fn run(input: &[u8]) {
     let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    let whole = [split.bytes.as_slice()];
     // An oversized line of spaces is refused only while it is incomplete. Only in that case does the split affect the result.
     let is_small = split.bytes.len() <= HANDSHAKE_REQUEST_BYTES_MAX;
     match parser_choice % 4 {
@@ -27,17 +26,9 @@ pub(super) fn run(input: &[u8]) {
             run_master_side(split.pieces());
             acks(split.pieces());
         }
-        0 => assert_eq!(
-            run_master_side(split.pieces()),
-            run_master_side(whole),
-            "the cutting is seen"
-        ),
-        1 => assert_eq!(
-            run_replica_side(split.pieces()),
-            run_replica_side(whole),
-            "the cutting is seen"
-        ),
-        2 => assert_eq!(acks(split.pieces()), acks(whole), "the cutting is seen"),
+        0 => drop(parse_both_ways(&split, run_master_side)),
+        1 => drop(parse_both_ways(&split, run_replica_side)),
+        2 => drop(parse_both_ways(&split, acks)),
         _ => check_info(&split.bytes),
     }
 }
@@ -97,8 +88,7 @@ fn acks<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Ack>, bool) {
     let (mut acks, mut input, mut received) = (ReplicaAcks::new(), BytesMut::new(), Vec::new());
     for piece in pieces {
         input.extend_from_slice(piece);
-        let fed: Result<(), HandshakeError> = acks.feed(&mut input, |ack| received.push(ack));
-        if fed.is_err() {
+        if acks.feed(&mut input, |ack| received.push(ack)).is_err() {
             return (received, true);
         }
     }
@@ -119,7 +109,7 @@ fn check_info(bytes: &[u8]) {
     // A reply is a valid reply to a barrier if and only if it names role, replid and offset.
     let is_barrier_reply = matches!(
         classify_barrier_reply(&Value::Bulk(bytes.to_vec().into())),
-        crate::info::BarrierReply::Master { .. } | crate::info::BarrierReply::NotMaster
+        BarrierReply::Master { .. } | BarrierReply::NotMaster
     );
     assert_eq!(is_barrier_reply, parsed.is_ok());
 }

@@ -1,6 +1,6 @@
 //! Fuzzes the parsers of server replies.
 
-use super::{SplitInput, plain_number, seed};
+use super::{SplitInput, parse_both_ways, plain_number, seed};
 use crate::reply::{FrameEnd, ReplyError, ReplyRewriter, ReplyScanner, parse_frame};
 use bytes::{Bytes, BytesMut};
 use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_ELEMENTS_MAX};
@@ -15,9 +15,7 @@ pub(super) fn run(input: &[u8]) {
     let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    let whole = scan([split.bytes.as_slice()]);
-    assert_eq!(scan(split.pieces()), whole, "the cutting is seen");
-    let (ends, error) = whole;
+    let (ends, error) = parse_both_ways(&split, scan);
     // The reference parser has no depth limit.
     if error != Some(ReplyError::TooDeep) {
         let (expected, fails) = reference_parse(&split.bytes);
@@ -40,11 +38,7 @@ pub(super) fn run(input: &[u8]) {
     assert_eq!((&copied_ends, failed), (&ends, error.is_some()));
     assert!(split.bytes.starts_with(&copy) && copy.len() >= start);
     let replacement = |code: &[u8]| Some(Bytes::from([b"-ERR ", code].concat()));
-    let once = rewrite([split.bytes.as_slice()], replacement);
-    assert!(
-        rewrite(split.pieces(), replacement) == once,
-        "the cutting is seen"
-    );
+    let once = parse_both_ways(&split, |pieces| rewrite(pieces, replacement));
     assert_eq!(once.1.len(), ends.len());
 }
 
@@ -53,11 +47,9 @@ type Ends = Vec<FrameEnd>;
 fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Ends, Option<ReplyError>) {
     let (mut scanner, mut ends, mut base) = (ReplyScanner::new(), Vec::new(), 0);
     for piece in pieces {
-        let on_frame = |f: FrameEnd| {
-            ends.push(FrameEnd {
-                end: base + f.end,
-                kind: f.kind,
-            });
+        let on_frame = |mut frame: FrameEnd| {
+            frame.end += base;
+            ends.push(frame);
         };
         if let Err(e) = scanner.scan(piece, on_frame) {
             assert_eq!(scanner.scan(b"+", |_| {}), Err(ReplyError::Poisoned));
@@ -148,21 +140,16 @@ struct Header {
 fn header(bytes: &[u8]) -> Result<Option<Header>, ()> {
     let kind = bytes[0];
     let cr = bytes.iter().position(|b| *b == b'\r');
-    let line_is_whole = |cr: usize| match bytes.get(cr + 1) {
-        None => Ok(false),
-        Some(b'\n') => Ok(true),
+    // Returns the first line's length once it is complete.
+    let line_end = || match cr.map(|cr| (cr, bytes.get(cr + 1))) {
+        None | Some((_, None)) => Ok(None),
+        Some((cr, Some(b'\n'))) => Ok(Some(cr + 2)),
         Some(_) => Err(()),
     };
     let is_string = matches!(kind, b'$' | b'!' | b'=');
     match kind {
         b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => {
-            let Some(cr) = cr else {
-                return Ok(None);
-            };
-            return Ok(line_is_whole(cr)?.then_some(Header {
-                len: cr + 2,
-                values: None,
-            }));
+            return Ok(line_end()?.map(|len| Header { len, values: None }));
         }
         b'*' | b'~' | b'%' | b'>' | b'|' => {}
         _ if is_string => {}
@@ -177,13 +164,9 @@ fn header(bytes: &[u8]) -> Result<Option<Header>, ()> {
         None if (nullable && text == b"-" || text.is_empty()) && cr.is_none() => return Ok(None),
         None => return Err(()),
     };
-    let Some(cr) = cr else {
+    let Some(mut len) = line_end()? else {
         return Ok(None);
     };
-    if !line_is_whole(cr)? {
-        return Ok(None);
-    }
-    let mut len = cr + 2;
     let Some(n) = n else {
         return Ok(Some(Header { len, values: None }));
     };
@@ -202,10 +185,8 @@ fn header(bytes: &[u8]) -> Result<Option<Header>, ()> {
         return Err(());
     }
     let values = if matches!(kind, b'%' | b'|') { n * 2 } else { n };
-    Ok(Some(Header {
-        len,
-        values: Some((values, kind == b'|')),
-    }))
+    let values = Some((values, kind == b'|'));
+    Ok(Some(Header { len, values }))
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {

@@ -1,6 +1,6 @@
 //! Fuzzes the scanner of client requests.
 
-use super::{SplitInput, seed};
+use super::{SplitInput, parse_both_ways, seed};
 use crate::request::{RequestError, RequestEvent, RequestScanner, split_line};
 use crate::stream::{commands, encode_command};
 use bytes::BytesMut;
@@ -10,22 +10,23 @@ use redoubt_types::limits::{
 };
 
 /// A command as the scanner reports it.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct ScannedCommand {
-    args: Vec<Vec<u8>>,
-    arg_count: usize,
-    body: Vec<u8>,
-    ended: bool,
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ScannedCommand {
+    pub(crate) args: Vec<Vec<u8>>,
+    pub(crate) arg_count: usize,
+    pub(crate) body: Vec<u8>,
+    pub(crate) ended: bool,
 }
+
+/// The commands of an input, and the error that follows them.
+pub(crate) type Outcome = (Vec<ScannedCommand>, Option<RequestError>);
 
 /// Runs one input as the bytes from a client.
 pub(super) fn run(input: &[u8]) {
     let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    let whole = scan([split.bytes.as_slice()]);
-    assert!(scan(split.pieces()) == whole, "the cutting is seen");
-    let (scanned, error) = whole;
+    let (scanned, error) = parse_both_ways(&split, scan);
     let (ended, open): (Vec<&ScannedCommand>, Vec<&ScannedCommand>) = scanned.iter().partition(|s| s.ended);
     assert!(open.len() <= 1);
     for command in &ended {
@@ -63,7 +64,8 @@ fn check_round_trip(command: &ScannedCommand) {
     }
 }
 
-fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<ScannedCommand>, Option<RequestError>) {
+/// Scans the pieces, and checks the order of the events and the buffer limit.
+pub(crate) fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
     let mut scanner = RequestScanner::new();
     let (mut input, mut scanned) = (BytesMut::new(), Vec::<ScannedCommand>::new());
     for piece in pieces {

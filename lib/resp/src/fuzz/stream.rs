@@ -1,6 +1,6 @@
 //! Fuzzes the scanner of the replication stream.
 
-use super::{SplitInput, seed};
+use super::{SplitInput, parse_both_ways, seed};
 use crate::stream::{StreamError, StreamScanner, commands, encode_command};
 use bytes::BytesMut;
 use redoubt_types::Db;
@@ -10,9 +10,7 @@ pub(super) fn run(input: &[u8]) {
     let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    let whole = scan([split.bytes.as_slice()]);
-    assert_eq!(scan(split.pieces()), whole, "the cutting is seen");
-    let (ends, error) = whole;
+    let (ends, error) = parse_both_ways(&split, scan);
     let (expected, fails) = reference_parse(&split.bytes);
     assert_eq!((&ends, error.is_some()), (&expected, fails), "{error:?}");
     let (mut start, mut db) = (0, Db::default());
@@ -21,7 +19,7 @@ pub(super) fn run(input: &[u8]) {
         let transaction = &split.bytes[start..end];
         let mut scanner = StreamScanner::with_db(db);
         let mut found = Vec::new();
-        let again = scanner.scan(transaction, |g| found.push((g.end, g.db)));
+        let again = scanner.scan(transaction, |t| found.push((t.end, t.db)));
         assert_eq!((again, found), (Ok(()), vec![(transaction.len(), db_after)]));
         assert!(scanner.at_boundary());
         let mut encoded = BytesMut::new();
@@ -41,7 +39,7 @@ type Ends = Vec<(usize, Db)>;
 fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Ends, Option<StreamError>) {
     let (mut scanner, mut ends, mut base) = (StreamScanner::default(), Vec::new(), 0);
     for piece in pieces {
-        if let Err(e) = scanner.scan(piece, |g| ends.push((base + g.end, g.db))) {
+        if let Err(e) = scanner.scan(piece, |t| ends.push((base + t.end, t.db))) {
             assert_eq!(scanner.scan(b"*", |_| {}), Err(StreamError::Poisoned));
             return (ends, Some(e));
         }
@@ -92,14 +90,9 @@ fn reference_parse(bytes: &[u8]) -> (Ends, bool) {
     }
     // Check the available part of an incomplete command.
     let mut scanner = StreamScanner::default();
-    let prefix = if in_multi {
-        &b"*1\r\n$5\r\nMULTI\r\n"[..]
-    } else {
-        b""
-    };
-    let result = scanner
-        .scan(prefix, |_| {})
-        .and_then(|()| scanner.scan(all.rest(), |_| {}));
+    let prefix = if in_multi { "*1\r\n$5\r\nMULTI\r\n" } else { "" };
+    let result = scanner.scan(prefix.as_bytes(), |_| {});
+    let result = result.and_then(|()| scanner.scan(all.rest(), |_| {}));
     (ends, result.is_err())
 }
 

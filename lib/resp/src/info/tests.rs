@@ -1,5 +1,5 @@
 use super::*;
-use bytes::Bytes;
+use crate::testing::bulk;
 use proptest::prelude::*;
 
 const MASTER: &str = "# Replication\r\nrole:master\r\nconnected_slaves:1\r\nslave0:ip=127.0.0.1,port=7,state=online,offset=14,lag=0\r\nmaster_failover_state:no-failover\r\nmaster_replid:15551f073a12af3bb168b4c59565cbf85370be75\r\nmaster_replid2:0000000000000000000000000000000000000000\r\nmaster_repl_offset:134\r\nsecond_repl_offset:-1\r\nrepl_backlog_active:1\r\nrepl_backlog_size:1048576\r\nrepl_backlog_first_byte_offset:1\r\nrepl_backlog_histlen:134\r\n";
@@ -8,10 +8,6 @@ const REPLICA: &str = "# Replication\r\nrole:slave\r\nmaster_host:127.0.0.1\r\nm
 
 const SERVER: &str = "# Server\r\nredis_version:7.0.15\r\nredis_git_sha1:00000000\r\nredis_mode:standalone\r\nprocess_id:11692\r\nrun_id:8728d30caf9162f8fccdeaa07164fb116419a29c\r\ntcp_port:30933\r\n\r\n# Persistence\r\nloading:1\r\n\r\n# Stats\r\nunexpected_error_replies:2\r\n";
 
-fn bulk(text: &str) -> Value {
-    Value::Bulk(Bytes::copy_from_slice(text.as_bytes()))
-}
-
 #[test]
 fn a_master_reports_role_replid_and_offset_at_once() {
     let info = parse_replication(MASTER.as_bytes()).unwrap();
@@ -19,14 +15,8 @@ fn a_master_reports_role_replid_and_offset_at_once() {
     assert_eq!(info.replid.as_str(), "15551f073a12af3bb168b4c59565cbf85370be75");
     assert_eq!((info.replid2, info.second_offset), (None, None));
     assert_eq!(info.offset, Offset::new(134));
-    assert_eq!(
-        (
-            info.backlog_size,
-            info.backlog_histlen,
-            info.backlog_first_byte_offset
-        ),
-        (1_048_576, 134, 1)
-    );
+    assert_eq!((info.backlog_size, info.backlog_histlen), (1_048_576, 134));
+    assert_eq!(info.backlog_first_byte_offset, 1);
     assert_eq!((info.connected_slaves, info.link_up), (1, false));
     assert_eq!(info.slave_repl_offset, None);
 }
@@ -35,10 +25,8 @@ fn a_master_reports_role_replid_and_offset_at_once() {
 fn the_second_replid_ends_one_byte_before_the_printed_offset() {
     // Promoted at 134, the server prints 135 and answers `PSYNC <replid2> 135` with CONTINUE.
     let info = parse_replication(REPLICA.as_bytes()).unwrap();
-    assert_eq!(
-        info.replid2.unwrap().as_str(),
-        "25551f073a12af3bb168b4c59565cbf85370be75"
-    );
+    let replid2 = info.replid2.unwrap();
+    assert_eq!(replid2.as_str(), "25551f073a12af3bb168b4c59565cbf85370be75");
     assert_eq!(info.second_offset, Some(Offset::new(134)));
     assert_eq!(info.second_offset.unwrap().psync(), 135);
 }
@@ -49,10 +37,8 @@ fn a_replica_reports_its_link_state() {
     assert_eq!(info.role, Role::Replica);
     assert!(info.link_up && !info.sync_in_progress);
     assert_eq!(info.slave_repl_offset, Some(Offset::new(303)));
-    assert_eq!(
-        (info.master_host.as_deref(), info.master_port),
-        (Some("127.0.0.1"), Some(7001))
-    );
+    assert_eq!(info.master_host.as_deref(), Some("127.0.0.1"));
+    assert_eq!(info.master_port, Some(7001));
 }
 
 #[test]
@@ -62,29 +48,18 @@ fn h09_a_barrier_reply_needs_role_replid_and_offset() {
         offset: Offset::new(134),
     };
     assert_eq!(classify_barrier_reply(&bulk(MASTER)), want);
-    for removed_line in [
-        "role:master\r\n",
-        "master_replid:15551f073a12af3bb168b4c59565cbf85370be75\r\n",
-        "master_repl_offset:134\r\n",
-    ] {
-        assert!(MASTER.contains(removed_line));
-        assert_eq!(
-            classify_barrier_reply(&bulk(&MASTER.replace(removed_line, ""))),
-            BarrierReply::Malformed,
-            "without {removed_line:?}"
-        );
-    }
     for (from, to) in [
+        ("role:master\r\n", ""),
+        ("master_replid:15551f073a12af3bb168b4c59565cbf85370be75\r\n", ""),
+        ("master_repl_offset:134\r\n", ""),
         ("offset:134", "offset:-134"),
         ("offset:134", "offset:134x"),
         ("master_replid:1555", "master_replid:155"),
         ("role:master", "role:sentinel"),
     ] {
-        assert_eq!(
-            classify_barrier_reply(&bulk(&MASTER.replace(from, to))),
-            BarrierReply::Malformed,
-            "{to:?}"
-        );
+        assert!(MASTER.contains(from));
+        let reply = classify_barrier_reply(&bulk(&MASTER.replace(from, to)));
+        assert_eq!(reply, BarrierReply::Malformed, "{to:?} for {from:?}");
     }
     // ROLE carries no replid, so it can't serve as a barrier.
     let role = Value::Array(vec![bulk("master"), Value::Int(303), Value::Array(Vec::new())]);
@@ -94,24 +69,14 @@ fn h09_a_barrier_reply_needs_role_replid_and_offset() {
 
 #[test]
 fn h25_a_busy_server_gives_no_barrier_offset_yet() {
-    let error =
-        |text: &'static str| classify_barrier_reply(&Value::Error(Bytes::from_static(text.as_bytes())));
-    assert_eq!(
-        error("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."),
-        BarrierReply::Busy
-    );
-    assert_eq!(
-        error("LOADING Redis is loading the dataset in memory"),
-        BarrierReply::Busy
-    );
+    let error = |text: &'static str| classify_barrier_reply(&Value::Error(text.into()));
+    let script = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+    for text in [script, "LOADING Redis is loading the dataset in memory"] {
+        assert_eq!(error(text), BarrierReply::Busy);
+    }
     assert_eq!(error("NOAUTH Authentication required."), BarrierReply::Malformed);
     assert_eq!(error("BUSYGROUP x"), BarrierReply::Malformed);
-    for other in [
-        Value::Null,
-        Value::Int(1),
-        Value::Simple(Bytes::from_static(b"OK")),
-        bulk(""),
-    ] {
+    for other in [Value::Null, Value::Int(1), Value::Simple("OK".into()), bulk("")] {
         assert_eq!(classify_barrier_reply(&other), BarrierReply::Malformed);
     }
 }
@@ -132,12 +97,7 @@ fn a_server_reports_its_identity_version_and_flavor() {
     assert_eq!((info.version, info.flavor), ((9, 1, 2), Flavor::Valkey));
     let other = SERVER.replace("redis_mode", "redict_version:7.3.6\r\nredis_mode");
     assert_eq!(parse_server(other.as_bytes()).unwrap().flavor, Flavor::Other);
-    assert_eq!(
-        parse_server(b"# Server\r\n"),
-        Err(InfoError {
-            field: "redis_version"
-        })
-    );
+    assert_eq!(parse_server(b"# Server\r\n"), Err(bad_field("redis_version")));
     assert_eq!(parse_version("8.0.0-rc1"), Some((8, 0, 0)));
     assert_eq!(parse_version("8.0"), None);
 }

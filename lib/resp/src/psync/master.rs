@@ -1,7 +1,7 @@
-//! The master's side of PSYNC. It answers a stock replica's handshake, and parses its acknowledgements.
+//! Implements the master's side of PSYNC. It answers a stock replica's handshake, and parses its acknowledgements.
 
 use super::PsyncAsk;
-use crate::number::parse_signed;
+use crate::number::{parse_signed, parse_unsigned};
 use crate::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use crate::stream;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -107,10 +107,8 @@ impl MasterHandshake {
     /// Whether the replica's last AUTH had this password, for any user. The time taken does not depend on how many bytes match.
     pub fn has_shown(&self, password: &str) -> bool {
         self.password.0.as_ref().is_some_and(|received| {
-            let difference = received
-                .iter()
-                .zip(password.bytes())
-                .fold(0, |all, (a, b)| all | (a ^ b));
+            let pairs = received.iter().zip(password.bytes());
+            let difference = pairs.fold(0, |all, (a, b)| all | (a ^ b));
             received.len() == password.len() && difference == 0
         })
     }
@@ -240,25 +238,19 @@ impl ReplicaAcks {
     /// When the replica sends anything other than REPLCONF.
     pub fn feed(&mut self, input: &mut BytesMut, mut on_ack: impl FnMut(Ack)) -> Result<(), HandshakeError> {
         while let Some(args) = next_request(&mut self.requests, &mut self.head, input)? {
-            if !args
-                .first()
-                .is_some_and(|name| name.eq_ignore_ascii_case(b"replconf"))
-            {
+            let name = args.first();
+            if !name.is_some_and(|name| name.eq_ignore_ascii_case(b"replconf")) {
                 return Err(HandshakeError::Unexpected);
             }
             let option = |want: &str| {
                 let mut pairs = args[1..].chunks_exact(2);
                 let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(want.as_bytes()))?;
                 // A replica that never had a master counts from -1.
-                parse_signed(&pair[1])
-                    .and_then(|n| u64::try_from(n).ok())
-                    .map(Offset::new)
+                parse_unsigned(&pair[1]).map(Offset::new)
             };
             if let Some(offset) = option("ack") {
-                on_ack(Ack {
-                    offset,
-                    durable: option("fack"),
-                });
+                let durable = option("fack");
+                on_ack(Ack { offset, durable });
             }
         }
         Ok(())

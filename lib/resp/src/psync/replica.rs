@@ -1,5 +1,4 @@
-//! The replica's side of PSYNC. The proxy's capture, which reads a stock master's stream as a replica would, uses it to request that
-//! stream.
+//! Implements the replica's side of PSYNC. The proxy's capture uses it to request a stock master's stream, as a replica would.
 
 use crate::number::parse_unsigned;
 use crate::stream::encode_command;
@@ -236,11 +235,9 @@ impl ReplicaHandshake {
             }
             (Step::Psync, [b"+FULLRESYNC", replid, offset]) => {
                 let replid = ReplId::parse(replid).map_err(|_| self.unexpected_reply_error(line))?;
-                let offset = parse_unsigned(offset).ok_or_else(|| self.unexpected_reply_error(line))?;
-                Ok(Some(HandshakeOutcome::FullResync {
-                    replid,
-                    offset: Offset::new(offset),
-                }))
+                let offset = parse_unsigned(offset).map(Offset::new);
+                let offset = offset.ok_or_else(|| self.unexpected_reply_error(line))?;
+                Ok(Some(HandshakeOutcome::FullResync { replid, offset }))
             }
             _ => Err(self.unexpected_reply_error(line)),
         }

@@ -1,4 +1,6 @@
 use super::*;
+use crate::testing::encode;
+use HandshakeOutcome::{Continue, FullResync, Refused, Retry};
 use proptest::prelude::*;
 use redoubt_types::LineageStep;
 
@@ -8,16 +10,12 @@ fn id(n: u8) -> ReplId {
 
 /// A lineage whose replid `i` (counted from 0) begins at the `i`-th of `begins`.
 fn lineage(begins: &[u64]) -> Lineage {
-    let steps: Vec<LineageStep> = begins
-        .iter()
-        .enumerate()
-        .map(|(i, from)| LineageStep {
-            replid: id(i as u8),
-            from: Offset::new(*from),
-            epoch: None,
-        })
-        .collect();
-    Lineage::from_steps(&steps).unwrap()
+    let step = |(from, i): (&u64, u8)| LineageStep {
+        replid: id(i),
+        from: Offset::new(*from),
+        epoch: None,
+    };
+    Lineage::from_steps(&Vec::from_iter(begins.iter().zip(0..).map(step))).unwrap()
 }
 
 fn partial(n: u8, held: u64) -> PsyncAsk {
@@ -110,20 +108,12 @@ fn replies_and_acknowledgements_have_the_stock_encoding() {
         answer.encode(psync2, &mut out);
         String::from_utf8(out.to_vec()).unwrap()
     };
-    let continue_reply = PsyncAnswer::Continue {
-        replid: id(0xab),
-        from: Offset::new(7),
-    };
-    assert_eq!(
-        line(continue_reply, true),
-        format!("+CONTINUE {}\r\n", "ab".repeat(20))
-    );
-    assert_eq!(line(continue_reply, false), "+CONTINUE\r\n");
-    let full = PsyncAnswer::FullResync {
-        replid: id(0xab),
-        at: Offset::new(7),
-    };
-    assert_eq!(line(full, true), format!("+FULLRESYNC {} 7\r\n", "ab".repeat(20)));
+    let (replid, at, hex) = (id(0xab), Offset::new(7), "ab".repeat(20));
+    let partial = PsyncAnswer::Continue { replid, from: at };
+    assert_eq!(line(partial, true), format!("+CONTINUE {hex}\r\n"));
+    assert_eq!(line(partial, false), "+CONTINUE\r\n");
+    let full = PsyncAnswer::FullResync { replid, at };
+    assert_eq!(line(full, true), format!("+FULLRESYNC {hex} 7\r\n"));
     let mut out = BytesMut::new();
     ack_command(Offset::new(134), &mut out);
     getack(&mut out);
@@ -133,61 +123,46 @@ fn replies_and_acknowledgements_have_the_stock_encoding() {
     );
 }
 
-fn requests(commands: &[&[&str]]) -> Vec<u8> {
-    let mut out = BytesMut::new();
-    for command in commands {
-        let args: Vec<&[u8]> = command.iter().map(|a| a.as_bytes()).collect();
-        encode_command(&args, &mut out);
+/// Returns the identity of a replica that announces only its port.
+fn identity(listening_port: u16) -> ReplicaIdentity {
+    ReplicaIdentity {
+        auth: None,
+        listening_port,
+        version: None,
+        rdb_only: false,
     }
-    out.to_vec()
 }
 
 /// Feeds a master's handshake in pieces of `piece` bytes.
 fn feed_master(bytes: &[u8], piece: usize) -> (Option<PsyncRequest>, String, Vec<u8>) {
     let mut handshake = MasterHandshake::new();
     let (mut input, mut out) = (BytesMut::new(), BytesMut::new());
-    let mut parts = bytes.chunks(piece);
-    while let Some(part) = parts.next() {
+    let mut request = None;
+    for part in bytes.chunks(piece) {
         input.extend_from_slice(part);
-        if let Some(request) = handshake.feed(&mut input, &mut out).unwrap() {
-            parts.for_each(|part| input.extend_from_slice(part));
-            return (
-                Some(request),
-                String::from_utf8(out.to_vec()).unwrap(),
-                input.to_vec(),
-            );
-        }
+        request = request.or_else(|| handshake.feed(&mut input, &mut out).unwrap());
     }
-    (None, String::from_utf8(out.to_vec()).unwrap(), input.to_vec())
+    (request, String::from_utf8(out.to_vec()).unwrap(), input.to_vec())
 }
 
 #[test]
 fn a_stock_replicas_whole_handshake_is_answered() {
     let replid = "ab".repeat(20);
+    let capabilities = "REPLCONF capa eof capa psync2 capa dual-channel capa skip-rdb-checksum";
     let asked = [
-        requests(&[
+        encode(&[
             &["PING"],
             &["AUTH", "x"],
             &["REPLCONF", "listening-port", "7001"],
             &["REPLCONF", "ip-address", "10.0.0.1"],
-            &[
-                "REPLCONF",
-                "capa",
-                "eof",
-                "capa",
-                "psync2",
-                "capa",
-                "dual-channel",
-                "capa",
-                "skip-rdb-checksum",
-            ],
+            &Vec::from_iter(capabilities.split(' ')),
             &["REPLCONF", "version", "9.1.2"],
             &["REPLCONF", "rdb-channel", "1"],
             &["REPLCONF", "capa"],
             &["REPLCONF", "listening-port", "70000"],
         ]),
         b"SYNC\r\n\nINFO\r\n".to_vec(),
-        requests(&[
+        encode(&[
             &["psync", &replid, "135", "FAILOVER"],
             &["PSYNC", &replid, "135"],
             &["REPLCONF", "ACK", "134"],
@@ -222,24 +197,19 @@ fn a_stock_replicas_whole_handshake_is_answered() {
             "-ERR PSYNC takes a replication id and an offset here",
         ];
         assert_eq!(replies, want.map(|line| format!("{line}\r\n")).concat());
-        assert_eq!(rest, requests(&[&["REPLCONF", "ACK", "134"]]));
+        assert_eq!(rest, encode(&[&["REPLCONF", "ACK", "134"]]));
     }
 }
 
 #[test]
 fn psync_with_an_invalid_position_asks_for_a_full_sync() {
     let replid = "ab".repeat(20);
-    for ask in [
-        ["?", "-1"],
-        [replid.as_str(), "0"],
-        [replid.as_str(), "-1"],
-        ["abc", "5"],
-        ["?", "5"],
-    ] {
-        let (request, ..) = feed_master(&requests(&[&["PSYNC", ask[0], ask[1]]]), 1000);
+    let known = replid.as_str();
+    for ask in [["?", "-1"], [known, "0"], [known, "-1"], ["abc", "5"], ["?", "5"]] {
+        let (request, ..) = feed_master(&encode(&[&["PSYNC", ask[0], ask[1]]]), 1000);
         assert_eq!(request.map(|r| r.ask), Some(PsyncAsk::Full), "{ask:?}");
     }
-    let (request, ..) = feed_master(&requests(&[&["PSYNC", &replid, "1"]]), 1000);
+    let (request, ..) = feed_master(&encode(&[&["PSYNC", &replid, "1"]]), 1000);
     assert_eq!(request.map(|r| r.ask), Some(partial(0xab, 0)));
 }
 
@@ -251,10 +221,8 @@ fn malformed_or_oversized_requests_are_refused() {
     };
     assert!(matches!(feed(b"*1\r\n+x\r\n"), Err(HandshakeError::Protocol(_))));
     assert_eq!(feed(&vec![b'x'; 20_000]), Err(HandshakeError::TooLarge));
-    assert_eq!(
-        feed(&requests(&[&["PING", &"x".repeat(20_000)]])),
-        Err(HandshakeError::TooLarge)
-    );
+    let long_ping = encode(&[&["PING", &"x".repeat(20_000)]]);
+    assert_eq!(feed(&long_ping), Err(HandshakeError::TooLarge));
     assert_eq!(feed(b"*1\r\n$500000000\r\n"), Err(HandshakeError::TooLarge));
 }
 
@@ -262,7 +230,7 @@ fn malformed_or_oversized_requests_are_refused() {
 fn acknowledgements_are_offsets() {
     let sent = [
         b"\n\n".to_vec(),
-        requests(&[
+        encode(&[
             &["REPLCONF", "ACK", "0"],
             &["replconf", "ack", "134", "FACK", "100"],
             &["REPLCONF", "ACK", "-1"],
@@ -283,10 +251,8 @@ fn acknowledgements_are_offsets() {
         assert_eq!(seen, [(0, None), (134, Some(100))]);
     }
     let mut input = BytesMut::from(&b"SET a b\r\n"[..]);
-    assert_eq!(
-        ReplicaAcks::new().feed(&mut input, |_| {}),
-        Err(HandshakeError::Unexpected)
-    );
+    let fed = ReplicaAcks::new().feed(&mut input, |_| {});
+    assert_eq!(fed, Err(HandshakeError::Unexpected));
 }
 
 /// Runs the replica's handshake against `replies`, one per request. Feeds them byte by byte, with newlines between them.
@@ -294,29 +260,19 @@ fn run_replica_handshake(
     auth: bool,
     replies: &[&str],
 ) -> (Vec<String>, Result<Option<HandshakeOutcome>, MasterAnswerError>) {
-    let auth = auth.then(|| Auth {
+    let mut identity = identity(7000);
+    identity.auth = auth.then(|| Auth {
         user: Some("u".into()),
         password: "p".into(),
     });
-    let identity = ReplicaIdentity {
-        auth,
-        listening_port: 7000,
-        version: None,
-        rdb_only: false,
-    };
     let (mut out, mut input) = (BytesMut::new(), BytesMut::new());
     let mut handshake = ReplicaHandshake::start(identity, id(0xab), Offset::new(134), &mut out);
     let mut sent = Vec::new();
-    for answer in replies {
+    for reply in replies {
         let request = out.split();
-        let args = crate::stream::commands(&request)
-            .next()
-            .unwrap()
-            .unwrap()
-            .args
-            .join(&b' ');
-        sent.push(String::from_utf8(args).unwrap());
-        for byte in format!("\n\n{answer}\r\n").bytes() {
+        let command = crate::stream::commands(&request).next().unwrap().unwrap();
+        sent.push(String::from_utf8(command.args.join(&b' ')).unwrap());
+        for byte in format!("\n\n{reply}\r\n").bytes() {
             input.extend_from_slice(&[byte]);
             match handshake.feed(&mut input, &mut out) {
                 Ok(None) => {}
@@ -334,10 +290,8 @@ fn run_replica_handshake(
 fn the_handshake_asks_for_the_byte_after_the_held_offset() {
     let replid = "ab".repeat(20);
     let other = "cd".repeat(20);
-    let (sent, outcome) = run_replica_handshake(
-        true,
-        &["-NOAUTH x", "+OK", "+OK", "+OK", &format!("+CONTINUE {other}")],
-    );
+    let replies = ["-NOAUTH x", "+OK", "+OK", "+OK", &format!("+CONTINUE {other}")];
+    let (sent, outcome) = run_replica_handshake(true, &replies);
     assert_eq!(
         sent,
         [
@@ -348,43 +302,31 @@ fn the_handshake_asks_for_the_byte_after_the_held_offset() {
             &format!("PSYNC {replid} 135")
         ]
     );
-    assert_eq!(
-        outcome,
-        Ok(Some(HandshakeOutcome::Continue {
-            replid: Some(id(0xcd))
-        }))
-    );
+    let replid = Some(id(0xcd));
+    assert_eq!(outcome, Ok(Some(Continue { replid })));
 }
 
 #[test]
 fn each_reply_of_a_master_maps_to_its_outcome() {
     let other = "cd".repeat(20);
-    let full = HandshakeOutcome::FullResync {
+    let full = FullResync {
         replid: id(0xcd),
         offset: Offset::new(7),
     };
-    for (answer, want) in [
-        (
-            "+CONTINUE".to_string(),
-            HandshakeOutcome::Continue { replid: None },
-        ),
-        (format!("+FULLRESYNC {other} 7"), full),
-        ("-LOADING x".into(), HandshakeOutcome::Retry("LOADING x".into())),
-        ("-BUSY x".into(), HandshakeOutcome::Retry("BUSY x".into())),
-        (
-            "-NOMASTERLINK x".into(),
-            HandshakeOutcome::Retry("NOMASTERLINK x".into()),
-        ),
-        ("-ERR x".into(), HandshakeOutcome::Refused("ERR x".into())),
-        ("-NOPERM x".into(), HandshakeOutcome::Refused("NOPERM x".into())),
+    let outcome = |replies: &[&str]| run_replica_handshake(false, replies).1;
+    for (reply, want) in [
+        ("+CONTINUE", Continue { replid: None }),
+        (format!("+FULLRESYNC {other} 7").as_str(), full),
+        ("-LOADING x", Retry("LOADING x".into())),
+        ("-BUSY x", Retry("BUSY x".into())),
+        ("-NOMASTERLINK x", Retry("NOMASTERLINK x".into())),
+        ("-ERR x", Refused("ERR x".into())),
+        ("-NOPERM x", Refused("NOPERM x".into())),
     ] {
-        assert_eq!(
-            run_replica_handshake(false, &["+PONG", "+OK", "+OK", &answer]).1,
-            Ok(Some(want)),
-            "{answer}"
-        );
+        let result = outcome(&["+PONG", "+OK", "+OK", reply]);
+        assert_eq!(result, Ok(Some(want)), "{reply}");
     }
-    for answer in [
+    for reply in [
         "+CONTINUE x",
         "+FULLRESYNC x 7",
         "+FULLRESYNC",
@@ -394,28 +336,18 @@ fn each_reply_of_a_master_maps_to_its_outcome() {
         "$5",
     ] {
         // An empty line with CR LF is an error too. Only a bare newline is a keepalive.
-        let result = run_replica_handshake(false, &["+PONG", "+OK", "+OK", answer]).1;
-        assert!(result.is_err(), "{answer:?}: {result:?}");
+        let result = outcome(&["+PONG", "+OK", "+OK", reply]);
+        assert!(result.is_err(), "{reply:?}: {result:?}");
     }
-    assert_eq!(
-        run_replica_handshake(false, &["-LOADING x"]).1,
-        Ok(Some(HandshakeOutcome::Retry("LOADING x".into())))
-    );
-    assert!(matches!(
-        run_replica_handshake(false, &["-NOAUTH x"]).1,
-        Ok(Some(HandshakeOutcome::Refused(_)))
-    ));
+    assert_eq!(outcome(&["-LOADING x"]), Ok(Some(Retry("LOADING x".into()))));
+    assert!(matches!(outcome(&["-NOAUTH x"]), Ok(Some(Refused(_)))));
 }
 
 #[test]
 fn h24_the_handshake_continues_if_the_master_refuses_the_version_option() {
     for version_reply in ["+OK", "-ERR Unrecognized REPLCONF option: version"] {
-        let identity = ReplicaIdentity {
-            auth: None,
-            listening_port: 0,
-            version: Some("9.1.2".to_owned()),
-            rdb_only: false,
-        };
+        let mut identity = identity(0);
+        identity.version = Some("9.1.2".to_owned());
         let mut out = BytesMut::new();
         let mut handshake = ReplicaHandshake::start(identity, id(1), Offset::ZERO, &mut out);
         let replies = format!(
@@ -425,7 +357,7 @@ fn h24_the_handshake_continues_if_the_master_refuses_the_version_option() {
         let mut input = BytesMut::from(replies.as_bytes());
         let outcome = handshake.feed(&mut input, &mut out).unwrap();
         let (replid, offset) = (id(2), Offset::new(9));
-        assert_eq!(outcome, Some(HandshakeOutcome::FullResync { replid, offset }));
+        assert_eq!(outcome, Some(FullResync { replid, offset }));
         let asked = String::from_utf8(out.to_vec()).unwrap();
         let version = "*3\r\n$8\r\nREPLCONF\r\n$7\r\nversion\r\n$5\r\n9.1.2\r\n";
         assert_eq!(asked.matches(version).count(), 1, "{asked}");
@@ -434,17 +366,12 @@ fn h24_the_handshake_continues_if_the_master_refuses_the_version_option() {
 
 #[test]
 fn the_stream_after_the_reply_stays_in_the_input() {
-    let identity = ReplicaIdentity {
-        auth: None,
-        listening_port: 1,
-        version: None,
-        rdb_only: false,
-    };
+    let identity = identity(1);
     let mut out = BytesMut::new();
     let mut handshake = ReplicaHandshake::start(identity, id(1), Offset::ZERO, &mut out);
     let mut input = BytesMut::from(&b"+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n\n*1\r\n$4\r\nPING\r\n"[..]);
     let outcome = handshake.feed(&mut input, &mut out).unwrap();
-    assert_eq!(outcome, Some(HandshakeOutcome::Continue { replid: None }));
+    assert_eq!(outcome, Some(Continue { replid: None }));
     // Every byte after the reply belongs to the stream, so not even a newline is consumed.
     assert_eq!(&input[..], b"\n*1\r\n$4\r\nPING\r\n");
 }
@@ -464,7 +391,7 @@ proptest! {
         let mut out = BytesMut::new();
         let _ = MasterHandshake::new().feed(&mut BytesMut::from(&bytes[..]), &mut out);
         let _ = ReplicaAcks::new().feed(&mut BytesMut::from(&bytes[..]), |_| {});
-        let identity = ReplicaIdentity { auth: None, listening_port: 1, version: None, rdb_only: false };
+        let identity = identity(1);
         let mut handshake = ReplicaHandshake::start(identity, id(1), Offset::ZERO, &mut out);
         let _ = handshake.feed(&mut BytesMut::from(&bytes[..]), &mut out);
     }

@@ -202,10 +202,8 @@ impl ReplyRewriter {
                 if let Some(line) = self.replacement.take() {
                     out.extend_from_slice(&line);
                     out.extend_from_slice(b"\r\n");
-                    on_frame(FrameEnd {
-                        end: out.len(),
-                        kind: b'-',
-                    });
+                    let end = out.len();
+                    on_frame(FrameEnd { end, kind: b'-' });
                 }
                 return Ok(at + 1);
             }

@@ -17,7 +17,7 @@ enum Phase {
     /// Within the length of a string or aggregate of this type.
     Length(u8, Digits),
     /// After the minus sign of such a length.
-    Minus(u8),
+    Minus,
     /// After the `-1` of a null.
     NullCr,
     /// After the CR of a length.
@@ -108,10 +108,8 @@ impl ReplyScanner {
                 Ok((used, value_ended)) => {
                     pos += used;
                     if value_ended && self.end_value() {
-                        return Ok(Some(FrameEnd {
-                            end: pos,
-                            kind: self.kind,
-                        }));
+                        let kind = self.kind;
+                        return Ok(Some(FrameEnd { end: pos, kind }));
                     }
                 }
                 Err(e) => {
@@ -192,11 +190,11 @@ impl ReplyScanner {
                 self.phase = match byte {
                     b'\r' => Phase::LengthLf(kind, digits.value().ok_or(ReplyError::BadLength)?),
                     // Only RESP2's nulls have a negative length.
-                    b'-' if digits == Digits::default() && matches!(kind, b'$' | b'*') => Phase::Minus(kind),
+                    b'-' if digits == Digits::default() && matches!(kind, b'$' | b'*') => Phase::Minus,
                     _ => Phase::Length(kind, digits.push(byte).ok_or(ReplyError::BadLength)?),
                 };
             }
-            Phase::Minus(_) => {
+            Phase::Minus => {
                 expect(b'1', ReplyError::BadLength)?;
                 self.phase = Phase::NullCr;
             }
@@ -252,10 +250,9 @@ impl ReplyScanner {
     }
 
     fn begin_body(&mut self, left: u64) {
-        self.phase = if left == 0 {
-            Phase::BodyCr
-        } else {
-            Phase::Body(left)
+        self.phase = match left {
+            0 => Phase::BodyCr,
+            _ => Phase::Body(left),
         };
     }
 

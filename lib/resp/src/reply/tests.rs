@@ -1,4 +1,5 @@
 use super::*;
+use crate::testing::{any_flip, apply_flip, bulk, pieces};
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use redoubt_types::limits::{REPLY_DEPTH_MAX, RESP_DEPTH_MAX};
@@ -18,23 +19,12 @@ fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> ScanResult {
     (ends, Ok(()), scanner)
 }
 
-fn pieces(bytes: &[u8], cuts: &[usize]) -> Vec<(usize, usize)> {
-    let mut cuts: Vec<usize> = cuts.iter().map(|c| c % (bytes.len() + 1)).collect();
-    cuts.extend([0, bytes.len()]);
-    cuts.sort_unstable();
-    cuts.windows(2).map(|w| (w[0], w[1])).collect()
-}
-
 fn frames(bytes: &[u8]) -> ScanResult {
     let whole = scan_in_pieces(bytes, &[]);
     let each: Vec<usize> = (0..bytes.len()).collect();
     let bytewise = scan_in_pieces(bytes, &each);
-    assert_eq!(
-        (&bytewise.0, &bytewise.1),
-        (&whole.0, &whole.1),
-        "{}",
-        bytes.escape_ascii()
-    );
+    let shown = bytes.escape_ascii();
+    assert_eq!((&bytewise.0, &bytewise.1), (&whole.0, &whole.1), "{shown}");
     whole
 }
 
@@ -72,10 +62,8 @@ fn every_type_of_resp2_and_resp3_is_one_frame() {
 fn attributes_belong_to_the_following_value() {
     let frame = "|1\r\n+ttl\r\n*2\r\n:1\r\n:2\r\n*2\r\n|1\r\n+a\r\n:1\r\n:2\r\n|0\r\n:3\r\n+next\r\n";
     let (ends, result, _) = frames(frame.as_bytes());
-    assert_eq!(
-        (ends, result),
-        (vec![(frame.len() - 7, '*'), (frame.len(), '+')], Ok(()))
-    );
+    assert_eq!(ends, [(frame.len() - 7, '*'), (frame.len(), '+')]);
+    assert_eq!(result, Ok(()));
     let (_, _, scanner) = frames(b"|1\r\n+a\r\n:1\r\n");
     assert!(!scanner.at_boundary());
 }
@@ -100,12 +88,8 @@ fn malformed_and_streamed_replies_are_errors() {
         ("+a\rb", ReplyError::BadTrailer),
         (deep.as_str(), ReplyError::TooDeep),
     ] {
-        assert_eq!(
-            frames(bytes.as_bytes()).1,
-            Err(want),
-            "{:?}",
-            &bytes[..bytes.len().min(20)]
-        );
+        let shown = &bytes[..bytes.len().min(20)];
+        assert_eq!(frames(bytes.as_bytes()).1, Err(want), "{shown:?}");
     }
     let mut scanner = ReplyScanner::new();
     assert!(scanner.scan(b"x", |_| {}).is_err());
@@ -129,14 +113,8 @@ fn nesting_up_to_the_cap_is_fine() {
 #[test]
 fn decoding_has_a_lower_depth_limit() {
     assert!(parse_frame(nested(RESP_DEPTH_MAX).as_bytes()).unwrap().is_some());
-    assert_eq!(
-        parse_frame(nested(RESP_DEPTH_MAX + 1).as_bytes()),
-        Err(ReplyError::TooDeep)
-    );
-}
-
-fn bulk(text: &str) -> Value {
-    Value::Bulk(Bytes::copy_from_slice(text.as_bytes()))
+    let over = nested(RESP_DEPTH_MAX + 1);
+    assert_eq!(parse_frame(over.as_bytes()), Err(ReplyError::TooDeep));
 }
 
 #[test]
@@ -144,30 +122,23 @@ fn replies_are_decoded_into_values() {
     let parse = |text: &str| parse_frame(text.as_bytes()).unwrap().map(|(value, _)| value);
     assert_eq!(parse("$2\r\nab"), None);
     assert_eq!(parse("$2\r\nab\r\n+x"), Some(bulk("ab")));
-    assert_eq!(
-        parse_frame(b"+OK\r\n+x").unwrap(),
-        Some((Value::Simple("OK".into()), 5))
-    );
+    let first = parse_frame(b"+OK\r\n+x").unwrap();
+    assert_eq!(first, Some((Value::Simple("OK".into()), 5)));
     assert_eq!(parse("$-1\r\n"), Some(Value::Null));
     assert_eq!(parse("*-1\r\n"), Some(Value::Null));
     assert_eq!(parse("_\r\n"), Some(Value::Null));
     let role = parse("*3\r\n$6\r\nmaster\r\n:303\r\n*0\r\n").unwrap();
     let items = role.as_array().unwrap();
-    assert_eq!(
-        (items[0].as_str(), items[1].as_int()),
-        (Some("master"), Some(303))
-    );
+    assert_eq!(items[0].as_str(), Some("master"));
+    assert_eq!(items[1].as_int(), Some(303));
     assert_eq!(items[2], Value::Array(Vec::new()));
     let error = parse("-BUSY now\r\n").unwrap();
     assert_eq!((error.as_error(), error.as_str()), (Some("BUSY now"), None));
     // An error may quote a client's bytes.
-    let (error, used) = parse_frame(b"-ERR unknown command 'A', with: '\xff'\r\n+")
-        .unwrap()
-        .unwrap();
-    assert_eq!(
-        (error.as_error(), used),
-        (Some("ERR unknown command 'A', with: '"), 37)
-    );
+    let quoting = b"-ERR unknown command 'A', with: '\xff'\r\n+";
+    let (error, used) = parse_frame(quoting).unwrap().unwrap();
+    assert_eq!(error.as_error(), Some("ERR unknown command 'A', with: '"));
+    assert_eq!(used, 37);
     let config = parse("*2\r\n$9\r\ndatabases\r\n$2\r\n16\r\n").unwrap();
     assert_eq!(config.field("databases").and_then(Value::as_int), Some(16));
     assert_eq!(config.field("x"), None);
@@ -256,35 +227,26 @@ fn only_a_top_level_error_about_a_marker_is_replaced() {
 #[test]
 fn rewrite_and_pass_can_alternate_while_no_line_is_held() {
     let mut rewriter = ReplyRewriter::new("rdbt:");
-    let mut ends = Vec::new();
+    let (mut out, mut ends) = (BytesMut::new(), Vec::new());
     rewriter.pass(b"+OK\r\n-ERR unk", |f| ends.push(f.end)).unwrap();
     assert!(!rewriter.is_holding() && !rewriter.at_boundary());
-    let mut out = BytesMut::new();
     let refuse = |_: &[u8]| Some(Bytes::from_static(b"-ERR refused"));
+    let mut rewrite = |rewriter: &mut ReplyRewriter, bytes: &[u8]| {
+        let result = rewriter.rewrite(bytes, &mut out, refuse, |f| ends.push(f.end));
+        result.map(|()| out.to_vec())
+    };
     // This line began before the refused command was sent, so it is not the reply to it.
-    rewriter
-        .rewrite(
-            b"nown command 'rdbt:1', \r\n-ERR unknown command 'rdbt:1', wi",
-            &mut out,
-            refuse,
-            |f| ends.push(f.end),
-        )
-        .unwrap();
-    assert_eq!(&out[..], b"nown command 'rdbt:1', \r\n");
+    let two_lines = b"nown command 'rdbt:1', \r\n-ERR unknown command 'rdbt:1', wi";
+    let copied = rewrite(&mut rewriter, two_lines).unwrap();
+    assert_eq!(copied, b"nown command 'rdbt:1', \r\n");
     assert!(rewriter.is_holding());
-    rewriter
-        .rewrite(b"th\r", &mut out, refuse, |f| ends.push(f.end))
-        .unwrap();
+    rewrite(&mut rewriter, b"th\r").unwrap();
     assert!(rewriter.is_holding());
-    rewriter
-        .rewrite(b"\n", &mut out, refuse, |f| ends.push(f.end))
-        .unwrap();
+    rewrite(&mut rewriter, b"\n").unwrap();
     assert!(rewriter.at_boundary());
     assert_eq!(ends, [5, 25, 25 + 14]);
-    assert_eq!(
-        rewriter.rewrite(b"-ERR unknown command 'rdbt:1'\rx", &mut out, refuse, |_| {}),
-        Err(ReplyError::BadTrailer)
-    );
+    let broken = rewriter.rewrite(b"-ERR unknown command 'rdbt:1'\rx", &mut out, refuse, |_| {});
+    assert_eq!(broken, Err(ReplyError::BadTrailer));
     assert_eq!(rewriter.pass(b"+OK\r\n", |_| {}), Err(ReplyError::Poisoned));
 }
 
@@ -351,14 +313,11 @@ proptest! {
     #[test]
     fn any_cutting_gives_the_same_frames(
         replies in any_replies(),
-        flip in prop::option::weighted(0.3, (any::<prop::sample::Index>(), any::<u8>())),
+        flip in any_flip(),
         cuts in prop::collection::vec(any::<usize>(), 0..12),
     ) {
         let mut bytes = replies.concat();
-        if let Some((at, byte)) = flip && !bytes.is_empty() {
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
-        }
+        apply_flip(flip, &mut bytes);
         let whole = frames(&bytes);
         let cut = scan_in_pieces(&bytes, &cuts);
         prop_assert_eq!((&cut.0, &cut.1), (&whole.0, &whole.1));

@@ -41,10 +41,7 @@ impl Value {
     /// Returns the text of an error, up to the first byte that is not valid UTF-8.
     pub fn as_error(&self) -> Option<&str> {
         match self {
-            Value::Error(text) => Some(match std::str::from_utf8(text) {
-                Ok(text) => text,
-                Err(e) => std::str::from_utf8(&text[..e.valid_up_to()]).unwrap_or_default(),
-            }),
+            Value::Error(text) => Some(text.utf8_chunks().next().map_or("", |chunk| chunk.valid())),
             _ => None,
         }
     }
@@ -67,15 +64,10 @@ impl Value {
 
     /// Returns the value of `name` in a map, or in an array of names and values (CONFIG GET under RESP2).
     pub fn field(&self, name: &str) -> Option<&Value> {
+        let is_name = |key: &Value| key.as_str() == Some(name);
         match self {
-            Value::Map(pairs) => pairs
-                .iter()
-                .find(|(k, _)| k.as_str() == Some(name))
-                .map(|(_, v)| v),
-            Value::Array(items) => items
-                .chunks_exact(2)
-                .find(|p| p[0].as_str() == Some(name))
-                .map(|p| &p[1]),
+            Value::Map(pairs) => pairs.iter().find(|(key, _)| is_name(key)).map(|(_, value)| value),
+            Value::Array(items) => items.chunks_exact(2).find(|p| is_name(&p[0])).map(|p| &p[1]),
             _ => None,
         }
     }
@@ -95,10 +87,7 @@ pub fn parse_frame(bytes: &[u8]) -> Result<Option<(Value, usize)>, ReplyError> {
     };
     let frame = &bytes[..end];
     // An error may quote a client's arguments, which need not be UTF-8. The decoders accept only UTF-8.
-    if let Some(text) = frame
-        .strip_prefix(b"-")
-        .and_then(|line| line.strip_suffix(b"\r\n"))
-    {
+    if let [b'-', text @ .., b'\r', b'\n'] = frame {
         return Ok(Some((Value::Error(Bytes::copy_from_slice(text)), end)));
     }
     // Only the RESP2 decoder knows RESP2's nulls, and only the RESP3 decoder knows RESP3's types. No server mixes them.
@@ -146,10 +135,7 @@ fn from_resp3(frame: resp3::types::OwnedFrame) -> Value {
             Value::Array(items)
         }
         F::Map { data, .. } => {
-            let mut pairs: Vec<(Value, Value)> = data
-                .into_iter()
-                .map(|(key, value)| (from_resp3(key), from_resp3(value)))
-                .collect();
+            let mut pairs = Vec::from_iter(data.into_iter().map(|(k, v)| (from_resp3(k), from_resp3(v))));
             pairs.sort_unstable();
             Value::Map(pairs)
         }

@@ -1,59 +1,11 @@
 use super::*;
+use crate::fuzz::request::{self as fuzz, Outcome, ScannedCommand};
+use crate::testing::{any_flip, apply_flip, pieces};
 use proptest::prelude::*;
 
-/// A command as the scanner reported it: its head (arguments and their count) and its body.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct ScannedCommand {
-    args: Vec<Vec<u8>>,
-    arg_count: usize,
-    body: Vec<u8>,
-    ended: bool,
-}
-
-type Outcome = (Vec<ScannedCommand>, Option<RequestError>);
-
-/// Feeds `bytes` cut at `cuts` (sorted), and checks the buffer limit.
+/// Feeds `bytes` cut at `cuts`, and checks the buffer limit.
 fn scan_at(bytes: &[u8], cuts: &[usize]) -> Outcome {
-    let mut scanner = RequestScanner::new();
-    let mut input = BytesMut::new();
-    let mut scanned: Vec<ScannedCommand> = Vec::new();
-    let mut from = 0;
-    for to in cuts.iter().copied().chain([bytes.len()]) {
-        input.extend_from_slice(&bytes[from..to]);
-        from = to;
-        loop {
-            match scanner.next(&mut input) {
-                Ok(None) => break,
-                Ok(Some(RequestEvent::Head(head))) => {
-                    assert!(scanned.last().is_none_or(|s| s.ended));
-                    let args = head.args.iter().map(|a| a.to_vec()).collect();
-                    scanned.push(ScannedCommand {
-                        args,
-                        arg_count: head.arg_count,
-                        ..ScannedCommand::default()
-                    });
-                }
-                Ok(Some(RequestEvent::Body { bytes, last })) => {
-                    assert!(!bytes.is_empty());
-                    let current = scanned.last_mut().unwrap();
-                    assert!(!current.ended);
-                    current.body.extend_from_slice(&bytes);
-                    current.ended = last;
-                    assert!(!last || scanner.at_boundary());
-                }
-                Err(e) => {
-                    assert_eq!(scanner.next(&mut input), Err(e));
-                    return (scanned, Some(e));
-                }
-            }
-        }
-        assert!(
-            input.len() <= REQUEST_HOLD_BYTES_MAX,
-            "{} bytes are held",
-            input.len()
-        );
-    }
-    (scanned, None)
+    fuzz::scan(pieces(bytes, cuts).into_iter().map(|(from, to)| &bytes[from..to]))
 }
 
 fn scan_in_pieces(bytes: &[u8], piece: usize) -> Outcome {
@@ -99,23 +51,17 @@ fn a_small_command_is_a_head_and_one_body() {
     let Ok(Some(RequestEvent::Head(head))) = scanner.next(&mut input) else {
         panic!("no head")
     };
-    assert_eq!(
-        (head.args.as_slice(), head.arg_count),
-        (&["SET", "Key", "v"].map(Bytes::from)[..], 3)
-    );
+    assert_eq!(head.args, ["SET", "Key", "v"].map(Bytes::from));
+    assert_eq!(head.arg_count, 3);
     assert!(head.is(0, "set") && !head.is(3, "x") && !head.is_partial());
     assert_eq!(
-        (head.name(), head.arg(1), head.arg(9)),
-        (&b"SET"[..], &b"Key"[..], &b""[..])
+        [head.name(), head.arg(1), head.arg(9)],
+        ["SET", "Key", ""].map(str::as_bytes)
     );
     assert!(!scanner.at_boundary());
-    assert_eq!(
-        scanner.next(&mut input),
-        Ok(Some(RequestEvent::Body {
-            bytes: bytes.into(),
-            last: true
-        }))
-    );
+    let bytes = bytes.into();
+    let body = RequestEvent::Body { bytes, last: true };
+    assert_eq!(scanner.next(&mut input), Ok(Some(body)));
     assert!(scanner.at_boundary());
     assert_eq!((scanner.next(&mut input), &input[..]), (Ok(None), &b"*1"[..]));
 }
@@ -152,44 +98,28 @@ fn a_pipeline_may_mix_forms_and_empty_commands_are_skipped() {
 fn errors_are_redis_own_texts() {
     let long = |kind: &str| format!("{kind}{}", "1".repeat(LINE_BYTES_MAX + 1));
     for (bytes, want) in [
-        ("*x\r\n".to_string(), "Protocol error: invalid multibulk length"),
-        (
-            "*2147483648\r\n".into(),
-            "Protocol error: invalid multibulk length",
-        ),
-        (
-            "*99999999999999999999999\r\n".into(),
-            "Protocol error: invalid multibulk length",
-        ),
-        ("*03\r\n".into(), "Protocol error: invalid multibulk length"),
-        ("*\r\n".into(), "Protocol error: invalid multibulk length"),
-        ("*1\rx".into(), "Protocol error: invalid multibulk length"),
-        ("*1\r\n$x\r\n".into(), "Protocol error: invalid bulk length"),
-        ("*1\r\n$-1\r\n".into(), "Protocol error: invalid bulk length"),
-        (
-            "*1\r\n$8589934593\r\n".into(),
-            "Protocol error: invalid bulk length",
-        ),
-        ("*1\r\n$1\rx".into(), "Protocol error: invalid bulk length"),
-        ("*1\r\n$1\r\nabc".into(), "Protocol error: invalid bulk length"),
-        ("*1\r\nxyz\r\n".into(), "Protocol error: expected '$', got 'x'"),
-        ("*1\r\n\r\n".into(), "Protocol error: expected '$', got '\\r'"),
-        (long("*"), "Protocol error: too big mbulk count string"),
-        (long("*1\r\n$"), "Protocol error: too big bulk count string"),
-        (long(""), "Protocol error: too big inline request"),
-        (
-            "SET \"a\r\n".into(),
-            "Protocol error: unbalanced quotes in request",
-        ),
+        ("*x\r\n", "invalid multibulk length"),
+        ("*2147483648\r\n", "invalid multibulk length"),
+        ("*99999999999999999999999\r\n", "invalid multibulk length"),
+        ("*03\r\n", "invalid multibulk length"),
+        ("*\r\n", "invalid multibulk length"),
+        ("*1\rx", "invalid multibulk length"),
+        ("*1\r\n$x\r\n", "invalid bulk length"),
+        ("*1\r\n$-1\r\n", "invalid bulk length"),
+        ("*1\r\n$8589934593\r\n", "invalid bulk length"),
+        ("*1\r\n$1\rx", "invalid bulk length"),
+        ("*1\r\n$1\r\nabc", "invalid bulk length"),
+        ("*1\r\nxyz\r\n", "expected '$', got 'x'"),
+        ("*1\r\n\r\n", "expected '$', got '\\r'"),
+        (long("*").as_str(), "too big mbulk count string"),
+        (long("*1\r\n$").as_str(), "too big bulk count string"),
+        (long("").as_str(), "too big inline request"),
+        ("SET \"a\r\n", "unbalanced quotes in request"),
     ] {
         let bytes = format!("PING\r\n{bytes}");
         let (scanned, error) = scan(bytes.as_bytes());
-        assert_eq!(
-            error.map(|e| e.to_string()).as_deref(),
-            Some(want),
-            "{:?}",
-            &bytes[..bytes.len().min(40)]
-        );
+        let (want, shown) = (format!("Protocol error: {want}"), &bytes[..bytes.len().min(40)]);
+        assert_eq!(error.map(|e| e.to_string()), Some(want), "{shown:?}");
         // The command before the error is complete.
         assert_eq!(scanned[0], small_command(&["PING"], b"PING\r\n"));
     }
@@ -197,10 +127,8 @@ fn errors_are_redis_own_texts() {
 
 #[test]
 fn nesting_is_an_error_and_no_overflow() {
-    assert_eq!(
-        scan(&b"*1\r\n".repeat(100_000)).1,
-        Some(RequestError::ExpectedDollar(b'*'))
-    );
+    let (_, error) = scan(&b"*1\r\n".repeat(100_000));
+    assert_eq!(error, Some(RequestError::ExpectedDollar(b'*')));
 }
 
 #[test]
@@ -211,10 +139,8 @@ fn a_large_command_shows_its_head_and_streams_through() {
     assert_eq!((scanned.len(), error), (1, None));
     // The head omits the arguments after the value, and does not wait for them.
     let want = [b"MSET".to_vec(), vec![b'k'; 1024]];
-    assert_eq!(
-        (&scanned[0].args[..], scanned[0].arg_count, scanned[0].ended),
-        (&want[..], 5, true)
-    );
+    assert_eq!(scanned[0].args, want);
+    assert_eq!((scanned[0].arg_count, scanned[0].ended), (5, true));
     assert!(scanned[0].body == bytes);
     let mut input = BytesMut::from(&bytes[..]);
     let Ok(Some(RequestEvent::Head(head))) = RequestScanner::new().next(&mut input) else {
@@ -225,10 +151,7 @@ fn a_large_command_shows_its_head_and_streams_through() {
 
 #[test]
 fn the_head_omits_arguments_after_a_large_argument() {
-    let mut bytes = b"*2\r\n".to_vec();
-    bytes.extend_from_slice(format!("${}\r\n", 1 << 20).as_bytes());
-    bytes.resize(bytes.len() + (1 << 20), b'n');
-    bytes.extend_from_slice(b"\r\n$1\r\nx\r\n");
+    let bytes = multibulk(&[&vec![b'n'; 1 << 20], b"x"]);
     let (scanned, error) = scan(&bytes);
     assert_eq!(error, None);
     assert_eq!((scanned[0].args.as_slice(), scanned[0].arg_count), (&[][..], 2));
@@ -362,15 +285,12 @@ proptest! {
     #[test]
     fn any_cutting_gives_the_same_commands(
         mut bytes in any_requests(),
-        flip in prop::option::weighted(0.3, (any::<prop::sample::Index>(), any::<u8>())),
+        flip in any_flip(),
         mut cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..12),
         near in prop::collection::vec((0usize..4, -3i64..4), 0..6),
         upto in prop::option::weighted(0.5, any::<prop::sample::Index>()),
     ) {
-        if let Some((at, byte)) = flip && !bytes.is_empty() {
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
-        }
+        apply_flip(flip, &mut bytes);
         if let Some(upto) = upto {
             bytes.truncate(upto.index(bytes.len() + 1));
         }
@@ -379,7 +299,6 @@ proptest! {
         cuts.extend(near.iter().map(|(n, d)| {
             (n * REQUEST_HOLD_BYTES_MAX).saturating_add_signed(*d as isize).min(bytes.len())
         }));
-        cuts.sort_unstable();
         let whole = scan_at(&bytes, &[]);
         prop_assert!(scan_at(&bytes, &cuts) == whole);
         let total: usize = whole.0.iter().map(|s| s.body.len()).sum();

@@ -104,10 +104,9 @@ pub fn encode_command(args: &[&[u8]], out: &mut BytesMut) {
     }
 }
 
-fn put_header(kind: u8, n: usize, out: &mut BytesMut) {
+fn put_header(kind: u8, mut n: usize, out: &mut BytesMut) {
     let mut digits = [0u8; 20];
     let mut at = digits.len();
-    let mut n = n;
     loop {
         at -= 1;
         digits[at] = b'0' + (n % 10) as u8;

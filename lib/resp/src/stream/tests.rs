@@ -1,19 +1,11 @@
 use super::*;
+use crate::testing::{any_flip, apply_flip, encode, pieces};
 use bytes::BytesMut;
 use proptest::prelude::*;
 
-fn encode(commands: &[&[&str]]) -> Vec<u8> {
-    let mut out = BytesMut::new();
-    for command in commands {
-        let args: Vec<&[u8]> = command.iter().map(|a| a.as_bytes()).collect();
-        encode_command(&args, &mut out);
-    }
-    out.to_vec()
-}
-
 fn scan_all(scanner: &mut StreamScanner, bytes: &[u8]) -> (Vec<(usize, u32)>, Result<(), StreamError>) {
     let mut ends = Vec::new();
-    let result = scanner.scan(bytes, |g| ends.push((g.end, g.db.get())));
+    let result = scanner.scan(bytes, |t| ends.push((t.end, t.db.get())));
     (ends, result)
 }
 
@@ -59,45 +51,40 @@ fn a_database_selected_in_an_open_transaction_counts_when_it_ends() {
 
 #[test]
 fn input_that_no_master_sends_is_an_error() {
+    use StreamError::*;
     let too_many = format!("*{}\r\n", RESP_ELEMENTS_MAX + 1);
     let too_long = format!("*1\r\n${}\r\n", BULK_BYTES_MAX + 1);
     let cases: Vec<(Vec<u8>, StreamError)> = vec![
-        (b"\n".to_vec(), StreamError::NotAnArray(b'\n')),
-        (b"PING\r\n".to_vec(), StreamError::NotAnArray(b'P')),
-        (b"+OK\r\n".to_vec(), StreamError::NotAnArray(b'+')),
-        (b"*0\r\n".to_vec(), StreamError::BadCount),
-        (b"*-1\r\n".to_vec(), StreamError::BadCount),
-        (b"*01\r\n".to_vec(), StreamError::BadCount),
-        (b"*\r\n".to_vec(), StreamError::BadCount),
-        (b"*1\n".to_vec(), StreamError::BadCount),
-        (b"*1\rx".to_vec(), StreamError::BadCount),
-        (b"*99999999999999999999\r\n".to_vec(), StreamError::BadCount),
-        (
-            too_many.into_bytes(),
-            StreamError::TooManyElements(RESP_ELEMENTS_MAX + 1),
-        ),
-        (b"*1\r\n*1\r\n".to_vec(), StreamError::NotABulk(b'*')),
-        (b"*1\r\n:1\r\n".to_vec(), StreamError::NotABulk(b':')),
-        (b"*1\r\n$-1\r\n".to_vec(), StreamError::BadLength),
-        (b"*1\r\n$1 \r\n".to_vec(), StreamError::BadLength),
-        (b"*1\r\n$EOF:".to_vec(), StreamError::BadLength),
-        (
-            too_long.into_bytes(),
-            StreamError::BulkTooLong(BULK_BYTES_MAX + 1),
-        ),
-        (b"*1\r\n$1\r\nabc".to_vec(), StreamError::BadTrailer),
-        (b"*1\r\n$1\r\na\rb".to_vec(), StreamError::BadTrailer),
-        (encode(&[&["MULTI"], &["MULTI"]]), StreamError::NestedMulti),
-        (encode(&[&["EXEC"]]), StreamError::ExecWithoutMulti),
-        (encode(&[&["MULTI"], &["discard"]]), StreamError::Discard),
-        (encode(&[&["MULTI", "x"]]), StreamError::BadArity),
-        (encode(&[&["EXEC", "x"]]), StreamError::BadArity),
-        (encode(&[&["SELECT"]]), StreamError::BadArity),
-        (encode(&[&["SELECT", "1", "2"]]), StreamError::BadArity),
-        (encode(&[&["SELECT", "x"]]), StreamError::BadSelect),
-        (encode(&[&["SELECT", "2147483648"]]), StreamError::BadSelect),
-        (encode(&[&["SELECT", "12345678901"]]), StreamError::BadSelect),
-        (encode(&[&["SELECT", ""]]), StreamError::BadSelect),
+        (b"\n".to_vec(), NotAnArray(b'\n')),
+        (b"PING\r\n".to_vec(), NotAnArray(b'P')),
+        (b"+OK\r\n".to_vec(), NotAnArray(b'+')),
+        (b"*0\r\n".to_vec(), BadCount),
+        (b"*-1\r\n".to_vec(), BadCount),
+        (b"*01\r\n".to_vec(), BadCount),
+        (b"*\r\n".to_vec(), BadCount),
+        (b"*1\n".to_vec(), BadCount),
+        (b"*1\rx".to_vec(), BadCount),
+        (b"*99999999999999999999\r\n".to_vec(), BadCount),
+        (too_many.into_bytes(), TooManyElements(RESP_ELEMENTS_MAX + 1)),
+        (b"*1\r\n*1\r\n".to_vec(), NotABulk(b'*')),
+        (b"*1\r\n:1\r\n".to_vec(), NotABulk(b':')),
+        (b"*1\r\n$-1\r\n".to_vec(), BadLength),
+        (b"*1\r\n$1 \r\n".to_vec(), BadLength),
+        (b"*1\r\n$EOF:".to_vec(), BadLength),
+        (too_long.into_bytes(), BulkTooLong(BULK_BYTES_MAX + 1)),
+        (b"*1\r\n$1\r\nabc".to_vec(), BadTrailer),
+        (b"*1\r\n$1\r\na\rb".to_vec(), BadTrailer),
+        (encode(&[&["MULTI"], &["MULTI"]]), NestedMulti),
+        (encode(&[&["EXEC"]]), ExecWithoutMulti),
+        (encode(&[&["MULTI"], &["discard"]]), Discard),
+        (encode(&[&["MULTI", "x"]]), BadArity),
+        (encode(&[&["EXEC", "x"]]), BadArity),
+        (encode(&[&["SELECT"]]), BadArity),
+        (encode(&[&["SELECT", "1", "2"]]), BadArity),
+        (encode(&[&["SELECT", "x"]]), BadSelect),
+        (encode(&[&["SELECT", "2147483648"]]), BadSelect),
+        (encode(&[&["SELECT", "12345678901"]]), BadSelect),
+        (encode(&[&["SELECT", ""]]), BadSelect),
     ];
     for (bytes, want) in cases {
         for piece in [bytes.len(), 1, 3] {
@@ -116,10 +103,8 @@ fn input_that_no_master_sends_is_an_error() {
 #[test]
 fn nesting_is_an_error_and_no_overflow() {
     let mut scanner = StreamScanner::default();
-    assert_eq!(
-        scanner.scan(&b"*1\r\n".repeat(100_000), |_| {}),
-        Err(StreamError::NotABulk(b'*'))
-    );
+    let result = scanner.scan(&b"*1\r\n".repeat(100_000), |_| {});
+    assert_eq!(result, Err(StreamError::NotABulk(b'*')));
 }
 
 #[test]
@@ -188,13 +173,8 @@ type ScanResult = (Vec<(usize, u32)>, Result<(), StreamError>, StreamScanner);
 fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> ScanResult {
     let mut scanner = StreamScanner::default();
     let mut ends = Vec::new();
-    let mut cuts: Vec<usize> = cuts.iter().map(|c| c % (bytes.len() + 1)).collect();
-    cuts.extend([0, bytes.len()]);
-    cuts.sort_unstable();
-    for pair in cuts.windows(2) {
-        let result = scanner.scan(&bytes[pair[0]..pair[1]], |g| {
-            ends.push((pair[0] + g.end, g.db.get()))
-        });
+    for (from, to) in pieces(bytes, cuts) {
+        let result = scanner.scan(&bytes[from..to], |t| ends.push((from + t.end, t.db.get())));
         if result.is_err() {
             return (ends, result, scanner);
         }
@@ -205,16 +185,12 @@ fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> ScanResult {
 proptest! {
     #[test]
     fn any_split_gives_the_same_transactions_and_scanner_state(
-        bytes in any_stream(),
-        flip in prop::option::weighted(0.3, (any::<prop::sample::Index>(), any::<u8>())),
+        mut bytes in any_stream(),
+        flip in any_flip(),
         cuts in prop::collection::vec(any::<usize>(), 0..12),
         upto in any::<prop::sample::Index>(),
     ) {
-        let mut bytes = bytes;
-        if let Some((at, byte)) = flip && !bytes.is_empty() {
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
-        }
+        apply_flip(flip, &mut bytes);
         bytes.truncate(upto.index(bytes.len() + 1));
         let whole = scan_in_pieces(&bytes, &[]);
         prop_assert_eq!(&scan_in_pieces(&bytes, &cuts).0, &whole.0);

@@ -1,5 +1,5 @@
-//! The steps of a client's request. It goes to a cell, which may forward it to the serving cell, and then to that cell's server. The proxy
-//! holds the reply until it is safe to send.
+//! Lists the steps of a client's request. It goes to a cell, which may forward it to the serving cell, and then to that cell's server. The
+//! proxy holds the reply until it is safe to send.
 //!
 //! A released reply reaches its client at once. Delaying or forwarding the reply would change nothing, because the writes that it must show
 //! were fixed when the request was sent.
@@ -7,7 +7,7 @@
 use super::servers::SERVER_BYTES_MAX;
 use super::{Actor, Steps};
 use crate::config::{Bug, Fault};
-use crate::state::{Progress, Request, World};
+use crate::state::{Progress, Request};
 
 impl Steps<'_> {
     pub(super) fn client(&mut self, at: usize) {
@@ -38,21 +38,17 @@ impl Steps<'_> {
         if !is_first && self.state.requests[at - 1].progress == Progress::NotSent {
             return;
         }
-        let known = self
-            .state
-            .requests
-            .iter()
-            .filter(|r| r.progress == Progress::Released);
+        let requests = self.state.requests.iter();
+        let known = requests.filter(|r| r.progress == Progress::Released);
         let request = Request {
             must_see: known.fold(0, |all, r| all | r.sees),
             ..Request::default()
         };
         for cell in 0..self.state.proxies.len() {
             if self.state.proxies[cell].is_open() {
-                let description = if self.is_write(at) {
-                    "is a write, and sent on"
-                } else {
-                    "is a read, and sent on"
+                let description = match self.is_write(at) {
+                    true => "is a write, and sent on",
+                    false => "is a read, and sent on",
                 };
                 self.update_request(at, description, self.sent_by(cell, request));
             } else if self.config.forwards {
@@ -114,18 +110,12 @@ impl Steps<'_> {
     }
 
     fn wait_at_standby(&mut self, at: usize) {
-        let request = self.state.requests[at];
+        let mut request = self.state.requests[at];
         let standby = request.standby as usize - 1;
         if self.state.proxies[standby].is_open() {
-            let here = Request {
-                standby: 0,
-                ..request
-            };
-            return self.update_request(
-                at,
-                "is sent on by its cell, which serves by now",
-                self.sent_by(standby, here),
-            );
+            request.standby = 0;
+            let description = "is sent on by its cell, which serves by now";
+            return self.update_request(at, description, self.sent_by(standby, request));
         }
         self.forward(at, standby);
     }
@@ -147,25 +137,19 @@ impl Steps<'_> {
     }
 
     fn arrive(&mut self, at: usize) {
-        let request = self.state.requests[at];
+        let mut request = self.state.requests[at];
         let cell = request.proxy as usize;
         if !self.state.proxies[cell].serves() {
             self.meet_stranger(at);
         }
         if self.state.proxies[cell].is_open() {
-            self.update_request(
-                at,
-                "is sent on by the cell that it was passed on to",
-                self.sent_by(cell, request),
-            );
+            let description = "is sent on by the cell that it was passed on to";
+            self.update_request(at, description, self.sent_by(cell, request));
         } else if self.config.has(Bug::ForwardsTwice) {
             self.forward(at, cell);
         } else {
-            let back = Request {
-                progress: Progress::AtStandby,
-                ..request
-            };
-            self.update_request(at, "comes back, since that cell does not serve", back);
+            request.progress = Progress::AtStandby;
+            self.update_request(at, "comes back, since that cell does not serve", request);
         }
     }
 
@@ -182,11 +166,8 @@ impl Steps<'_> {
             return self.add_fault(Actor::Client(at), description, next);
         }
         request.progress = Progress::AtStandby;
-        self.add_fault(
-            Actor::Client(at),
-            "comes back, since a stranger can't confirm the holder id",
-            next,
-        );
+        let description = "comes back, since a stranger can't confirm the holder id";
+        self.add_fault(Actor::Client(at), description, next);
     }
 
     fn execute(&mut self, at: usize) {
@@ -226,22 +207,19 @@ impl Steps<'_> {
         if server.replid != proxy.replid && !self.config.has(Bug::BarrierWithoutReplid) {
             return self.server_changed(cell, "finds another history at its server", *self.state);
         }
-        let mut next: World = *self.state;
+        let mut next = *self.state;
         next.requests[at].progress = Progress::Held;
         next.requests[at].barrier_offset = server.offset;
         self.add(Actor::Client(at), "has its barrier answered", next);
     }
 
     fn release(&mut self, at: usize) {
-        let request = self.state.requests[at];
+        let mut request = self.state.requests[at];
         let proxy = self.state.proxies[request.proxy as usize];
         let is_confirmed = request.is_confirmed || self.config.has(Bug::ReleasesWithoutLease);
         if proxy.committed >= request.barrier_offset && is_confirmed && proxy.is_capturing {
-            let released = Request {
-                progress: Progress::Released,
-                ..request
-            };
-            self.update_request(at, "is answered: the reply leaves", released);
+            request.progress = Progress::Released;
+            self.update_request(at, "is answered: the reply leaves", request);
         }
     }
 }

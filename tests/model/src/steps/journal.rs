@@ -1,4 +1,4 @@
-//! The steps of a message: the leader proposes it, the journal commits and applies it, and the response returns.
+//! Lists the steps of a message: the leader proposes it, the journal commits and applies it, and the response returns.
 
 use super::{Actor, Steps};
 use crate::config::{Bug, Fault};
@@ -76,11 +76,8 @@ impl Steps<'_> {
         if self.config.has(Bug::AdmitsAtProposal) && log.len() == 2 {
             let mut next = *self.state;
             next.log.remove(0);
-            self.add(
-                Actor::Journal,
-                "drops the first of two entries that were checked",
-                next,
-            );
+            let description = "drops the first of two entries that were checked";
+            self.add(Actor::Journal, description, next);
         }
         if log.is_empty() {
             return;
@@ -95,11 +92,8 @@ impl Steps<'_> {
         }
         next.network.push(response);
         let is_refused = matches!(response.body, Body::Refused | Body::Mismatch { .. });
-        self.add(
-            Actor::JournalFor(entry.proxy),
-            entry.body.when_applied(is_refused),
-            next,
-        );
+        let description = entry.body.when_applied(is_refused);
+        self.add(Actor::JournalFor(entry.proxy), description, next);
     }
 
     /// Delivers a response to its proxy.
@@ -145,11 +139,9 @@ impl Steps<'_> {
                 "hears that its lease goes on"
             }
             (Phase::RecordingSession, _) => {
-                let is_promoted = self.config.has(Bug::RecordsAfterPromotion);
-                next.proxies[at].phase = if is_promoted {
-                    Phase::Capturing
-                } else {
-                    Phase::Promoting
+                next.proxies[at].phase = match self.config.has(Bug::RecordsAfterPromotion) {
+                    true => Phase::Capturing,
+                    false => Phase::Promoting,
                 };
                 "hears that its session is recorded"
             }
@@ -172,11 +164,8 @@ impl Steps<'_> {
         };
         let lease = &mut next.proxies[at].lease;
         *lease = renewed.max(*lease);
-        let covers = if self.config.has(Bug::AnyRoundCounts) {
-            u8::MAX
-        } else {
-            response.covers
-        };
+        let covers_all = self.config.has(Bug::AnyRoundCounts);
+        let covers = if covers_all { u8::MAX } else { response.covers };
         next.confirm(at, covers, self.config);
     }
 }

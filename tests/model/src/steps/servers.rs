@@ -1,4 +1,4 @@
-//! The steps of servers, and of the replays that feed the replicas.
+//! Lists the steps of servers, and of the replays that feed the replicas.
 
 use super::{Actor, Steps};
 use crate::config::Fault;
@@ -69,6 +69,7 @@ impl Steps<'_> {
             return;
         }
         let last = journal.last_replid();
+        let end_of = |replid| journal.end_of(replid);
         let mut next = *self.state;
         let fed = &mut next.servers[at];
         let description = if server.is_loading {
@@ -84,10 +85,7 @@ impl Steps<'_> {
             };
             "has loaded a full sync"
         } else if server.link == 0 {
-            if journal
-                .end_of(server.replid)
-                .is_some_and(|end| server.offset <= end)
-            {
+            if end_of(server.replid).is_some_and(|end| server.offset <= end) {
                 fed.link = last;
                 if server.replid != last {
                     (fed.second_replid, fed.second_end) = (server.replid, server.offset);
@@ -99,11 +97,7 @@ impl Steps<'_> {
                 (fed.offset, fed.data) = (journal.stream.len(), Stream::default());
                 "asks its replay, and is given a full sync"
             }
-        } else if server.link != last
-            && journal
-                .end_of(server.link)
-                .is_some_and(|end| server.offset >= end)
-        {
+        } else if server.link != last && end_of(server.link).is_some_and(|end| server.offset >= end) {
             fed.link = 0;
             "loses its link, since a newer replid begins here"
         } else if server.offset < journal.stream.len() {
@@ -145,11 +139,8 @@ impl Steps<'_> {
     fn restart(&mut self, at: usize) {
         let server = self.state.servers[at];
         let is_whole = server.data.len() == server.offset;
-        let kept_max = if self.config.keeps_data && is_whole {
-            server.offset
-        } else {
-            0
-        };
+        let keeps_data = self.config.keeps_data && is_whole;
+        let kept_max = if keeps_data { server.offset } else { 0 };
         for kept in 0..=kept_max {
             let Some(mut next) = self.fault(Fault::ServerKilled) else {
                 return;
@@ -189,11 +180,8 @@ impl Steps<'_> {
         {
             let replid = new_replid(&mut next);
             next.servers[at].promote(replid);
-            self.add_fault(
-                Actor::Server(at),
-                "is told REPLICAOF NO ONE by somebody else",
-                next,
-            );
+            let description = "is told REPLICAOF NO ONE by somebody else";
+            self.add_fault(Actor::Server(at), description, next);
         }
     }
 }

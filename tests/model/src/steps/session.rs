@@ -1,4 +1,4 @@
-//! The steps of a session: capture, append, renewal of the lease, and the session's end.
+//! Lists the steps of a session: capture, append, renewal of the lease, and the session's end.
 
 use super::{Actor, Steps};
 use crate::config::{Bug, Fault};
@@ -49,11 +49,8 @@ impl Steps<'_> {
             return true;
         }
         let waits = |r: &Request| matches!(r.progress, Progress::Sent | Progress::Executed | Progress::Held);
-        let clients = self
-            .state
-            .requests
-            .iter()
-            .any(|r| r.proxy as usize == at && waits(r));
+        let mut requests = self.state.requests.iter();
+        let clients = requests.any(|r| r.proxy as usize == at && waits(r));
         clients || proxy.committed < proxy.captured.len()
     }
 

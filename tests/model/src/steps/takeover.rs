@@ -1,4 +1,4 @@
-//! The steps of a takeover, which is the only way to become master. They lead from a proxy without an epoch to a proxy that serves.
+//! Lists the steps of a takeover, which is the only way to become master. They lead from a proxy without an epoch to a proxy that serves.
 //!
 //! The model leaves out the proxy's last check before `REPLICAOF NO ONE`. No guarantee may depend on that check, because the server can
 //! change after it.
@@ -36,12 +36,8 @@ impl Steps<'_> {
             Phase::Granted => self.choose(at),
             Phase::Feeding => self.feed(at),
             Phase::RecordingSession if self.state.count_in_flight(at, is_session) == 0 => {
-                self.send(
-                    at,
-                    "records its session again",
-                    *self.state,
-                    Body::RecordSession { run: proxy.run },
-                );
+                let record = Body::RecordSession { run: proxy.run };
+                self.send(at, "records its session again", *self.state, record);
             }
             Phase::Promoting => self.promote(at),
             Phase::Capturing | Phase::Resuming => self.begin_capture(at),
@@ -96,12 +92,8 @@ impl Steps<'_> {
             if self.config.has(Bug::ResumesByOldRecord) {
                 (next.proxies[at].seen_run, next.proxies[at].seen_replid) = (run, replid);
             }
-            self.send(
-                at,
-                "claims the next epoch",
-                next,
-                Body::Acquire { is_outdated: false },
-            );
+            let claim = Body::Acquire { is_outdated: false };
+            self.send(at, "claims the next epoch", next, claim);
         }
     }
 
@@ -110,13 +102,8 @@ impl Steps<'_> {
         let (server, mut next) = (*self.state.server_of(at), *self.state);
         let proxy = &mut next.proxies[at];
         proxy.run = server.run;
-        let resumes = may_resume(
-            &server,
-            proxy.seen_run,
-            proxy.seen_replid,
-            proxy.base.len(),
-            self.config,
-        );
+        let tail = proxy.base.len();
+        let resumes = may_resume(&server, proxy.seen_run, proxy.seen_replid, tail, self.config);
         let description;
         (proxy.phase, description) = match (server.is_master, resumes) {
             (false, _) => (Phase::Feeding, "waits for its replica to be fed"),
@@ -213,19 +200,12 @@ impl Steps<'_> {
             next.proxies[at].phase = Phase::Serving;
         }
         if is_named {
-            return self.add(
-                Actor::Cell(at),
-                "captures from its server again, and serves",
-                next,
-            );
+            let description = "captures from its server again, and serves";
+            return self.add(Actor::Cell(at), description, next);
         }
         let record = lineage(&next.proxies[at]);
-        self.send(
-            at,
-            "captures from its server, and names its history",
-            next,
-            record,
-        );
+        let description = "captures from its server, and names its history";
+        self.send(at, description, next, record);
     }
 
     fn demote(&mut self, at: usize) {

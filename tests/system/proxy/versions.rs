@@ -257,7 +257,7 @@ async fn h23_hincrbyfloat(cluster: &DevCluster) {
 #[test]
 fn catches_barriers_from_before_the_reply() {
     assert_catches(
-        "versions::redis_7_0::a_barrier_covers_every_earlier_reply",
+        "proxy::versions::redis_7_0::a_barrier_covers_every_earlier_reply",
         "fence_from_before_the_reply",
     );
 }

@@ -64,3 +64,13 @@ fn a_client_can_restore_a_files_content_into_a_server() {
         check_restore(name, Some(0));
     }
 }
+
+/// A server does not check the order of an intset's members. So any client can put such a value into every later file.
+#[test]
+fn a_restored_intset_that_is_out_of_order_leaves_the_file_readable() {
+    let server = Server::empty("redis-7.0");
+    let mut dump = b"\x0b\x0c\x02\0\0\0\x02\0\0\0\x05\0\x01\0\x09\0".to_vec();
+    dump.extend(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Redis, &dump).to_le_bytes());
+    server.client().run_with("RESTORE", &[b"set", b"0", &dump]);
+    assert_eq!(read(&server.save(), 1 << 20).unread.keys, 1);
+}

@@ -55,7 +55,9 @@ impl PackedValue {
         };
         let digest = match self.encoding {
             PackedEncoding::ListZiplist => list(Ziplist::open(bytes)?),
-            PackedEncoding::SetIntset => set(intset::members(bytes)?.map(|n| Ok(Item::Number(n)))),
+            PackedEncoding::SetIntset => {
+                intset::members(bytes).and_then(|all| set(all.map(|n| Ok(Item::Number(n)))))
+            }
             PackedEncoding::SetListpack => set(Listpack::open(bytes)?),
             PackedEncoding::ZsetZiplist => zset(Ziplist::open(bytes)?),
             PackedEncoding::ZsetListpack => zset(Listpack::open(bytes)?),

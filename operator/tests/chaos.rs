@@ -23,10 +23,8 @@ use std::time::{Duration, SystemTime};
 #[tokio::test]
 async fn the_declared_state_returns_after_random_faults_and_no_write_is_lost() {
     let Some(lab) = Lab::enter() else { return };
-    let (rounds, seed) = (
-        number_from_env("OPERATOR_ROUNDS", 4),
-        number_from_env("OPERATOR_SEED", 349),
-    );
+    let rounds = number_from_env("OPERATOR_ROUNDS", 4);
+    let seed = number_from_env("OPERATOR_SEED", 349);
     println!("OPERATOR_ROUNDS={rounds} OPERATOR_SEED={seed}");
     let mut deployment = Deployment::start(&lab).await;
     let mut roles = declared::wait_until_reached(&lab).await;
@@ -46,10 +44,8 @@ async fn the_declared_state_returns_after_random_faults_and_no_write_is_lost() {
             deployment.cause(fault).await;
         }
         if fault::must_serve_during(&faults, &roles) {
-            delays.during_fault(
-                began,
-                address::wait_until_served(&fault::reachable(&faults)).await,
-            );
+            let served = address::wait_until_served(&fault::reachable(&faults)).await;
+            delays.during_fault(began, served);
         }
         fault_timer.await;
         for &fault in faults.iter().rev() {

@@ -8,7 +8,7 @@ mod programs;
 mod revival;
 mod tries;
 
-use crate::lab::WAIT_TIMEOUT;
+use crate::lab::{WAIT_TIMEOUT, wait_for};
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags};
 use std::time::Duration;
@@ -32,13 +32,6 @@ fn metric(executor: &Executor, name: &str) -> u64 {
     let (text, prefix) = (page.into_text(), format!("test_executor_{name} "));
     let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
     value.expect(&text).parse().unwrap()
-}
-
-async fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    redoubt_tests::eventually(description, WAIT_TIMEOUT, || async {
-        condition().then_some(()).ok_or("not yet")
-    })
-    .await;
 }
 
 async fn finish_in_time<T>(work: impl Future<Output = T>) -> T {

@@ -33,8 +33,9 @@ fn declare(lab: &Lab, keys: &str) {
 async fn create(lab: &Lab, keys: &str) -> (Process, Process) {
     let certs = lab.dir().join("certs");
     let cells = [A1, A2, B1].map(|host| format!("--cell={}", host.ip()));
+    let mut command = Command::new(binary("redoubt"));
     output_of(
-        Command::new(binary("redoubt"))
+        command
             .arg("certs")
             .arg(&certs)
             .args(cells)
@@ -77,11 +78,8 @@ async fn start_agent(lab: &Lab, host: Host) -> Process {
 
 fn start_operator(lab: &Lab, name: &str) -> Process {
     let [ca, cert, key, secrets] = &credentials(lab, "admin");
-    lab.start_operator(
-        name,
-        CLIENT,
-        &[ca, cert, key, secrets, "--metrics=10.77.0.2:9100"],
-    )
+    let flags: [&str; 5] = [ca, cert, key, secrets, "--metrics=10.77.0.2:9100"];
+    lab.start_operator(name, CLIENT, &flags)
 }
 
 async fn wait_settled_on_a1(lab: &Lab) -> Plan {
@@ -104,16 +102,9 @@ async fn write(word: &str) {
     .await;
 }
 
-async fn wait_for_event(lab: &Lab, description: &str) -> Event {
-    eventually(description, WAIT_TIMEOUT, || async {
-        let events = lab.events().await;
-        events
-            .iter()
-            .rfind(|event| event.what == description && event.result == "done")
-            .cloned()
-            .ok_or(format!("{events:#?}"))
-    })
-    .await
+async fn wait_for_task(lab: &Lab, what: &str) -> Event {
+    let is_done = |event: &Event| event.what == what && event.result == "done";
+    lab.wait_for_event(what, is_done).await
 }
 
 async fn roll_out_a_setting(lab: &Lab, keys: &str) {
@@ -149,7 +140,7 @@ async fn delete(lab: &Lab, keys: &str, words: &[&str]) {
     while let Ok(count) = counter.incr("count", 1).await {
         acknowledged = count;
     }
-    let deleted = wait_for_event(lab, "delete the instance").await;
+    let deleted = wait_for_task(lab, "delete the instance").await;
     assert!(lab.settled().await.instances.is_empty());
     for host in [A1, B1] {
         assert!(!lab.workload_dir(host, "orders").exists());
@@ -191,7 +182,7 @@ async fn cells_are_created_failed_over_changed_and_deleted() {
     write("before").await;
 
     A1.kill();
-    let failover = wait_for_event(&lab, "demote a1, promote b1").await;
+    let failover = wait_for_task(&lab, "demote a1, promote b1").await;
     assert!(failover.outcome.contains("b1 serves"), "{failover:?}");
     write("during").await;
     A1.heal();
@@ -204,22 +195,10 @@ async fn cells_are_created_failed_over_changed_and_deleted() {
 
     let tls = &credentials(&lab, "admin")[..3];
     let mut by_hand = Command::new(binary("redoubt"));
-    by_hand.args([
-        "failover",
-        "--journal",
-        "orders",
-        "--endpoints",
-        &A2.address(7100),
-    ]);
-    output_of(by_hand.args(tls));
-    eventually("the record of a handover", WAIT_TIMEOUT, || async {
-        let events = lab.events().await;
-        let is_recorded = events
-            .iter()
-            .any(|event| event.why.contains("a1 has given its lease back"));
-        is_recorded.then_some(()).ok_or(format!("{events:#?}"))
-    })
-    .await;
+    by_hand.args(["failover", "--journal", "orders", "--endpoints"]);
+    output_of(by_hand.arg(A2.address(7100)).args(tls));
+    let is_handover = |event: &Event| event.why.contains("a1 has given its lease back");
+    lab.wait_for_event("the record of a handover", is_handover).await;
     wait_settled_on_a1(&lab).await;
 
     roll_out_a_setting(&lab, "").await;
@@ -244,10 +223,8 @@ async fn plain_servers_are_created_failed_over_changed_and_deleted() {
     assert!(plan.contains("can lose acknowledged writes"), "{plan}");
     write("before").await;
     eventually("replication", WAIT_TIMEOUT, || async {
-        connect(&B1.address(6379))
-            .await?
-            .srandmember::<_, String>("words")
-            .await
+        let mut replica = connect(&B1.address(6379)).await?;
+        replica.srandmember::<_, String>("words").await
     })
     .await;
 
@@ -256,7 +233,7 @@ async fn plain_servers_are_created_failed_over_changed_and_deleted() {
     fs::remove_dir_all(lab.workload_dir(A1, "orders").join("data")).unwrap();
     A1.heal();
     start_agent(&lab, A1).await;
-    wait_for_event(&lab, "demote a1, promote b1").await;
+    wait_for_task(&lab, "demote a1, promote b1").await;
     wait_settled_on_a1(&lab).await;
 
     // A master that was cut off is demoted when it returns.
@@ -337,16 +314,11 @@ async fn foreign_servers_and_undeclared_instances_are_left_alone() {
         "another server has its address",
         "cache: start the ended processes on b1",
     ] {
-        eventually(line, WAIT_TIMEOUT, || async {
-            operator.log().find(line).ok_or("not logged")
-        })
-        .await;
+        operator.wait_for_log(line).await;
     }
     assert_eq!(foreign.incr("precious", 1).await, Ok(2));
-    assert!(
-        [A1, A2]
-            .iter()
-            .all(|host| !lab.workload_dir(*host, "carts").exists())
-    );
+    for host in [A1, A2] {
+        assert!(!lab.workload_dir(host, "carts").exists());
+    }
     write("still served").await;
 }

@@ -78,10 +78,8 @@ async fn shell(dir: &Path, script: &str) -> String {
 
 /// Runs a command. Returns its standard output, or its standard error if it fails.
 async fn output(command: &mut Command) -> Result<String, String> {
-    let ended = tokio::time::timeout(WAIT_TIMEOUT, command.output())
-        .await
-        .unwrap()
-        .unwrap();
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, command.output()).await;
+    let ended = ended.unwrap().unwrap();
     match ended.status.success() {
         true => Ok(String::from_utf8(ended.stdout).unwrap()),
         false => Err(String::from_utf8(ended.stderr).unwrap()),

@@ -1,4 +1,4 @@
-//! The test harness for the lab. The script `operator/lab` builds the lab: two data centres of three hosts each, and a client. Needs root.
+//! Drives the lab for tests. The script `operator/lab` builds the lab: two data centres of three hosts each, and a client. Needs root.
 //!
 //! ```ignore
 //! #[tokio::test]
@@ -27,6 +27,8 @@ pub(crate) use operator::{Event, Plan, clusters};
 pub(crate) use process::Process;
 pub(crate) use redoubt_tests::isolated;
 
+use redoubt_executor::Failure;
+use redoubt_tests::{ensure, eventually};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -83,6 +85,17 @@ impl Lab {
 /// The number in an environment variable, or the default.
 pub(crate) fn number_from_env(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |value| value.parse().expect(variable))
+}
+
+pub(crate) async fn wait_for(description: &str, condition: impl Fn() -> bool) {
+    let check = || async { ensure(condition(), "not yet") };
+    eventually(description, WAIT_TIMEOUT, check).await;
+}
+
+#[track_caller]
+pub(crate) fn assert_refused(outcome: Result<(), Failure>, reason: &str) {
+    let is_refused = matches!(&outcome, Err(Failure::Refused(why)) if why.contains(reason));
+    assert!(is_refused, "{outcome:?} instead of {reason:?}");
 }
 
 fn script(args: &[&str]) {

@@ -1,4 +1,4 @@
-//! Tests of the operator and the agent, in one program.
+//! Tests the operator and the agent, in one program.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

@@ -3,7 +3,7 @@
 mod edits;
 mod service;
 
-use crate::lab::{A1, A2, A3, CLIENT, EAST, Host, Lab, WAIT_TIMEOUT, clusters, output_of};
+use crate::lab::{A1, A2, A3, CLIENT, EAST, Event, Host, Lab, WAIT_TIMEOUT, clusters, output_of};
 use redoubt_agent::Agents;
 use redoubt_env::Env;
 use redoubt_env::planted::patience;
@@ -44,11 +44,9 @@ async fn two_operators_bootstrap_one_journal_and_a_third_finishes_it() {
     assert!(!step.needs_lease());
     for (host, node) in EAST.iter().zip(&nodes) {
         node.freeze();
-        output_of(
-            Command::new("cp")
-                .args(["-a", host.name, &format!("{host}-empty")])
-                .current_dir(lab.dir()),
-        );
+        let mut copy = Command::new("cp");
+        copy.args(["-a", host.name, &format!("{host}-empty")]);
+        output_of(copy.current_dir(lab.dir()));
         node.thaw();
     }
     tokio::join!(
@@ -66,20 +64,16 @@ async fn two_operators_bootstrap_one_journal_and_a_third_finishes_it() {
     let mut third = fresh();
     assert_eq!(third.perform(&step, Token::NONE).await.unwrap(), Outcome::Skipped);
     assert!(settle(&mut third).await[0].starts_with("finish the bootstrap"));
-    assert_eq!(
-        service::voters(Service::Journal, &third.endpoints()).await,
-        founders
-    );
+    let voters = service::voters(Service::Journal, &third.endpoints()).await;
+    assert_eq!(voters, founders);
 
     // Cut the file short. One readable address is enough to find all members.
     lab.write("members.toml", &text[..text.len() / 2]);
     eventually("all endpoints", WAIT_TIMEOUT, || async {
         let mut fourth = fresh();
         assert!(matches!(fourth.plan().await, Plan::Refuse(why) if why.contains("line 4")));
-        ensure(
-            fourth.endpoints() == EAST.map(|host| host.address(7100)),
-            "no quorum",
-        )
+        let expected = EAST.map(|host| host.address(7100));
+        ensure(fourth.endpoints() == expected, "no quorum")
     })
     .await;
 }
@@ -99,16 +93,11 @@ async fn the_operator_corrects_restarts_and_replaces_journal_nodes() {
     .await;
 
     // The first version of the file gives j3 an address that its host does not have.
-    lab.write(
-        "members.toml",
-        &text.replace(&A3.address(7100), &CLIENT.address(7100)),
-    );
+    let wrong = text.replace(&A3.address(7100), &CLIENT.address(7100));
+    lab.write("members.toml", &wrong);
     lab.start_operator("op-1", CLIENT, &[]);
     let mut observer = quorum(&lab, Service::Journal, &EAST);
-    plan_until(&mut observer, |plan| {
-        format!("{plan:?}").contains("assign requested address")
-    })
-    .await;
+    plan_until(&mut observer, mentions("assign requested address")).await;
     lab.write("members.toml", &text);
     lab.settled().await;
     let endpoints = EAST.map(|host| host.address(7100));
@@ -132,18 +121,10 @@ async fn the_operator_corrects_restarts_and_replaces_journal_nodes() {
     let intact = fs::read(&identity).unwrap();
     fs::write(&identity, "damaged").unwrap();
     node.kill().await;
-    let failure = || async {
-        node.log()
-            .find("closed here until the node restarts")
-            .ok_or("it is not logged")
-    };
-    eventually("the copy's failure", WAIT_TIMEOUT, failure).await;
+    node.wait_for_log("closed here until the node restarts").await;
     fs::write(&identity, intact).unwrap();
     let node = lab.process(A1, "j1", "node").unwrap();
-    plan_until(&mut observer, |plan| {
-        format!("{plan:?}").contains("journal operator is closed on j1")
-    })
-    .await;
+    plan_until(&mut observer, mentions("journal operator is closed on j1")).await;
     lab.write("members.toml", &format!("hung-after = '1s'\n{text}"));
     node.wait_for_exit().await;
     lab.write("members.toml", &text);
@@ -168,12 +149,8 @@ async fn the_operator_corrects_restarts_and_replaces_journal_nodes() {
         format!("{:?}", plan.notes).contains("it lists no members")
     })
     .await;
-    assert!(
-        lab.events()
-            .await
-            .iter()
-            .any(|event| event.what == "remove j3 from the members")
-    );
+    let is_removal = |event: &Event| event.what == "remove j3 from the members";
+    assert!(lab.events().await.iter().any(is_removal));
 }
 
 #[tokio::test]
@@ -181,12 +158,8 @@ async fn etcd_runs_with_tls_and_a_wiped_founder_creates_no_new_cluster() {
     let Some(lab) = Lab::enter() else { return };
     lab.start_agent(A1, &[]).await;
     let (certs, ip) = (lab.dir().join("certs"), A1.ip().to_string());
-    output_of(
-        Command::new(binary("redoubt"))
-            .arg("certs")
-            .arg(&certs)
-            .args(["--node", &ip]),
-    );
+    let mut command = Command::new(binary("redoubt"));
+    output_of(command.arg("certs").arg(&certs).args(["--node", &ip]));
     let [ca, cert, key] = ["ca", "cert", "key"].map(|name| certs.join(format!("node-{ip}/{name}.pem")));
     let text = format!(
         "tls = {{ ca = {ca:?}, cert = {cert:?}, key = {key:?} }}
@@ -209,13 +182,7 @@ async fn etcd_runs_with_tls_and_a_wiped_founder_creates_no_new_cluster() {
     founder.freeze();
     fs::rename(&data, lab.dir().join("lost")).unwrap();
     founder.kill().await;
-    let refusal = || async {
-        founder
-            .log()
-            .find("cannot fetch cluster info")
-            .ok_or("it is not logged")
-    };
-    eventually("etcd's refusal to start", WAIT_TIMEOUT, refusal).await;
+    founder.wait_for_log("cannot fetch cluster info").await;
     assert!(!data.join("member/wal").exists());
 }
 
@@ -249,17 +216,16 @@ fn quorum(lab: &Lab, service: Service, hosts: &[Host]) -> Quorum {
     for host in hosts {
         fleet.insert(host.name, Arc::new(agents.site(host.name, &host.agent_address())));
     }
-    Quorum::new(
-        &env,
-        &executor,
-        &fleet,
-        service,
-        &lab.dir().join(file_name(service)),
-    )
+    let file = lab.dir().join(file_name(service));
+    Quorum::new(&env, &executor, &fleet, service, &file)
 }
 
 fn is_settled(plan: &Plan) -> bool {
     *plan == Plan::Settled
+}
+
+fn mentions(text: &str) -> impl Fn(&Plan) -> bool {
+    move |plan| format!("{plan:?}").contains(text)
 }
 
 /// Makes plans until a plan meets the condition, and returns that plan.

@@ -8,6 +8,7 @@ use redoubt_tests::{NodeSet, Server, ensure, eventually, query, redoubt, take_ov
 use redoubt_types::{Base, BaseChecksum, BaseName, HolderId};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
+use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -38,10 +39,7 @@ fn set(key: &str, value: &str) -> Change {
 }
 
 fn entries(pairs: &[(&str, &str)]) -> Entries {
-    pairs
-        .iter()
-        .map(|&(key, value)| (key.into(), value.into()))
-        .collect()
+    Entries::from_iter(pairs.iter().map(|&(key, value)| (key.into(), value.into())))
 }
 
 async fn describe(nodes: &NodeSet) -> Description {
@@ -60,14 +58,10 @@ async fn leader(nodes: &NodeSet) -> usize {
 }
 
 async fn delete(nodes: &NodeSet) {
-    let number = eventually("a listed journal", SOON, || nodes.listed_journal(0, JOURNAL))
-        .await
-        .number;
+    let listed = eventually("a listed journal", SOON, || nodes.listed_journal(0, JOURNAL)).await;
     let client = nodes.client(JOURNAL);
-    client
-        .delete_journal(client.journal(), number, SOON)
-        .await
-        .unwrap();
+    let deleted = client.delete_journal(client.journal(), listed.number, SOON).await;
+    deleted.unwrap();
     eventually("the deletion", SOON, || async {
         let listed = join_all((0..3).map(|node| nodes.listed_journal(node, JOURNAL))).await;
         ensure(listed.iter().all(Result::is_err), "it is listed")
@@ -86,16 +80,10 @@ async fn only_the_lease_holder_acts_and_its_successor_finds_all_commits() {
     assert!(join_all(commits).await.iter().all(Result::is_ok));
     // This commit is split into several fragments, and its caller drops the future before the commit completes.
     let large = "x".repeat(200_000);
-    assert!(
-        first
-            .commit(vec![set("a/1", &large), set("a/2", "early")])
-            .now_or_never()
-            .is_none()
-    );
-    first
-        .commit(vec![set("a/2", "late"), ("task/0".into(), None)])
-        .await
-        .unwrap();
+    let commit = first.commit(vec![set("a/1", &large), set("a/2", "early")]);
+    assert!(commit.now_or_never().is_none());
+    let changes = vec![set("a/2", "late"), ("task/0".into(), None)];
+    first.commit(changes).await.unwrap();
     assert!(first.entries("a/") == entries(&[("a/1", &large), ("a/2", "late")]));
     assert_eq!(first.entries("task/").len(), 99);
     assert!(*reader.read(SOON).await.unwrap() == first.entries(""));
@@ -114,12 +102,7 @@ async fn only_the_lease_holder_acts_and_its_successor_finds_all_commits() {
 #[test]
 fn a_paused_holder_is_fenced_only_if_another_took_over() {
     // The holder has its own runtime. Its tasks run only inside that runtime's `block_on`, so the holder is paused at all other times.
-    let runtime = || {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap()
-    };
+    let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
     let (nodes_runtime, holder) = (runtime(), runtime());
     let _entered = nodes_runtime.enter();
     let (nodes, client, mut reader) = nodes_runtime.block_on(start());
@@ -168,10 +151,8 @@ async fn the_lease_survives_elections_and_ends_without_a_quorum() {
     assert_eq!(*reader.read(SOON).await.unwrap(), entries(&[("a", "killed")]));
 
     nodes.kill((killed + 1) % 3).await;
-    assert!(matches!(
-        reader.read(SHORT).await,
-        Err(StoreError::Unavailable(_))
-    ));
+    let read = reader.read(SHORT).await;
+    assert!(matches!(read, Err(StoreError::Unavailable(_))));
     let stuck = timeout(SOON, lease.commit(vec![set("a", "alone")]))
         .await
         .unwrap();
@@ -185,30 +166,21 @@ async fn the_journal_is_trimmed_and_readers_load_the_base() {
     let (nodes, _, mut reader) = start().await;
     // The holder is configured with only one node's address. The base must reach the other members too.
     let lease = acquire(&nodes.client_at(0, "default"), LONG).await;
-    lease
-        .commit(vec![set("gone", "soon"), set("kept", "yes")])
-        .await
-        .unwrap();
+    let changes = vec![set("gone", "soon"), set("kept", "yes")];
+    lease.commit(changes).await.unwrap();
     first_base(&nodes).await;
     assert_eq!(reader.read(SOON).await.unwrap().len(), 2);
     let read_to = describe(&nodes).await.position.tail;
 
     for round in 0..100 {
         let value = format!("{round:02}").repeat(25_000);
-        lease
-            .commit(vec![
-                set(&format!("large/{}", round % 20), &value),
-                ("gone".into(), None),
-            ])
-            .await
-            .unwrap();
+        let large = set(&format!("large/{}", round % 20), &value);
+        lease.commit(vec![large, ("gone".into(), None)]).await.unwrap();
     }
     for node in 0..3 {
         eventually("a trim", SOON, || async {
-            let copy = nodes
-                .client(JOURNAL)
-                .describe_node(nodes.address(node), false)
-                .await;
+            let client = nodes.client(JOURNAL);
+            let copy = client.describe_node(nodes.address(node), false).await;
             copy.ok().filter(|copy| copy.beginning > read_to).ok_or("none")
         })
         .await;
@@ -238,13 +210,8 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
         );
         let renewals = (0..100).map(|_| journal.renew(writer.epoch.unwrap(), writer.holder.unwrap(), SOON));
         assert!(join_all(renewals).await.iter().all(Result::is_ok));
-        let now = nodes
-            .listed_journal(0, JOURNAL)
-            .await
-            .unwrap()
-            .copy
-            .unwrap()
-            .disk_bytes;
+        let listed = nodes.listed_journal(0, JOURNAL).await.unwrap();
+        let now = listed.copy.unwrap().disk_bytes;
         trims += u32::from(now < size);
         size = now;
         // Nodes rarely check a journal that has only renewals. A change of its quota triggers a check at once.
@@ -262,10 +229,7 @@ async fn the_usual_commands_and_a_stock_server_read_the_store() {
     let varied: String = ('!'..='~').collect();
     let repeated = format!("{varied}{}{varied}abcd", "é".repeat(20_000));
     let values = ["", "-7", "300", "70000", &varied, &repeated];
-    let changes = values
-        .iter()
-        .enumerate()
-        .map(|(n, value)| set(&n.to_string(), value));
+    let changes = (0..).zip(values).map(|(n, value)| set(&n.to_string(), value));
     lease.commit(changes.collect()).await.unwrap();
     let previous = first_base(&nodes).await;
     lease.commit(vec![set("master/orders", "a1")]).await.unwrap();
@@ -279,13 +243,8 @@ async fn the_usual_commands_and_a_stock_server_read_the_store() {
     nodes
         .run(&["export", "--journal", JOURNAL, file.to_str().unwrap()])
         .await;
-    let server = Server::start(&[
-        "--dir",
-        nodes.dir().to_str().unwrap(),
-        "--dbfilename",
-        "store.rdb",
-    ])
-    .await;
+    let dir = nodes.dir().to_str().unwrap();
+    let server = Server::start(&["--dir", dir, "--dbfilename", "store.rdb"]).await;
     let mut server = server.connect().await;
     for (key, value) in lease.entries("") {
         let found: String = query(&mut server, ("GET", &key)).await;
@@ -339,15 +298,11 @@ async fn a_journal_of_redis_data_is_left_alone() {
         }
         let before = describe(&nodes).await;
         assert!(matches!(reader.read(SOON).await, Err(StoreError::Foreign(_))));
-        assert!(matches!(
-            try_acquire(&client, SHORT).await,
-            Err(StoreError::Foreign(_))
-        ));
+        let acquired = try_acquire(&client, SHORT).await;
+        assert!(matches!(acquired, Err(StoreError::Foreign(_))));
         let after = describe(&nodes).await;
-        assert_eq!(
-            (after.writer.epoch, after.position),
-            (before.writer.epoch, before.position)
-        );
+        assert_eq!(after.writer.epoch, before.writer.epoch);
+        assert_eq!(after.position, before.position);
         delete(&nodes).await;
     }
 }

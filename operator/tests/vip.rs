@@ -7,7 +7,7 @@ mod host;
 mod sentinels;
 mod workloads;
 
-use crate::lab::{CLIENT, EAST, Host, Lab, Process, WAIT_TIMEOUT, output_of};
+use crate::lab::{CLIENT, EAST, Host, Lab, Process, WAIT_TIMEOUT, output_of, wait_for};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{binary, ensure, eventually};
 use std::ffi::OsStr;
@@ -38,10 +38,8 @@ fn raise_priority() {
 }
 
 fn start(lab: &Lab, host: Host, role: &str, program: impl AsRef<OsStr>, words: &str) -> Process {
-    lab.spawn(
-        &format!("{role}-{host}"),
-        host.command(program).args(words.split_whitespace()),
-    )
+    let mut command = host.command(program);
+    lab.spawn(&format!("{role}-{host}"), command.args(words.split_whitespace()))
 }
 
 fn start_node(lab: &Lab, host: Host) -> Process {
@@ -83,13 +81,6 @@ async fn reply(address: &str, words: &str) -> String {
     eventually(words, WAIT_TIMEOUT, send_command).await
 }
 
-async fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    eventually(description, WAIT_TIMEOUT, || async {
-        condition().then_some(()).ok_or("it is not so")
-    })
-    .await;
-}
-
 /// Waits until exactly these hosts have both addresses, and prints how long that took.
 async fn wait_until_held_by(expected: &[Host], cause: &str) {
     let began = Instant::now();
@@ -107,10 +98,10 @@ async fn wait_until_held_by(expected: &[Host], cause: &str) {
 
 /// Makes the client's neighbour cache map both addresses to `host`. The entries get `state`, such as `stale` or `permanent`.
 fn point_client_at(host: Host, state: &str) {
+    let mac = host.mac();
     for ip in IPS {
         CLIENT.run_ip(&format!(
-            "neighbour replace {ip} lladdr {} dev eth0 nud {state}",
-            host.mac()
+            "neighbour replace {ip} lladdr {mac} dev eth0 nud {state}"
         ));
     }
 }
@@ -118,7 +109,7 @@ fn point_client_at(host: Host, state: &str) {
 /// Waits until the client's neighbour cache maps both addresses to `host`. The client sends nothing meanwhile, so only an announcement can
 /// update the cache.
 async fn wait_for_announcement(host: Host) {
-    wait_until("an announcement", || {
+    wait_for("an announcement", || {
         IPS.map(|ip| CLIENT.neighbour(ip)) == [Some(host); 2]
     })
     .await;
@@ -130,7 +121,7 @@ struct Monitor(Process);
 impl Monitor {
     async fn start(lab: &Lab, host: Host) -> Monitor {
         let monitor = start(lab, host, "monitor", "ip", "monitor address");
-        wait_until("a renewal", || monitor.log().contains(IPS[0])).await;
+        wait_for("a renewal", || monitor.log().contains(IPS[0])).await;
         Monitor(monitor)
     }
 

@@ -123,11 +123,8 @@ fn virtual_ips(workload: &Workload) -> Option<impl Iterator<Item = VirtualIp>> {
     }))
 }
 
-fn authority(voters: &[String], query: MasterQuery) -> Authority {
+fn authority(voters: &[String], question: MasterQuery) -> Authority {
     // A list may end in a comma.
     let voters = voters.iter().filter(|voter| !voter.is_empty()).cloned().collect();
-    Authority {
-        voters,
-        question: query,
-    }
+    Authority { voters, question }
 }

@@ -23,11 +23,9 @@ const OWNED_ETCD: &str = "data-dir wal-dir config-file";
 /// Checks the description of a workload. `others` are the workloads that the host already has.
 pub(crate) fn check(host: &Host, workload: &Workload, others: &[Workload]) -> Result<(), String> {
     check_name(&workload.name)?;
-    if workload.containers != 1 {
-        return Err(format!(
-            "a host runs one container of a workload, not {}",
-            workload.containers
-        ));
+    let count = workload.containers;
+    if count != 1 {
+        return Err(format!("a host runs one container of a workload, not {count}"));
     }
     check_ports(workload, others)?;
     match &workload.kind {
@@ -61,11 +59,8 @@ fn check_ports(workload: &Workload, others: &[Workload]) -> Result<(), String> {
         return Err(format!("the workload would need the invalid port {port}"));
     }
     for other in others.iter().filter(|other| other.name != workload.name) {
-        if let Some(port) = ports(other)
-            .into_iter()
-            .flatten()
-            .find(|port| needed_ports.contains(port))
-        {
+        let mut other_ports = ports(other).into_iter().flatten();
+        if let Some(port) = other_ports.find(|port| needed_ports.contains(port)) {
             return Err(format!("port {port} belongs to {}", other.name));
         }
     }
@@ -84,10 +79,9 @@ fn ports(workload: &Workload) -> Option<Range<u32>> {
 
 fn check_server(server: &Server) -> Result<(), String> {
     server.secret.as_deref().map_or(Ok(()), check_name)?;
-    server
-        .endpoints
-        .iter()
-        .try_for_each(|endpoint| check_address(endpoint))?;
+    for endpoint in &server.endpoints {
+        check_address(endpoint)?;
+    }
     for address in &server.addresses {
         let (ip, prefix) = (address.ip, address.prefix);
         let bits = if ip.is_ipv4() { 32 } else { 128 };
@@ -120,10 +114,8 @@ fn check_settings(settings: &Settings, owned: &str) -> Result<(), String> {
 }
 
 fn is_key(word: &str) -> bool {
-    word.starts_with(|c: char| c.is_ascii_lowercase())
-        && word
-            .bytes()
-            .all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+    let is_allowed = |c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    word.starts_with(|c: char| c.is_ascii_lowercase()) && word.bytes().all(is_allowed)
 }
 
 fn refuse_owned(key: &str, owned: &str) -> Result<(), String> {

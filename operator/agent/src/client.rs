@@ -1,4 +1,4 @@
-//! The operator's side of the agent's API.
+//! Implements the operator's side of the agent's API.
 
 use crate::proto::agent_client::AgentClient;
 use crate::proto::{ObserveRequest, PerformRequest};

@@ -1,4 +1,4 @@
-//! The agent's directory. All methods but `open` and `run` block, so call them through [`Directory::run`].
+//! Reads and writes the agent's directory. All methods but `open` and `run` block, so call them through [`Directory::run`].
 //!
 //! ```text
 //! LOCK
@@ -87,10 +87,8 @@ impl Directory {
         for file in self.files().list(&dir).map_err(failed("list", &dir))? {
             if let Some(name) = file.strip_suffix(".json") {
                 let path = dir.join(&file);
-                records.push((
-                    name.to_owned(),
-                    read_record(&path).map_err(failed("read", &path))?,
-                ));
+                let record = read_record(&path).map_err(failed("read", &path))?;
+                records.push((name.to_owned(), record));
             }
         }
         Ok(records)
@@ -188,9 +186,8 @@ fn read_record(path: &Path) -> io::Result<Record> {
 fn create_private(files: &dyn Files, dir: &Path) -> io::Result<()> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     // `create_dir` makes the new directory durable.
-    created
-        .and_then(|()| files.create_dir(dir))
-        .map_err(failed("create", dir))
+    let durable = created.and_then(|()| files.create_dir(dir));
+    durable.map_err(failed("create", dir))
 }
 
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {

@@ -1,4 +1,4 @@
-//! The agent's settings.
+//! Defines the agent's flags, and checks them against each other.
 
 use crate::addresses::AddressFlags;
 use crate::render::{Host, Role};

@@ -1,4 +1,4 @@
-//! The logs of processes. A process appends to its file directly, because a pipe would break when the agent ends.
+//! Rotates and reads the logs of processes. A process appends to its file directly, because a pipe would break when the agent ends.
 
 use crate::directory::if_found;
 use redoubt_env::files::{File, Files, Mode, write_private};
@@ -36,13 +36,8 @@ pub(crate) fn last_line(files: &dyn Files, path: &Path) -> io::Result<Option<Str
         Some(hint) if hint.ends_with("try '--help'.") => lines.find(|line| line.starts_with("error:")),
         last => last,
     };
-    Ok(line.map(|line| {
-        redact(line)
-            .chars()
-            .filter(|c| !c.is_control())
-            .take(LINE_CHARS_MAX)
-            .collect()
-    }))
+    let printable = |line| redact(line).replace(char::is_control, "");
+    Ok(line.map(|line| printable(line).chars().take(LINE_CHARS_MAX).collect()))
 }
 
 fn tail(file: &dyn File, bytes_max: u64) -> io::Result<Vec<u8>> {

@@ -1,4 +1,4 @@
-//! The program `redoubt-agent`.
+//! Runs the program `redoubt-agent`.
 
 fn main() -> std::process::ExitCode {
     redoubt_agent::main()

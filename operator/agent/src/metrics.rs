@@ -1,4 +1,4 @@
-//! The agent's metrics. docs/automate/agent.md lists them.
+//! Builds the agent's metrics page. docs/automate/agent.md lists the metrics.
 
 use crate::workloads::Workloads;
 use redoubt_metrics::Page;

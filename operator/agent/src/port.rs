@@ -1,4 +1,4 @@
-//! The agent's gRPC port: TLS and the limits on connections.
+//! Serves the agent's gRPC port, with TLS and the limits on connections.
 
 mod api;
 
@@ -60,10 +60,9 @@ pub(crate) async fn listen(
     ports: &PortOptions,
 ) -> io::Result<Prepared<Admitted>> {
     let tls = tls.of_node(env)?;
+    let reloads = &ports.reloads;
     if let Some(tls) = tls.clone() {
-        ports
-            .reloads
-            .add("the agent port's certificates", move || tls.read_again());
+        reloads.add("the agent port's certificates", move || tls.read_again());
     }
     let listener = env.net().listen(&address.to_string()).await;
     let listener = listener.map_err(|error| io::Error::other(format!("listen at {address}: {error}")))?;
@@ -79,10 +78,8 @@ pub(crate) async fn listen(
         let admission = Arc::clone(&admission);
         Box::pin(async move {
             admission.admit(conn, &address).await.inspect_err(|error| {
-                let host = host_of(&address);
-                admission
-                    .log
-                    .warn(format!("a connection from {host} was refused: {error}"));
+                let (log, host) = (&admission.log, host_of(&address));
+                log.warn(format!("a connection from {host} was refused: {error}"));
             })
         })
     });
@@ -138,14 +135,9 @@ impl Admission {
         let _slot = limiter
             .admit(address)
             .map_err(|refusal| io::Error::other(refusal.to_string()))?;
-        Ok(Admitted {
-            conn,
-            peer: Peer {
-                caller,
-                address: address.to_owned(),
-            },
-            _slot,
-        })
+        let address = address.to_owned();
+        let peer = Peer { caller, address };
+        Ok(Admitted { conn, peer, _slot })
     }
 }
 

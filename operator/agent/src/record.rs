@@ -1,4 +1,4 @@
-//! The record that the agent stores for each workload, and how actions and process starts change it.
+//! Defines the record that the agent stores for each workload, and how actions and process starts change it.
 //!
 //! A record states the goal, not the progress, so after a crash the agent simply works towards that goal again. The record stays after its
 //! workload is removed, because the agent must remember the highest token: it refuses an action with a lower token as outdated.
@@ -42,9 +42,8 @@ impl Record {
 
     /// The workload's processes, in order.
     pub(crate) fn roles(&self) -> &'static [Role] {
-        self.workload
-            .as_ref()
-            .map_or(&[], |workload| Role::all_of(&workload.kind))
+        let kind = self.workload.as_ref().map(|workload| &workload.kind);
+        kind.map_or(&[], Role::all_of)
     }
 
     /// Whether the workload is a member of a quorum.
@@ -128,10 +127,8 @@ impl Record {
         if let Some(started) = &mut self.started
             && (&started.address, &started.secret) == (&wanted.address, &wanted.secret)
         {
-            let renewed = wanted
-                .processes
-                .into_iter()
-                .filter(|(role, _)| roles.contains(role));
+            let all = wanted.processes.into_iter();
+            let renewed = all.filter(|(role, _)| roles.contains(role));
             started.processes.extend(renewed);
         }
     }

@@ -140,16 +140,9 @@ impl Renderer<'_> {
     fn add_cell(&mut self, cell: &Cell) {
         let (host, local, port) = (self.host, self.loopback(), cell.server.port);
         let address_at = |ip, offset| SocketAddr::new(ip, port + offset).to_string();
-        let (listen, advertise) = (
-            address_at(self.client_ip(&cell.server), 0),
-            address_at(host.ip, 0),
-        );
-        let (upstream, replay, metrics, peer) = (
-            address_at(local, 1),
-            address_at(local, 2),
-            address_at(host.ip, 3),
-            address_at(host.ip, 4),
-        );
+        let listen = address_at(self.client_ip(&cell.server), 0);
+        let [upstream, replay] = [1, 2].map(|offset| address_at(local, offset));
+        let [advertise, metrics, peer] = [0, 3, 4].map(|offset| address_at(host.ip, offset));
         let agent_settings = [
             format!("port {}", port + 1),
             format!("bind {local}"),
@@ -231,39 +224,26 @@ impl Renderer<'_> {
         };
         self.rendering.processes.insert(Role::Server, invocation);
         self.rendering.address = Some(SocketAddr::new(host.ip, server.port).to_string());
-        self.rendering.secret = server
-            .secret
-            .as_ref()
-            .map(|name| format!("{}/{name}", host.secrets_dir));
+        let secret = server.secret.as_ref();
+        self.rendering.secret = secret.map(|name| format!("{}/{name}", host.secrets_dir));
     }
 
     /// Adds a program that takes flags. Redoubt's programs use the agent's TLS files, unless `settings` names other files.
     fn add_program(&mut self, role: Role, agent_settings: &[(&str, &str)], settings: &Settings) {
         let tls = self.host.tls.iter();
         let tls = tls.filter(|(key, _)| role != Role::Etcd && !settings.contains_key(*key));
-        let extra_flags = tls
-            .chain(settings)
-            .map(|(key, value)| (key.as_str(), value.as_str()));
+        let extra_flags = tls.chain(settings).map(|(key, value)| (&**key, &**value));
+        let flags = agent_settings.iter().copied().chain(extra_flags);
         let mut command = vec![self.host.programs[&role].clone()];
-        command.extend(
-            agent_settings
-                .iter()
-                .copied()
-                .chain(extra_flags)
-                .filter_map(|flag| match flag {
-                    // This is the only flag without a value that a description can use.
-                    ("proxy-protocol", "true") => Some("--proxy-protocol".to_owned()),
-                    ("proxy-protocol", "false") => None,
-                    (key, value) => Some(format!("--{key}={value}")),
-                }),
-        );
-        self.rendering.processes.insert(
-            role,
-            Invocation {
-                command,
-                config: Vec::new(),
-            },
-        );
+        command.extend(flags.filter_map(|flag| match flag {
+            // This is the only flag without a value that a description can use.
+            ("proxy-protocol", "true") => Some("--proxy-protocol".to_owned()),
+            ("proxy-protocol", "false") => None,
+            (key, value) => Some(format!("--{key}={value}")),
+        }));
+        let config = Vec::new();
+        let invocation = Invocation { command, config };
+        self.rendering.processes.insert(role, invocation);
     }
 
     /// Returns the address for ports that must not be reachable from the network. Agents that share a machine each use their own loopback

@@ -65,10 +65,8 @@ impl Runner {
             let read = |file| read_password(directory.files(), file).map_err(failed("read the secret", file));
             let password = secret.as_deref().map(Path::new).map(read).transpose()?;
             // Write the file again at each start, because CONFIG REWRITE on a master removes `replicaof` from the file.
-            write_text(
-                &directory.workload(&workload).join(SERVER_CONFIG),
-                &server_config(&config, password.as_deref()),
-            )
+            let path = directory.workload(&workload).join(SERVER_CONFIG);
+            write_text(&path, &server_config(&config, password.as_deref()))
         });
         preparing.await?;
         if let Some(systemd) = &self.systemd {
@@ -89,12 +87,8 @@ impl Runner {
         let Some(process) = process else { return Ok(()) };
         process.signal(Signal::TERM)?;
         process.signal(Signal::CONT)?;
-        if self
-            .env
-            .timeout(self.stop_timeout, process.wait_for_end())
-            .await
-            .is_err()
-        {
+        let ended = self.env.timeout(self.stop_timeout, process.wait_for_end()).await;
+        if ended.is_err() {
             tracing::warn!("{role} did not end within {:?} and is killed", self.stop_timeout);
             process.signal(Signal::KILL)?;
             process.wait_for_end().await;
@@ -115,11 +109,8 @@ impl Runner {
             _ => "has ended".to_owned(),
         };
         let log = self.directory.log(name, role);
-        match self
-            .directory
-            .run(move |directory| logs::last_line(directory.files(), &log))
-            .await
-        {
+        let read = move |directory: &Directory| logs::last_line(directory.files(), &log);
+        match self.directory.run(read).await {
             Ok(Some(line)) => format!("{role} {cause} (last log line: {line})"),
             Ok(None) | Err(_) => format!("{role} {cause}"),
         }

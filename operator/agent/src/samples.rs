@@ -1,4 +1,4 @@
-//! Hosts and descriptions for unit tests.
+//! Builds hosts and descriptions for unit tests.
 
 use crate::render::{Host, Role};
 use redoubt_workload::Workload;
@@ -27,10 +27,9 @@ pub(crate) fn tls_host() -> Host {
 /// Returns a workload named `w` of the given kind. The fields in `changes` replace the defaults.
 pub(crate) fn workload(kind: &str, changes: Value) -> Workload {
     let mut fields = json!({ "port": 6379, "endpoints": ["j:1"], "listen": "10.0.0.1:7100", "settings": {} });
-    fields
-        .as_object_mut()
-        .unwrap()
-        .extend(changes.as_object().cloned().unwrap());
+    for (key, value) in changes.as_object().unwrap() {
+        fields[key] = value.clone();
+    }
     // Each kind ignores the fields of the others.
     fields["server"] = fields.clone();
     serde_json::from_value(json!({ "name": "w", "containers": 1, kind: fields })).unwrap()

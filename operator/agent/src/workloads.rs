@@ -84,10 +84,9 @@ impl Workloads {
     }
 
     pub(crate) fn observe(&self) -> Vec<Deployed> {
-        lock(&self.entries)
-            .values()
-            .filter_map(|supervised| supervised.entry.report())
-            .collect()
+        let entries = lock(&self.entries);
+        let reports = entries.values().map(|supervised| supervised.entry.report());
+        reports.flatten().collect()
     }
 
     /// Checks and stores an action. Returns once the action is durable and visible to `observe`.
@@ -104,10 +103,8 @@ impl Workloads {
         // A new description may fix a process that keeps ending, so it also restarts ended processes at once.
         let should_revive =
             matches!(action, Action::Revive { .. }) || next.workload != update.record.workload;
-        update
-            .commit(next)
-            .await
-            .map_err(|error| Failure::Transient(error.to_string()))?;
+        let committed = update.commit(next).await;
+        committed.map_err(|error| Failure::Transient(error.to_string()))?;
         if should_revive {
             entry.revive();
         }
@@ -116,12 +113,8 @@ impl Workloads {
 
     fn entry(&self, name: &str) -> Arc<WorkloadEntry> {
         let create = || Supervisor::new(&self.shared, name, Record::default()).spawn();
-        Arc::clone(
-            &lock(&self.entries)
-                .entry(name.to_owned())
-                .or_insert_with(create)
-                .entry,
-        )
+        let mut entries = lock(&self.entries);
+        Arc::clone(&entries.entry(name.to_owned()).or_insert_with(create).entry)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The state that all parts of one operator process share.
+//! Holds the state that all parts of one operator process share.
 
 use crate::declaration::{self, Declaration, SiteAccess};
 use crate::metrics::Metrics;
@@ -126,14 +126,12 @@ impl Context {
             return Err(Failure::Transient("no journal node is known yet".to_owned()));
         }
         let journal = JournalName::parse(journal).map_err(|error| Failure::Refused(error.to_string()))?;
-        Ok(Client::new(
-            self.env.clone(),
-            ClientConfig {
-                endpoints,
-                journal,
-                cluster: None,
-            },
-        ))
+        let config = ClientConfig {
+            endpoints,
+            journal,
+            cluster: None,
+        };
+        Ok(Client::new(self.env.clone(), config))
     }
 
     /// Runs the file operation `work` on a separate thread.

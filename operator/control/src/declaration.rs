@@ -1,4 +1,4 @@
-//! The declaration: the clusters, rules and instances that the user asks for.
+//! Defines and watches the declaration: the clusters, rules and instances that the user asks for.
 
 mod capacity;
 mod parse;
@@ -107,15 +107,13 @@ impl Instance {
 
     /// Some keys must not change while the instance runs. Returns the name of the first such key whose value differs from `earlier`.
     pub(crate) fn changed_immutable_key(&self, earlier: &Instance) -> Option<&'static str> {
-        let keys = [
-            ("journal", self.journal != earlier.journal),
-            ("port", self.server.port != earlier.server.port),
-            (
-                "secret",
-                !self.journal && self.server.secret != earlier.server.secret,
-            ),
-        ];
-        keys.into_iter().find_map(|(key, changed)| changed.then_some(key))
+        if self.journal != earlier.journal {
+            Some("journal")
+        } else if self.server.port != earlier.server.port {
+            Some("port")
+        } else {
+            (!self.journal && self.server.secret != earlier.server.secret).then_some("secret")
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The program `redoubt-operator`.
+//! Runs the program `redoubt-operator`.
 
 fn main() -> std::process::ExitCode {
     redoubt_operator::main()

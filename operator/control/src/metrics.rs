@@ -127,10 +127,9 @@ fn page(context: &Context, is_acting: bool) -> Page {
         "Whether the declaration's file has an error",
         counts.is_refused,
     );
-    let settled = counts
-        .settled
-        .iter()
-        .map(|(subject, is_settled)| (vec![("subject", subject.clone())], (*is_settled).into()));
+    let sample =
+        |(subject, is_settled): (&String, &bool)| (vec![("subject", subject.clone())], (*is_settled).into());
+    let settled = counts.settled.iter().map(sample);
     page.gauges("settled", "Whether an instance or quorum is as declared", settled);
     page.counter("tasks", "Tasks that this operator has ended", counts.tasks);
     page.counter("failed_tasks", "Tasks that have failed", counts.failed_tasks);

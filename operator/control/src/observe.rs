@@ -1,4 +1,4 @@
-//! The observed state of one instance. The planner knows the outside world only through these types.
+//! Describes the observed state of one instance. The planner knows the outside world only through these types.
 
 mod journal;
 mod observer;
@@ -61,7 +61,6 @@ pub(crate) enum JournalState {
     },
 }
 
-/// One container.
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedContainer {
     pub(crate) site: String,
@@ -131,10 +130,8 @@ impl ObservedInstance {
 
     /// Whether the container `name` is the only observed master.
     pub(crate) fn is_only_master(&self, name: &str) -> bool {
-        let masters = self
-            .containers
-            .iter()
-            .filter(|container| container.role == Role::Master);
+        let all = self.containers.iter();
+        let masters = all.filter(|container| container.role == Role::Master);
         masters.map(ObservedContainer::name).eq([name])
     }
 }

@@ -8,7 +8,7 @@ use crate::declaration::Instance;
 use crate::record::{JournalEnd, LastBase};
 use crate::stored::OperatorStore;
 use crate::task::{RecordChange, Task};
-use redoubt_executor::{Failure, Weight};
+use redoubt_executor::{Command, Failure, Weight};
 use redoubt_workload::{Action, Token};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use std::time::Duration;
 /// How long the export of a last base may take. A last base is the RDB file that keeps an instance's data after its deletion.
 const EXPORT_MAX: Duration = Duration::from_secs(3600);
 
-/// The context that a task needs to run.
 pub(crate) struct TaskContext {
     pub(crate) context: Arc<Context>,
     pub(crate) store: Arc<OperatorStore>,
@@ -52,16 +51,12 @@ impl TaskContext {
                 incarnation,
                 ..
             } => {
-                self.send(
-                    site,
-                    Weight::High,
-                    Action::Restart {
-                        workload,
-                        container,
-                        incarnation,
-                    },
-                )
-                .await
+                let action = Action::Restart {
+                    workload,
+                    container,
+                    incarnation,
+                };
+                self.send(site, Weight::High, action).await
             }
             Task::Route { site, master } => {
                 self.send(site, Weight::Critical, Action::Route { workload, master })
@@ -100,6 +95,13 @@ impl TaskContext {
         }
     }
 
+    async fn run<T: Send, A>(&self, command: Command, attempt: impl FnMut() -> A + Send) -> Result<T, Failure>
+    where
+        A: Future<Output = Result<T, Failure>> + Send,
+    {
+        self.context.executor.run(command, attempt).await
+    }
+
     /// Fails if this operator's lease has expired. Call it before each command, because a site accepts commands from a replaced operator
     /// until the new operator has contacted that site.
     fn check_lease(&self) -> Result<(), Failure> {
@@ -111,10 +113,8 @@ impl TaskContext {
 
     /// Returns the path for a last base, and creates its directory.
     async fn base_path(&self, suffix: &str) -> Result<PathBuf, Failure> {
-        let (dir, file) = (
-            self.context.flags.bases_dir.clone(),
-            format!("{}-{suffix}.rdb", self.instance.name),
-        );
+        let dir = self.context.flags.bases_dir.clone();
+        let file = format!("{}-{suffix}.rdb", self.instance.name);
         self.context
             .on_disk(dir, move |files, dir| {
                 let dir = std::path::absolute(dir)?;

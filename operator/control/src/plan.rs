@@ -65,7 +65,7 @@ struct PlanInputs<'a> {
     master: Option<&'a ObservedContainer>,
 }
 
-/// Returns the plan for one instance. The caller must first pass `declaration` and `observed` to the record's `learn`.
+/// Returns the plan for one instance. The caller must first pass `declaration` and `observed` to [`Record::update_from`].
 pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &ObservedInstance) -> Plan {
     let inputs = PlanInputs {
         declaration,
@@ -95,12 +95,9 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
     match &observed.journal {
         // The journal was deleted, but the response was lost.
         JournalState::Missing if record.base.is_some() && record.sites.is_empty() => {
-            plan.add(
-                Task::Delete {
-                    base: record.base.clone(),
-                },
-                "its deletion had gone too far to be called off",
-            );
+            let base = record.base.clone();
+            let why = "its deletion had gone too far to be called off";
+            plan.add(Task::Delete { base }, why);
             return plan;
         }
         JournalState::Missing if record.holds_data => {
@@ -124,30 +121,23 @@ const JOURNAL_GONE: &str = "its journal is gone, and a new one would empty its s
 const JOURNAL_REPLACED: &str = "its journal has a new cluster id, and its servers may hold writes that the journal lacks: save their data, then end \
                                 the processes of each cell that has not joined";
 
-impl PlanInputs<'_> {
+impl<'a> PlanInputs<'a> {
+    fn containers(&self) -> std::slice::Iter<'a, ObservedContainer> {
+        self.observed.containers.iter()
+    }
+
     /// Whether the site is in the cluster where the master belongs.
     fn is_home(&self, site: &str) -> bool {
-        self.declaration
-            .sites
-            .get(site)
-            .is_some_and(|site| site.cluster == self.record.instance.home)
+        let site = self.declaration.sites.get(site);
+        site.is_some_and(|site| site.cluster == self.record.instance.home)
     }
 
     /// Whether the placement keeps this container.
     fn is_wanted(&self, container: &ObservedContainer) -> bool {
-        let count = self
-            .wanted_counts
-            .get(container.site.as_str())
-            .copied()
-            .unwrap_or(0);
-        let site_containers = self
-            .observed
-            .containers
-            .iter()
-            .filter(|other| other.site == container.site);
-        site_containers
-            .take(count as usize)
-            .any(|other| other.name() == container.name())
+        let site = container.site.as_str();
+        let count = self.wanted_counts.get(site).copied().unwrap_or(0) as usize;
+        let mut kept = self.containers().filter(|other| other.site == site).take(count);
+        kept.any(|other| other.name() == container.name())
     }
 
     fn is_master(&self, container: &ObservedContainer) -> bool {

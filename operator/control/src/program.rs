@@ -1,4 +1,4 @@
-//! The command line.
+//! Parses the command line, and runs the operator or one of its reports.
 
 use crate::context::Context;
 use crate::{report, service};
@@ -86,10 +86,8 @@ pub(crate) enum Output {
 fn lease(text: &str) -> Result<Duration, String> {
     let lease = redoubt_config::duration(text)?;
     let allowed = Duration::from_secs(1)..=Duration::from_secs(60);
-    allowed
-        .contains(&lease)
-        .then_some(lease)
-        .ok_or_else(|| "it must be 1s to 60s".to_owned())
+    let lease = Some(lease).filter(|lease| allowed.contains(lease));
+    lease.ok_or_else(|| "it must be 1s to 60s".to_owned())
 }
 
 /// Runs the program `redoubt-operator`.
@@ -99,18 +97,13 @@ pub fn main() -> ExitCode {
         Err(exit) => return exit,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime
-        .map_err(Box::from)
-        .and_then(|runtime| runtime.block_on(run(flags, source)))
-    {
+    let runtime = runtime.map_err(Box::from);
+    match runtime.and_then(|runtime| runtime.block_on(run(flags, source))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
+            let text = error.to_string();
             // If stderr is a closed pipe, the error can't be reported anywhere.
-            let _ = writeln!(
-                std::io::stderr(),
-                "error: {}",
-                printable_lines(&error.to_string())
-            );
+            let _ = writeln!(std::io::stderr(), "error: {}", printable_lines(&text));
             ExitCode::FAILURE
         }
     }

@@ -1,4 +1,4 @@
-//! The loop that manages the members of one quorum. Every operator runs it, even without the lease, because the lease is kept in the
+//! Runs the loop that manages the members of one quorum. Every operator runs it, even without the lease, because the lease is kept in the
 //! journal and so the journal must exist first.
 
 use crate::context::Context;
@@ -34,11 +34,8 @@ pub(crate) async fn run(
         // Check who holds the lease before planning. Then no other operator can have acted between the plan and its step.
         let store = active_store.borrow().clone();
         let plan = observe(&context, service, &mut quorum).await;
-        status.update(
-            context.env.now(),
-            plan == Plan::Settled,
-            blocking_reason(&plan).as_slice(),
-        );
+        let reason = blocking_reason(&plan);
+        status.update(context.env.now(), plan == Plan::Settled, reason.as_slice());
         let result = match (store, plan) {
             (Some(store), plan) => tokio::select! {
                 biased;
@@ -85,16 +82,11 @@ async fn act_with_lease(
     };
     let mut resumed = None;
     for OpenTask { heading, .. } in store.open_tasks(subject)? {
-        if next
-            .as_ref()
-            .is_some_and(|(step, _)| step.to_string() == heading.what)
-        {
+        if matches!(&next, Some((step, _)) if step.to_string() == heading.what) {
             resumed = Some(heading);
         } else {
-            let outcome = "it was interrupted, and is no longer the next step".to_owned();
-            store
-                .finish_task(heading, (TaskResult::Cancelled, outcome), Vec::new())
-                .await?;
+            let outcome = "it was interrupted, and is no longer the next step";
+            store.cancel_task(heading, outcome).await?;
         }
     }
     let Some((step, why)) = next else { return Ok(()) };
@@ -102,9 +94,8 @@ async fn act_with_lease(
     let open = OpenTask { heading, work: None };
     store.begin_task(&open, Vec::new()).await?;
     let result = quorum.perform(&step, store.token(&open.heading)).await;
-    store
-        .finish_task(open.heading, task_result(&result), Vec::new())
-        .await?;
+    let outcome = task_result(&result);
+    store.finish_task(open.heading, outcome, Vec::new()).await?;
     result.map(drop).map_err(|failure| failure.to_string())
 }
 

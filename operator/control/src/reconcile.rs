@@ -1,4 +1,4 @@
-//! The loop of one instance: it observes, plans, begins tasks and records their results.
+//! Runs the loop of one instance: it observes, plans, begins tasks and records their results.
 
 mod backoff;
 
@@ -7,7 +7,7 @@ use crate::observe::{ObservedInstance, Observer};
 use crate::perform::{TaskContext, TaskOutcome};
 use crate::plan::{Plan, plan};
 use crate::record::Record;
-use crate::stored::{OpenTask, OperatorStore, TaskHeading, TaskResult, put_record};
+use crate::stored::{Changes, OpenTask, OperatorStore, TaskHeading, TaskResult, put_record};
 use crate::task::{RecordChange, Task};
 use backoff::Backoff;
 use redoubt_executor::Failure;
@@ -58,16 +58,11 @@ pub(crate) async fn run(
     let mut status = reconciler.context.metrics.status_reporter(&reconciler.name);
     reconciler.resume_open_tasks().await?;
     while reconciler.record_finished_tasks().await?.is_continue() {
-        let observed = reconciler
-            .observer
-            .observe(&reconciler.record, reconciler.acted_at)
-            .await;
+        let (record, since) = (&reconciler.record, reconciler.acted_at);
+        let observed = reconciler.observer.observe(record, since).await;
         let plan = reconciler.plan(&observed).await?;
-        status.update(
-            reconciler.context.env.now(),
-            plan.is_settled(),
-            &plan.wait_reasons,
-        );
+        let now = reconciler.context.env.now();
+        status.update(now, plan.is_settled(), &plan.wait_reasons);
         reconciler.begin_tasks(plan).await?;
         reconciler.context.env.sleep(TICK).await;
     }
@@ -81,10 +76,8 @@ impl Reconciler {
         if open.is_empty() {
             return Ok(());
         }
-        let observed = self
-            .observer
-            .observe_after_first_polls(&self.record, self.acted_at)
-            .await;
+        let (record, since) = (&self.record, self.acted_at);
+        let observed = self.observer.observe_after_first_polls(record, since).await;
         let plan = self.plan(&observed).await?;
         for OpenTask { heading, work } in open {
             match work.filter(|task| plan.contains(task) || task.is_harmless(&observed)) {
@@ -93,10 +86,8 @@ impl Reconciler {
                     self.spawn_task(heading, task);
                 }
                 None => {
-                    let outcome = "it was interrupted, and its reason is no longer seen".to_owned();
-                    self.store
-                        .finish_task(heading, (TaskResult::Cancelled, outcome), Vec::new())
-                        .await?;
+                    let outcome = "it was interrupted, and its reason is no longer seen";
+                    self.store.cancel_task(heading, outcome).await?;
                 }
             }
         }
@@ -115,9 +106,7 @@ impl Reconciler {
         self.record.update_from(&declaration, observed);
         self.saw_failure &= observed.master(&self.record).is_none();
         if self.record != before {
-            self.store
-                .commit(put_record(&self.name, Some(&self.record))?)
-                .await?;
+            self.store.commit(self.put_record()?).await?;
         }
         Ok(plan(&declaration, &self.record, observed))
     }
@@ -128,11 +117,8 @@ impl Reconciler {
         }
         // Offsets are comparable only if all were read after the master had stopped. So when a failure is first seen, observe again before
         // choosing a successor.
-        let sees_failure = !self.record.instance.journal
-            && plan
-                .tasks
-                .iter()
-                .any(|(task, _)| matches!(task, Task::Failover { .. }));
+        let is_failover = |(task, _): &(Task, String)| matches!(task, Task::Failover { .. });
+        let sees_failure = !self.record.instance.journal && plan.tasks.iter().any(is_failover);
         if sees_failure && !self.saw_failure {
             (self.saw_failure, self.acted_at) = (true, self.context.env.now());
             return Ok(());
@@ -144,19 +130,20 @@ impl Reconciler {
                 continue;
             }
             self.record.begin_task(&task);
-            let heading = self
-                .store
-                .new_heading(&self.name, task.kind(), task.to_string(), why);
+            let (kind, what) = (task.kind(), task.to_string());
+            let heading = self.store.new_heading(&self.name, kind, what, why);
             let open = OpenTask {
                 heading,
                 work: Some(task.clone()),
             };
-            self.store
-                .begin_task(&open, put_record(&self.name, Some(&self.record))?)
-                .await?;
+            self.store.begin_task(&open, self.put_record()?).await?;
             self.spawn_task(open.heading, task);
         }
         Ok(())
+    }
+
+    fn put_record(&self) -> Result<Changes, String> {
+        put_record(&self.name, Some(&self.record))
     }
 
     fn spawn_task(&mut self, heading: TaskHeading, task: Task) {
@@ -176,11 +163,8 @@ impl Reconciler {
 
     /// Records the tasks that have ended. Returns `Break` once the instance is deleted.
     async fn record_finished_tasks(&mut self) -> Result<ControlFlow<()>, String> {
-        while let Some(index) = self
-            .running
-            .iter()
-            .position(|running| running.outcome.is_finished())
-        {
+        let is_finished = |running: &RunningTask| running.outcome.is_finished();
+        while let Some(index) = self.running.iter().position(is_finished) {
             let RunningTask {
                 heading,
                 task,
@@ -197,15 +181,13 @@ impl Reconciler {
             self.acted_at = self.context.env.now();
             self.backoff.record_end(&task, self.acted_at);
             if effect == RecordChange::Deleted {
-                self.store
-                    .finish_task(heading, result, put_record(&self.name, None)?)
-                    .await?;
+                let changes = put_record(&self.name, None)?;
+                self.store.finish_task(heading, result, changes).await?;
                 return Ok(ControlFlow::Break(()));
             }
             self.record.finish_task(effect);
-            self.store
-                .finish_task(heading, result, put_record(&self.name, Some(&self.record))?)
-                .await?;
+            let changes = self.put_record()?;
+            self.store.finish_task(heading, result, changes).await?;
         }
         Ok(ControlFlow::Continue(()))
     }

@@ -1,4 +1,4 @@
-//! The facts about an instance that the operator stores, because it can't observe them after a failure. This module is pure.
+//! Defines the facts about an instance that the operator stores, because it can't observe them after a failure. This module is pure.
 
 use crate::declaration::{Declaration, Instance};
 use crate::observe::{JournalState, ObservedContainer, ObservedInstance, Role};
@@ -64,6 +64,14 @@ impl Record {
         }
     }
 
+    pub(crate) fn master_name(&self) -> Option<&str> {
+        Some(&self.master.as_ref()?.container)
+    }
+
+    pub(crate) fn master_address(&self) -> Option<&str> {
+        self.master.as_ref()?.address.as_deref()
+    }
+
     /// Updates the record from the declaration and an observation.
     pub(crate) fn update_from(&mut self, declaration: &Declaration, observed: &ObservedInstance) {
         let declared = declaration.instances.get(&self.instance.name);
@@ -90,10 +98,8 @@ impl Record {
             self.base
                 .take_if(|base| !self.instance.delete || base.end.as_ref() != Some(end));
             if self.master.is_none() {
-                self.master = writer
-                    .as_deref()
-                    .and_then(|name| observed.container(name))
-                    .map(Target::from_observed);
+                let cell = writer.as_deref().and_then(|name| observed.container(name));
+                self.master = cell.map(Target::from_observed);
             }
         }
         if !self.instance.journal && observed.master(self).is_some() {
@@ -141,15 +147,11 @@ impl Record {
                     self.strangers.insert(name.clone());
                 }
             }
-            let mut containers = observed
-                .containers
-                .iter()
-                .filter(|container| container.site == *name);
-            if !site.is_silent()
-                && containers.all(|container| {
-                    container.is_replica() || container.loaded_state().is_some_and(|probe| probe.keys == 0)
-                })
-            {
+            let mut containers = observed.containers.iter().filter(|item| item.site == *name);
+            let has_no_own_data = |container: &ObservedContainer| {
+                container.is_replica() || container.loaded_state().is_some_and(|probe| probe.keys == 0)
+            };
+            if !site.is_silent() && containers.all(has_no_own_data) {
                 self.strangers.remove(name);
             }
         }

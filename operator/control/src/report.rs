@@ -1,4 +1,4 @@
-//! The commands `plan` and `events`. They need no running operator, and change nothing.
+//! Implements the commands `plan` and `events`. They need no running operator, and change nothing.
 
 use crate::context::Context;
 use crate::observe::Observer;
@@ -79,17 +79,12 @@ async fn plan_instances(
     report: &mut Report,
 ) -> Result<(), String> {
     for OpenTask { heading, .. } in decode_all(entries, TASKS)? {
-        report.add_wait_reason(
-            &heading.subject,
-            format!("task {} is under way: {}", heading.task, heading.what),
-        );
+        let why = format!("task {} is under way: {}", heading.task, heading.what);
+        report.add_wait_reason(&heading.subject, why);
     }
     let declaration = context.declaration();
     let mut records: Vec<Record> = decode_all(entries, RECORDS)?;
-    let recorded: BTreeSet<_> = records
-        .iter()
-        .map(|record| record.instance.name.clone())
-        .collect();
+    let recorded = BTreeSet::from_iter(records.iter().map(|record| record.instance.name.clone()));
     for (name, instance) in &declaration.instances {
         match recorded.contains(name) {
             true => {}
@@ -108,10 +103,8 @@ async fn plan_instances(
     });
     for (mut record, observed) in join_all(observations).await {
         record.update_from(&declaration, &observed);
-        let (name, plan) = (
-            &record.instance.name,
-            crate::plan::plan(&declaration, &record, &observed),
-        );
+        let name = &record.instance.name;
+        let plan = crate::plan::plan(&declaration, &record, &observed);
         for (task, why) in plan.tasks {
             report.add_task(name, task.to_string(), why);
         }
@@ -155,64 +148,40 @@ impl Report {
 
     fn text(&self) -> String {
         let masters = self.instances.iter().filter_map(|instance| {
-            Some(format!(
-                "{}: the master is {} at {}",
-                instance.name,
-                instance.master.as_ref()?,
-                instance.address.as_ref()?
-            ))
+            let (master, address) = (instance.master.as_ref()?, instance.address.as_ref()?);
+            Some(format!("{}: the master is {master} at {address}", instance.name))
         });
-        let tasks = self
-            .tasks
-            .iter()
-            .map(|task| format!("{}: next: {} ({})", task.subject, task.what, task.why));
-        let notes = self
-            .notes
-            .iter()
-            .map(|note| format!("{}: {}", note.subject, note.text));
-        let summary = self.settled.then(|| "Everything is as declared.".to_owned());
-        masters
-            .chain(tasks)
-            .chain(notes)
-            .chain(summary)
-            .map(printable_line)
-            .collect()
+        let mut lines: Vec<_> = masters.collect();
+        for NextTask { subject, what, why } in &self.tasks {
+            lines.push(format!("{subject}: next: {what} ({why})"));
+        }
+        for Note { subject, text } in &self.notes {
+            lines.push(format!("{subject}: {text}"));
+        }
+        lines.extend(self.settled.then(|| "Everything is as declared.".to_owned()));
+        lines.into_iter().map(printable_line).collect()
     }
 }
 
 pub(crate) async fn events(context: &Arc<Context>) -> Result<String, String> {
-    for (service, mut members) in context
-        .quorums()
-        .into_iter()
-        .filter(|(service, _)| *service == Service::Journal)
-    {
-        quorum::observe(context, service, &mut members).await;
+    for (service, mut members) in context.quorums() {
+        if service == Service::Journal {
+            quorum::observe(context, service, &mut members).await;
+        }
     }
     let events: Vec<Event> = decode_all(&read_store(context).await?, EVENTS)?;
     let text = |event: &Event| match context.flags.output {
         Output::Json => encode(event),
         Output::Text => {
-            let Event {
-                heading,
-                at,
-                result,
-                outcome,
-                ..
-            } = event;
+            let (heading, result) = (&event.heading, event.result.name());
             Ok(format!(
-                "{at} task {} {}: {} ({}): {}: {outcome}",
-                heading.task,
-                heading.subject,
-                heading.what,
-                heading.why,
-                result.name()
+                "{} task {} {}: {} ({}): {result}: {}",
+                event.at, heading.task, heading.subject, heading.what, heading.why, event.outcome
             ))
         }
     };
-    events
-        .iter()
-        .map(|event| text(event).map(printable_line))
-        .collect()
+    let lines = events.iter().map(|event| text(event).map(printable_line));
+    lines.collect()
 }
 
 /// Returns `text` as one line of output. It escapes control characters, because parts of `text` come from agents and servers.
@@ -221,15 +190,10 @@ fn printable_line(text: String) -> String {
 }
 
 async fn read_store(context: &Context) -> Result<Entries, String> {
-    let nodes = context
-        .client(redoubt_store::JOURNAL)
-        .map_err(|error| error.to_string())?;
-    let mut reader = Reader::new(&context.env, &nodes);
-    reader
-        .read(READ_DEADLINE)
-        .await
-        .cloned()
-        .map_err(|error| error.to_string())
+    let nodes = context.client(redoubt_store::JOURNAL);
+    let mut reader = Reader::new(&context.env, &nodes.map_err(|error| error.to_string())?);
+    let entries = reader.read(READ_DEADLINE).await;
+    entries.cloned().map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

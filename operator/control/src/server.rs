@@ -1,14 +1,15 @@
-//! The client for plain servers (servers without a journal). An error reply counts as a refusal, and every other failure is transient.
+//! Talks to plain servers (servers without a journal). An error reply counts as a refusal, and every other failure is transient.
 
 use crate::context::Context;
 use crate::declaration::{Instance, MARK_SETTING};
 use crate::observe::ServerState;
 use redoubt_env::Env;
-use redoubt_env::files::{read_through, trim_boms};
+use redoubt_env::files::{Files, read_through, trim_boms};
 use redoubt_executor::{Command, Failure, Pool, Weight};
 use redoubt_rdb::Transfer;
 use redoubt_resp::info::{Role, parse_info, parse_replication};
 use redoubt_resp::reply::Value;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,10 +48,8 @@ impl Servers {
         let mut server = Connection(conn.with_reply_limit(REPLY_BYTES_MAX));
         if let Some(secret) = &self.secret {
             let path = self.context.flags.secrets_dir.join(secret);
-            let bytes = self
-                .context
-                .on_disk(path, |_, path| read_through(path, SECRET_BYTES_MAX))
-                .await?;
+            let read = |_: &dyn Files, path: &Path| read_through(path, SECRET_BYTES_MAX);
+            let bytes = self.context.on_disk(path, read).await?;
             let text = String::from_utf8_lossy(&bytes);
             let password = trim_boms(&text).lines().next().unwrap_or_default();
             server.call(&["AUTH", password]).await?;
@@ -77,10 +76,8 @@ impl Servers {
             Ok((probe(&server.info().await?), server))
         };
         let command = Command::new(Weight::Low, address, "ask the server for its role").once();
-        self.context
-            .executor
-            .run_pooled(command, &self.pool, attempt)
-            .await
+        let executor = &self.context.executor;
+        executor.run_pooled(command, &self.pool, attempt).await
     }
 }
 
@@ -96,21 +93,15 @@ fn probe(text: &[u8]) -> Result<ServerState, String> {
     });
     let databases = info.fields().filter(|(name, _)| name.starts_with(b"db"));
     let keys = databases.filter_map(|(_, value)| {
-        str::from_utf8(value)
-            .ok()?
-            .strip_prefix("keys=")?
-            .split(',')
-            .next()?
-            .parse::<u64>()
-            .ok()
+        let counts = str::from_utf8(value).ok()?.strip_prefix("keys=")?;
+        counts.split(',').next()?.parse::<u64>().ok()
     });
+    let silence = info.number("master_last_io_seconds_ago");
     Ok(ServerState {
         run_id: info.get("run_id").ok_or("its INFO has no run_id")?.to_owned(),
         master_address,
         hears_master: replication.link_up
-            && info
-                .number("master_last_io_seconds_ago")
-                .is_some_and(|seconds| seconds <= MASTER_SILENCE_SECONDS_MAX),
+            && silence.is_some_and(|seconds| seconds <= MASTER_SILENCE_SECONDS_MAX),
         offset: replication.offset.get(),
         keys: keys.sum(),
         is_saving: ["aof_rewrite_in_progress", "aof_rewrite_scheduled"]
@@ -124,13 +115,9 @@ pub(crate) struct Connection(redoubt_resp_client::Connection);
 
 impl Connection {
     pub(crate) async fn info(&mut self) -> Result<Vec<u8>, Failure> {
-        let reply = self
-            .call(&["INFO", "server", "persistence", "replication", "keyspace"])
-            .await?;
-        reply
-            .as_bytes()
-            .map(<[u8]>::to_vec)
-            .ok_or_else(|| transient("its INFO is not text"))
+        let command = ["INFO", "server", "persistence", "replication", "keyspace"];
+        let text = self.call(&command).await?.as_bytes().map(<[u8]>::to_vec);
+        text.ok_or_else(|| transient("its INFO is not text"))
     }
 
     pub(crate) async fn call(&mut self, command: &[&str]) -> Result<Value, Failure> {

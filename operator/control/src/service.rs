@@ -1,4 +1,4 @@
-//! The running operator. It waits for the lease, and acts for as long as it holds the lease.
+//! Runs the operator. It waits for the lease, and acts for as long as it holds the lease.
 
 use crate::context::Context;
 use crate::declaration::{self, Declaration};
@@ -36,12 +36,8 @@ pub(crate) async fn run(context: Arc<Context>, reloads: Reloads) -> Result<(), B
         env.spawn(compete_for_lease(Arc::clone(&context), active_store.clone())),
     ];
     for (service, members) in context.quorums() {
-        loops.push(env.spawn(quorum::run(
-            Arc::clone(&context),
-            active_store.clone(),
-            service,
-            members,
-        )));
+        let managing = quorum::run(Arc::clone(&context), active_store.clone(), service, members);
+        loops.push(env.spawn(managing));
     }
     tracing::info!("{} is waiting for the lease", context.flags.name);
     env.notify_service_manager(ServiceState::Ready);
@@ -122,11 +118,8 @@ async fn run_loops(context: &Arc<Context>, store: &Arc<OperatorStore>) -> Result
     let mut sites: BTreeMap<String, (Arc<dyn Site>, Task<()>)> = BTreeMap::new();
     loop {
         let declaration = context.declaration();
-        let current: BTreeMap<_, _> = declaration
-            .sites
-            .keys()
-            .filter_map(|name| Some((name, context.fleet.site(name)?)))
-            .collect();
+        let with_site = |name| Some((name, context.fleet.site(String::as_str(name))?));
+        let current: BTreeMap<_, _> = declaration.sites.keys().filter_map(with_site).collect();
         sites.retain(|name, (site, task)| {
             !task.is_finished() && current.get(name).is_some_and(|other| Arc::ptr_eq(site, other))
         });
@@ -149,22 +142,13 @@ async fn run_loops(context: &Arc<Context>, store: &Arc<OperatorStore>) -> Result
         for name in recorded.chain(declaration.instances.keys().map(String::as_str)) {
             // Skip an instance that is declared as deleted and has no record. There is nothing to delete, and a journal of that name
             // belongs to somebody else.
-            let new_record = || {
-                declaration
-                    .instances
-                    .get(name)
-                    .filter(|new_record| !new_record.delete)
-                    .cloned()
-                    .map(Record::new)
-            };
+            let declared = declaration.instances.get(name);
+            let new_record = || declared.filter(|new| !new.delete).cloned().map(Record::new);
             if let Entry::Vacant(entry) = instances.entry(name.to_owned())
                 && let Some(record) = store.record(name)?.or_else(new_record)
             {
-                entry.insert(context.env.spawn(reconcile::run(
-                    Arc::clone(context),
-                    Arc::clone(store),
-                    record,
-                )));
+                let reconciling = reconcile::run(Arc::clone(context), Arc::clone(store), record);
+                entry.insert(context.env.spawn(reconciling));
             }
         }
         context.env.sleep(TICK).await;

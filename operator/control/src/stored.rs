@@ -1,4 +1,4 @@
-//! The operator's keys in the store. The values are JSON, except for the master's name.
+//! Reads and writes the operator's keys in the store. The values are JSON, except for the master's name.
 //!
 //! | key | value |
 //! |---|---|
@@ -23,7 +23,7 @@ pub(crate) const TASKS: &str = "task/";
 pub(crate) const EVENTS: &str = "event/";
 const EVENTS_MAX: usize = 1000;
 
-type Changes = Vec<(String, Option<String>)>;
+pub(crate) type Changes = Vec<(String, Option<String>)>;
 
 /// The human-readable description of a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,13 +84,8 @@ pub(crate) struct OperatorStore {
 impl OperatorStore {
     pub(crate) fn new(context: &Arc<Context>, lease: Lease) -> OperatorStore {
         let last = |prefix| {
-            lease
-                .entries(prefix)
-                .keys()
-                .next_back()?
-                .strip_prefix(prefix)?
-                .parse::<u64>()
-                .ok()
+            let key = lease.entries(prefix).into_keys().next_back()?;
+            key.strip_prefix(prefix)?.parse::<u64>().ok()
         };
         let next_task = last(TASKS).max(last(EVENTS)).unwrap_or(0) + 1;
         OperatorStore {
@@ -102,11 +97,8 @@ impl OperatorStore {
 
     pub(crate) fn record(&self, name: &str) -> Result<Option<Record>, String> {
         let key = format!("{RECORDS}{name}");
-        self.lease
-            .entries(&key)
-            .get(&key)
-            .map(|value| decode(&key, value))
-            .transpose()
+        let entries = self.lease.entries(&key);
+        entries.get(&key).map(|value| decode(&key, value)).transpose()
     }
 
     pub(crate) fn open_tasks(&self, subject: &str) -> Result<Vec<OpenTask>, String> {
@@ -134,16 +126,10 @@ impl OperatorStore {
 
     /// Commits a new task and `changes` in one transaction.
     pub(crate) async fn begin_task(&self, open: &OpenTask, mut changes: Changes) -> Result<(), String> {
-        let TaskHeading {
-            task,
-            subject,
-            what,
-            why,
-            ..
-        } = &open.heading;
-        changes.push((numbered_key(TASKS, *task), Some(encode(open)?)));
+        let (heading, task) = (&open.heading, open.heading.task);
+        changes.push((numbered_key(TASKS, task), Some(encode(open)?)));
         self.commit(changes).await?;
-        tracing::info!(task, "{subject}: {what} ({why})");
+        tracing::info!(task, "{}: {} ({})", heading.subject, heading.what, heading.why);
         Ok(())
     }
 
@@ -154,13 +140,8 @@ impl OperatorStore {
         (result, outcome): (TaskResult, String),
         mut changes: Changes,
     ) -> Result<(), String> {
-        let task = heading.task;
-        let line = format!(
-            "{}: {}: {}: {outcome}",
-            heading.subject,
-            heading.what,
-            result.name()
-        );
+        let (task, subject, what) = (heading.task, &heading.subject, &heading.what);
+        let line = format!("{subject}: {what}: {}: {outcome}", result.name());
         let now = UNIX_EPOCH + Duration::from_millis(self.context.env.wall().ms());
         let event = Event {
             heading,
@@ -182,11 +163,14 @@ impl OperatorStore {
         Ok(())
     }
 
+    pub(crate) async fn cancel_task(&self, heading: TaskHeading, outcome: &str) -> Result<(), String> {
+        let result = (TaskResult::Cancelled, outcome.to_owned());
+        self.finish_task(heading, result, Vec::new()).await
+    }
+
     pub(crate) async fn commit(&self, changes: Changes) -> Result<(), String> {
-        self.lease
-            .commit(changes)
-            .await
-            .map_err(|error| error.to_string())
+        let committed = self.lease.commit(changes).await;
+        committed.map_err(|error| error.to_string())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The tasks of an instance. Each task is idempotent, so the next operator can repeat a task that was interrupted.
+//! Defines the tasks of an instance. Each task is idempotent, so the next operator can repeat a task that was interrupted.
 
 use crate::observe::{JournalState, ObservedContainer, ObservedInstance, SiteState};
 use crate::record::LastBase;
@@ -84,15 +84,12 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(crate) fn from_observed(observed_container: &ObservedContainer) -> Target {
+    pub(crate) fn from_observed(found: &ObservedContainer) -> Target {
         Target {
-            site: observed_container.site.clone(),
-            container: observed_container.name().to_owned(),
-            address: observed_container.report.address.clone(),
-            run_id: observed_container
-                .probe
-                .as_ref()
-                .map(|probe| probe.run_id.clone()),
+            site: found.site.clone(),
+            container: found.name().to_owned(),
+            address: found.report.address.clone(),
+            run_id: found.run_id().cloned(),
         }
     }
 }
@@ -111,7 +108,7 @@ pub(crate) enum RecordChange {
 
 /// A resource that a task needs exclusively.
 #[derive(PartialEq, Eq)]
-enum ExclusiveResource<'a> {
+enum Resource<'a> {
     Site(&'a str),
     Container(&'a str),
     Master,
@@ -164,38 +161,31 @@ impl Task {
             }
             (_, Task::Delete { .. }) => true,
             _ => {
-                self.is_voluntary()
-                    || self
-                        .exclusive_resources()
-                        .iter()
-                        .any(|resource| running.exclusive_resources().contains(resource))
+                let taken = running.resources();
+                self.is_voluntary() || self.resources().iter().any(|resource| taken.contains(resource))
             }
         }
     }
 
-    fn exclusive_resources(&self) -> Vec<ExclusiveResource<'_>> {
+    fn resources(&self) -> Vec<Resource<'_>> {
         match self {
             Task::Deploy { site, .. }
             | Task::Shrink { site, .. }
             | Task::Revive { site }
             | Task::Route { site, .. }
-            | Task::Remove { site } => vec![ExclusiveResource::Site(site)],
-            Task::Restart { site, container, .. } => vec![
-                ExclusiveResource::Site(site),
-                ExclusiveResource::Container(container),
-            ],
-            Task::Follow { replica, .. } => vec![ExclusiveResource::Container(&replica.container)],
+            | Task::Remove { site } => vec![Resource::Site(site)],
+            Task::Restart { site, container, .. } => {
+                vec![Resource::Site(site), Resource::Container(container)]
+            }
+            Task::Follow { replica, .. } => vec![Resource::Container(&replica.container)],
             Task::Failover { to, .. } | Task::Handover { to, .. } => {
-                vec![
-                    ExclusiveResource::Master,
-                    ExclusiveResource::Container(&to.container),
-                ]
+                vec![Resource::Master, Resource::Container(&to.container)]
             }
             Task::CreateJournal
             | Task::ExportJournal
             | Task::ExportServer { .. }
             | Task::Thaw { .. }
-            | Task::Delete { .. } => vec![ExclusiveResource::Master],
+            | Task::Delete { .. } => vec![Resource::Master],
         }
     }
 
@@ -220,13 +210,13 @@ impl Task {
                 container,
                 incarnation,
                 ..
-            } => observed.container(container).is_some_and(|observed_container| {
-                observed_container.is_reported && observed_container.report.incarnation != *incarnation
-            }),
+            } => observed
+                .container(container)
+                .is_some_and(|found| found.is_reported && found.report.incarnation != *incarnation),
             Task::Failover { to, .. } | Task::Handover { to, .. } => observed.is_only_master(&to.container),
             Task::Follow { replica, master } => observed
                 .container(&replica.container)
-                .and_then(|observed_container| observed_container.probe.as_ref())
+                .and_then(|found| found.probe.as_ref())
                 .is_some_and(|probe| probe.master_address == master.address),
             Task::Delete { .. } => observed.journal == JournalState::Missing,
             Task::ExportServer { .. } => false,

@@ -28,22 +28,16 @@ async fn a_restarted_agent_adopts_running_processes_restarts_ended_ones_and_reme
     assert_eq!(host.container("cache").await.unwrap(), before);
     assert_eq!(host.pid("cache", "server"), pid);
     for outdated_action in [etcd("old"), remove("cache")] {
-        assert_refused(
-            host.site
-                .perform(Token { epoch: 1, task: 1 }, Weight::Normal, &outdated_action)
-                .await,
-            "outdated",
-        );
+        let token = Token { epoch: 1, task: 1 };
+        let result = host.site.perform(token, Weight::Normal, &outdated_action).await;
+        assert_refused(result, "outdated");
     }
     host.signal("cache", "server", Signal::KILL);
     host.wait_ended("cache", "server has ended").await;
 
     agent.kill().await;
     let _agent = host.start(&[]).await;
-    assert!(!matches!(
-        host.container("cache").await.unwrap().status,
-        Status::Ended(_)
-    ));
+    assert!(!matches!(host.status("cache").await, Status::Ended(_)));
     let after = host.wait_running("cache").await;
     assert!(before.outdated && !after.outdated && after.incarnation != before.incarnation);
 }
@@ -66,10 +60,8 @@ async fn stuck_workloads_delay_no_other_and_the_next_agent_finishes_their_tasks(
     host.perform(plain("cache", &[])).await;
     wait_for_redis_output(1, &["ping"], "PONG").await;
     for name in ["stays", "goes"] {
-        assert_eq!(
-            host.container(name).await.unwrap().status,
-            Status::Pending("stopping etcd".to_owned())
-        );
+        let stopping = Status::Pending("stopping etcd".to_owned());
+        assert_eq!(host.status(name).await, stopping);
     }
 
     agent.kill().await;
@@ -143,16 +135,10 @@ async fn an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let fails_with = async |reason| {
-        assert_eq!(
-            host.spawn(&[], &[]).wait_for_exit(WAIT_TIMEOUT).await.code(),
-            Some(1)
-        );
-        assert!(
-            fs::read_to_string(scratch.join("a1.log"))
-                .unwrap()
-                .contains(reason),
-            "{reason}"
-        );
+        let status = host.spawn(&[], &[]).wait_for_exit(WAIT_TIMEOUT).await;
+        assert_eq!(status.code(), Some(1));
+        let log = fs::read_to_string(scratch.join("a1.log")).unwrap();
+        assert!(log.contains(reason), "{reason}");
     };
     let agent = host.start(&[]).await;
     host.perform(plain("cache", &[])).await;

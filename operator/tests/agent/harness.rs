@@ -1,6 +1,7 @@
-//! Test helpers: an agent, its client, and workload descriptions to send to it.
+//! Provides an agent, its client, and workload descriptions to send to it.
 
 use crate::lab::WAIT_TIMEOUT;
+pub(super) use crate::lab::{assert_refused, wait_for};
 use redoubt_agent::{AgentSite, Agents};
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
@@ -41,20 +42,10 @@ impl Host {
     }
 
     pub(super) fn spawn(&self, variables: &[(&'static str, String)], flags: &[&str]) -> Program {
-        let base_flags = [
-            "--name",
-            &self.name,
-            "--listen",
-            &self.address,
-            "--dir",
-            self.dir.to_str().unwrap(),
-        ];
-        Program::start_with_env(
-            variables,
-            "redoubt-agent",
-            &[&base_flags, flags].concat(),
-            &self.dir.with_extension("log"),
-        )
+        let dir = self.dir.to_str().unwrap();
+        let base_flags = ["--name", &self.name, "--listen", &self.address, "--dir", dir];
+        let (flags, log) = ([&base_flags, flags].concat(), self.dir.with_extension("log"));
+        Program::start_with_env(variables, "redoubt-agent", &flags, &log)
     }
 
     pub(super) async fn start(&self, flags: &[&str]) -> Program {
@@ -82,11 +73,12 @@ impl Host {
     /// Returns the workload's container from the first poll that succeeds. On an overloaded machine a single poll can time out.
     pub(super) async fn container(&self, name: &str) -> Option<Container> {
         let workloads = eventually("the agent's answer", WAIT_TIMEOUT, || self.site.observe()).await;
-        workloads
-            .into_iter()
-            .find(|deployed| deployed.workload.name == name)?
-            .containers
-            .pop()
+        let mut found = workloads.into_iter().find(|found| found.workload.name == name)?;
+        found.containers.pop()
+    }
+
+    pub(super) async fn status(&self, name: &str) -> Status {
+        self.container(name).await.unwrap().status
     }
 
     pub(super) async fn wait_for_container(
@@ -109,11 +101,9 @@ impl Host {
     }
 
     pub(super) async fn wait_ended(&self, name: &str, reason: &str) -> Container {
-        self.wait_for_container(
-            name,
-            |container| matches!(&container.status, Status::Ended(why) if why.contains(reason)),
-        )
-        .await
+        let has_ended =
+            |container: &Container| matches!(&container.status, Status::Ended(why) if why.contains(reason));
+        self.wait_for_container(name, has_ended).await
     }
 
     pub(super) async fn wait_removed(&self, name: &str) {
@@ -154,11 +144,8 @@ pub(super) fn apply(name: &str, kind: &str, fields: Value) -> Action {
 
 /// Returns the action that deploys a server without a journal, on port 6379.
 pub(super) fn plain(name: &str, config: &[&str]) -> Action {
-    apply(
-        name,
-        "plain",
-        json!({ "port": 6379, "endpoints": [], "config": config }),
-    )
+    let fields = json!({ "port": 6379, "endpoints": [], "config": config });
+    apply(name, "plain", fields)
 }
 
 pub(super) fn etcd(name: &str) -> Action {
@@ -197,36 +184,15 @@ pub(super) fn fake_etcd(scratch: &Path, script: &str) -> String {
 pub(super) async fn wait_for_redis_output(host: u8, args: &[&str], expected: &str) {
     eventually(&format!("{expected:?} from {args:?}"), WAIT_TIMEOUT, || async {
         let mut cli = tokio::process::Command::new("timeout");
-        let output = cli
-            .args(["10", "redis-cli", "-h", &format!("127.0.1.{host}")])
-            .args(args)
-            .output()
-            .await
-            .unwrap();
+        cli.args(["10", "redis-cli", "-h", &format!("127.0.1.{host}")]);
+        let output = cli.args(args).output().await.unwrap();
         let is_expected = String::from_utf8_lossy(&output.stdout).contains(expected);
         is_expected.then_some(()).ok_or(format!("{output:?}"))
     })
     .await;
 }
 
-pub(super) async fn wait_for(description: &str, condition: impl Fn() -> bool) {
-    eventually(description, WAIT_TIMEOUT, || async {
-        condition().then_some(()).ok_or("not yet")
-    })
-    .await;
-}
-
 pub(super) async fn wait_for_end(pid: i32) {
-    wait_for("the end of a process", || {
-        !Path::new(&format!("/proc/{pid}")).exists()
-    })
-    .await;
-}
-
-#[track_caller]
-pub(super) fn assert_refused(result: Result<(), Failure>, reason: &str) {
-    assert!(
-        matches!(&result, Err(Failure::Refused(why)) if why.contains(reason)),
-        "{result:?}"
-    );
+    let path = PathBuf::from(format!("/proc/{pid}"));
+    wait_for("the end of a process", || !path.exists()).await;
 }

@@ -30,6 +30,10 @@ async fn wait_for_observe_error(site: &impl Site, reason: &str) {
     .await;
 }
 
+async fn wait_for_log(agent: &Program, text: &str) {
+    wait_for(text, || agent.log().contains(text)).await;
+}
+
 #[tokio::test]
 async fn actions_need_an_admin_and_the_client_checks_the_agent() {
     let Some(scratch) = isolated() else { return };
@@ -38,10 +42,7 @@ async fn actions_need_an_admin_and_the_client_checks_the_agent() {
     let agent = host.spawn(&tls("cell-127.0.1.1").variables(), &[]);
     host.wait_for_agent().await;
     host.perform(remove("cache")).await;
-    wait_for("the caller in the log", || {
-        agent.log().contains(r#"caller="admin" address="127."#)
-    })
-    .await;
+    wait_for_log(&agent, r#"caller="admin" address="127."#).await;
 
     let writer = Host::with_tls(&scratch, 1, &tls("cell-127.0.1.1"));
     writer.wait_for_agent().await;
@@ -62,12 +63,7 @@ async fn actions_need_an_admin_and_the_client_checks_the_agent() {
     }
 
     agent.signal(Signal::HUP);
-    wait_for("the reload", || {
-        agent
-            .log()
-            .contains("the agent port's certificates were read again")
-    })
-    .await;
+    wait_for_log(&agent, "the agent port's certificates were read again").await;
 }
 
 #[tokio::test]
@@ -78,11 +74,8 @@ async fn bad_flags_bad_requests_and_excess_connections_are_refused() {
         ("", "--allow-plaintext"),
         ("allow-plaintext = true", "--advertise"),
     ] {
-        fs::write(
-            &config,
-            format!("[agent]\nname = 'a1'\nlisten = '0.0.0.0:7500'\ndir = {scratch:?}\n{line}"),
-        )
-        .unwrap();
+        let text = format!("[agent]\nname = 'a1'\nlisten = '0.0.0.0:7500'\ndir = {scratch:?}\n{line}");
+        fs::write(&config, text).unwrap();
         let agent = Program::start("redoubt-agent", &["--config", config.to_str().unwrap()], &log);
         assert_eq!(agent.wait_for_exit(WAIT_TIMEOUT).await.code(), Some(2));
         assert!(fs::read_to_string(&log).unwrap().contains(reason));
@@ -90,11 +83,8 @@ async fn bad_flags_bad_requests_and_excess_connections_are_refused() {
 
     let host = Host::new(&scratch, 1);
     let agent = host.start(&[]).await;
-    wait_for_observe_error(
-        &site("b1", "127.0.1.1:7500", &ClusterTls::default()),
-        r#"this agent is "a1""#,
-    )
-    .await;
+    let misnamed = site("b1", "127.0.1.1:7500", &ClusterTls::default());
+    wait_for_observe_error(&misnamed, r#"this agent is "a1""#).await;
     let Action::Apply(mut pair) = plain("cache", &[]) else {
         unreachable!()
     };
@@ -114,7 +104,7 @@ async fn bad_flags_bad_requests_and_excess_connections_are_refused() {
     let idle: Vec<_> = (0..260)
         .map(|_| std::net::TcpStream::connect("127.0.1.1:7500").unwrap())
         .collect();
-    wait_for("the limit", || agent.log().contains("was refused")).await;
+    wait_for_log(&agent, "was refused").await;
     drop(idle);
     Host::new(&scratch, 1).wait_for_agent().await;
 }
@@ -123,11 +113,8 @@ async fn bad_flags_bad_requests_and_excess_connections_are_refused() {
 async fn cells_with_tls_and_a_password_serve_compact_and_stop_in_order() {
     const PASSWORD: &str = r#"sesame "ö' \n"#;
     let Some(scratch) = isolated() else { return };
-    let tls = certificates(
-        &scratch.join("certs"),
-        &["--node=127.0.1.1", "--cell=127.0.1.1", "--cell=127.0.1.2"],
-    )
-    .await;
+    let owners = ["--node=127.0.1.1", "--cell=127.0.1.1", "--cell=127.0.1.2"];
+    let tls = certificates(&scratch.join("certs"), &owners).await;
     fs::write(scratch.join("password"), PASSWORD).unwrap();
     let hosts = [1, 2].map(|number| Host::with_tls(&scratch, number, &tls("admin")));
     let flags = ["--secrets-dir", scratch.to_str().unwrap()];
@@ -151,12 +138,8 @@ async fn cells_with_tls_and_a_password_serve_compact_and_stop_in_order() {
         "reserve-bytes": "4MiB",
     });
     host.wait_for_agent().await;
-    host.perform(apply(
-        "journal-1",
-        "node",
-        json!({ "listen": "127.0.1.1:7100", "settings": settings }),
-    ))
-    .await;
+    let node = json!({ "listen": "127.0.1.1:7100", "settings": settings });
+    host.perform(apply("journal-1", "node", node)).await;
     host.wait_for_container("journal-1", |container| container.has_data)
         .await;
     cli(&["bootstrap"]).await;
@@ -174,10 +157,8 @@ async fn cells_with_tls_and_a_password_serve_compact_and_stop_in_order() {
     let pids = || ["replay", "server", "proxy"].map(|process| host.pid("orders", process));
     let (before, old_pids) = (host.wait_running("orders").await, pids());
     let command_lines = old_pids.map(|pid| format!("/proc/{pid}/cmdline").into());
-    for file in command_lines
-        .into_iter()
-        .chain([host.dir.join("records/orders.json")])
-    {
+    let record = host.dir.join("records/orders.json");
+    for file in command_lines.into_iter().chain([record]) {
         assert!(!fs::read_to_string(&file).unwrap().contains("sesame"), "{file:?}");
     }
 

@@ -24,10 +24,7 @@ async fn a_plain_server_is_changed_restarted_revived_and_removed() {
     host.signal("cache", "server", Signal::KILL);
     host.wait_ended("cache", "server was killed by signal 9").await;
     host.perform(revive("cache")).await;
-    assert!(!matches!(
-        host.container("cache").await.unwrap().status,
-        Status::Ended(_)
-    ));
+    assert!(!matches!(host.status("cache").await, Status::Ended(_)));
     let second = host.wait_running("cache").await;
     assert_ne!(second.incarnation, first.incarnation);
     wait_for_redis_output(1, &["set", "k", "lost"], "READONLY").await;
@@ -43,11 +40,8 @@ async fn a_plain_server_is_changed_restarted_revived_and_removed() {
     host.signal("cache", "server", Signal::STOP);
     host.perform(restart("cache", &second)).await;
     assert!(!host.wait_running("cache").await.outdated);
-    assert!(
-        fs::read_to_string(host.file("cache", "server.log"))
-            .unwrap()
-            .contains("Received SIGTERM")
-    );
+    let log = fs::read_to_string(host.file("cache", "server.log")).unwrap();
+    assert!(log.contains("Received SIGTERM"));
     wait_for_redis_output(1, &["config", "get", "maxmemory"], "77000000").await;
     wait_for_redis_output(1, &["get", "k"], "kept").await;
 
@@ -121,11 +115,8 @@ async fn a_member_restarts_automatically_and_removal_moves_its_data_aside() {
 
     host.perform(remove("etcd-1")).await;
     host.wait_removed("etcd-1").await;
-    let aside = fs::read_dir(host.dir.join("aside"))
-        .unwrap()
-        .next()
-        .unwrap()
-        .unwrap();
+    let mut entries = fs::read_dir(host.dir.join("aside")).unwrap();
+    let aside = entries.next().unwrap().unwrap();
     assert!(aside.path().join("data/member/wal").exists());
 }
 

@@ -30,13 +30,8 @@ async fn each_process_runs_as_a_system_unit_or_a_user_unit() {
         "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n",
     );
     machine.run("systemctl daemon-reload && loginctl enable-linger redoubt && systemctl start user@1500");
-    test_runner_as_user(
-        &machine,
-        2,
-        "redoubt",
-        "XDG_RUNTIME_DIR=/run/user/1500 setpriv --reuid=1500 systemctl --user",
-    )
-    .await;
+    let systemctl = "XDG_RUNTIME_DIR=/run/user/1500 setpriv --reuid=1500 systemctl --user";
+    test_runner_as_user(&machine, 2, "redoubt", systemctl).await;
 }
 
 async fn test_runner_as_user(machine: &Machine, number: u8, user: &str, systemctl: &str) {
@@ -63,19 +58,13 @@ async fn test_runner_as_user(machine: &Machine, number: u8, user: &str, systemct
     };
     // No journal node listens at this endpoint, so the processes keep waiting for their journal.
     let cell = |line: &str| {
-        apply(
-            "orders",
-            "cell",
-            json!({ "server": { "port": 6379, "endpoints": ["127.0.1.9:7100"], "config": [line] } }),
-        )
+        let server = json!({ "port": 6379, "endpoints": ["127.0.1.9:7100"], "config": [line] });
+        apply("orders", "cell", json!({ "server": server }))
     };
 
     host.perform(cell("colour red")).await;
-    host.wait_ended(
-        "orders",
-        "server exited with code 1 (last log line: Bad directive",
-    )
-    .await;
+    let reason = "server exited with code 1 (last log line: Bad directive";
+    host.wait_ended("orders", reason).await;
     host.perform(cell("hz 17")).await;
     wait_for_redis_output(number, &["-p", "6380", "config", "get", "hz"], "17").await;
     let (first, first_pids) = (host.wait_running("orders").await, pids());
@@ -104,12 +93,8 @@ async fn test_runner_as_user(machine: &Machine, number: u8, user: &str, systemct
     machine.run(&format!("rmdir {obstacle}"));
 
     // Another port changes the units' command lines.
-    host.perform(apply(
-        "orders",
-        "cell",
-        json!({ "server": { "port": 7000, "endpoints": ["127.0.1.9:7100"] } }),
-    ))
-    .await;
+    let moved = json!({ "server": { "port": 7000, "endpoints": ["127.0.1.9:7100"] } });
+    host.perform(apply("orders", "cell", moved)).await;
     host.perform(restart("orders", &first)).await;
     assert!(!host.wait_running("orders").await.outdated);
     for pid in pids() {
@@ -120,16 +105,9 @@ async fn test_runner_as_user(machine: &Machine, number: u8, user: &str, systemct
 
     host.perform(remove("orders")).await;
     host.wait_removed("orders").await;
-    assert_eq!(
-        machine.run(&format!(
-            "{systemctl} list-units --all --no-legend 'redoubt.*'; find /run -name 'redoubt.*'"
-        )),
-        ""
-    );
-    machine
-        .wait_for_output(
-            &format!("echo $(($({last_report}) > {first_report} + 1000000))"),
-            "1",
-        )
-        .await;
+    let leftovers =
+        format!("{systemctl} list-units --all --no-legend 'redoubt.*'; find /run -name 'redoubt.*'");
+    assert_eq!(machine.run(&leftovers), "");
+    let has_reported_again = format!("echo $(($({last_report}) > {first_report} + 1000000))");
+    machine.wait_for_output(&has_reported_again, "1").await;
 }

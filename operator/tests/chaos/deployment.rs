@@ -50,14 +50,9 @@ impl<'a> Deployment<'a> {
 
     pub(super) async fn cause(&self, fault: Fault) {
         match fault {
-            Fault::Kill(host, process_kind) => {
-                self.find(host, process_kind)
-                    .expect("the victim runs")
-                    .kill()
-                    .await
-            }
-            Fault::Pause(host, process_kind) | Fault::Hang(host, process_kind) => {
-                self.find(host, process_kind).expect("the victim runs").freeze();
+            Fault::Kill(host, kind) => self.find(host, kind).expect("the victim runs").kill().await,
+            Fault::Pause(host, kind) | Fault::Hang(host, kind) => {
+                self.find(host, kind).expect("the victim runs").freeze();
             }
             Fault::PowerOff(host) => host.kill(),
             Fault::Unplug(host) => host.unplug(),
@@ -73,9 +68,9 @@ impl<'a> Deployment<'a> {
 
     pub(super) async fn repair(&mut self, fault: Fault) {
         match fault {
-            Fault::Kill(host, process_kind) => self.start_service(host, process_kind).await,
+            Fault::Kill(host, kind) => self.start_service(host, kind).await,
             // The operator may be restarting the process by now.
-            Fault::Pause(host, process_kind) => self.find(host, process_kind).iter().for_each(Process::thaw),
+            Fault::Pause(host, kind) => self.find(host, kind).iter().for_each(Process::thaw),
             Fault::Hang(..) => {}
             Fault::PowerOff(host) => {
                 host.heal();
@@ -104,18 +99,18 @@ impl<'a> Deployment<'a> {
         }
     }
 
-    async fn start_service(&mut self, host: Host, process_kind: ProcessKind) {
-        let process = match process_kind {
+    async fn start_service(&mut self, host: Host, kind: ProcessKind) {
+        let process = match kind {
             ProcessKind::Agent => self.lab.start_supervised_agent(host, &[]).await,
             ProcessKind::Operator => self.lab.start_operator(host.name, host, &[]),
             ProcessKind::Cell(_) | ProcessKind::Node(_) => return,
         };
-        self.services.insert((host, process_kind), process);
+        self.services.insert((host, kind), process);
     }
 
-    fn find(&self, host: Host, process_kind: ProcessKind) -> Option<Process> {
-        match process_kind {
-            ProcessKind::Agent | ProcessKind::Operator => self.services.get(&(host, process_kind)).cloned(),
+    fn find(&self, host: Host, kind: ProcessKind) -> Option<Process> {
+        match kind {
+            ProcessKind::Agent | ProcessKind::Operator => self.services.get(&(host, kind)).cloned(),
             ProcessKind::Cell(process) => self.lab.process(host, INSTANCE, process),
             ProcessKind::Node(name) => self.lab.process(host, name, "node"),
         }

@@ -62,7 +62,7 @@ pub(super) fn reachable(faults: &[Fault]) -> Vec<Host> {
 /// Whether the address must answer while the faults last. That requires a quorum and a complete cell that the client can reach. It also
 /// requires the agent of each cell that may serve, because only an agent can add the address.
 pub(super) fn must_serve_during(faults: &[Fault], roles: &Roles) -> bool {
-    let works = |host, process_kind| !faults.iter().any(|fault| fault.disables(host, process_kind));
+    let works = |host, kind| !faults.iter().any(|fault| fault.disables(host, kind));
     let nodes = NODES
         .iter()
         .filter(|&&(name, host)| works(host, ProcessKind::Node(name)));
@@ -102,9 +102,7 @@ impl Fault {
     /// Returns the affected host, and the affected process if there is only one.
     fn target(self) -> (Option<Host>, Option<ProcessKind>) {
         match self {
-            Kill(host, process_kind) | Pause(host, process_kind) | Hang(host, process_kind) => {
-                (Some(host), Some(process_kind))
-            }
+            Kill(host, kind) | Pause(host, kind) | Hang(host, kind) => (Some(host), Some(kind)),
             PowerOff(host) | Unplug(host) | Silence(host) | Freeze(host) | Suspend(host) => {
                 (Some(host), None)
             }
@@ -113,9 +111,8 @@ impl Fault {
     }
 
     fn overlaps(self, other: Fault) -> bool {
-        let ((host, process_kind), (other_host, other_process_kind)) = (self.target(), other.target());
-        host == other_host
-            && (process_kind == other_process_kind || process_kind.is_none() || other_process_kind.is_none())
+        let ((host, kind), (other_host, other_kind)) = (self.target(), other.target());
+        host == other_host && (kind == other_kind || kind.is_none() || other_kind.is_none())
     }
 
     fn makes_unreachable(self, host: Host) -> bool {
@@ -126,7 +123,7 @@ impl Fault {
         }
     }
 
-    fn disables(self, host: Host, process_kind: ProcessKind) -> bool {
-        self.makes_unreachable(host) || self.overlaps(Kill(host, process_kind))
+    fn disables(self, host: Host, kind: ProcessKind) -> bool {
+        self.makes_unreachable(host) || self.overlaps(Kill(host, kind))
     }
 }

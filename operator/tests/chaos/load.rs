@@ -35,10 +35,8 @@ impl Load {
     pub(super) async fn progress(&self) {
         for (ip, mut acknowledged) in self.0.clone() {
             acknowledged.mark_unchanged();
-            timeout(WAIT_TIMEOUT, acknowledged.changed())
-                .await
-                .expect(ip)
-                .unwrap();
+            let changed = timeout(WAIT_TIMEOUT, acknowledged.changed()).await;
+            changed.expect(ip).unwrap();
         }
     }
 
@@ -49,11 +47,8 @@ impl Load {
             let acknowledged = acknowledged.borrow().clone();
             let read = || async { connect(ip).await?.lrange(ip, 0, -1).await };
             let list: Vec<u64> = eventually("a read", WAIT_TIMEOUT, read).await;
-            assert_eq!(
-                BTreeSet::from_iter(&list).len(),
-                list.len(),
-                "{ip}: a write was applied twice"
-            );
+            let distinct = BTreeSet::from_iter(&list).len();
+            assert_eq!(distinct, list.len(), "{ip}: a write was applied twice");
             let mut rest = list.iter();
             for number in &acknowledged {
                 assert!(

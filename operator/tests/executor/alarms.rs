@@ -2,7 +2,7 @@
 //! are a webhook and an alarm command.
 
 use super::fake_host::{Behaviour, FakeHost};
-use super::{finish_in_time, flags_without_timeouts, metric, start, wait_until};
+use super::{finish_in_time, flags_without_timeouts, metric, start, wait_for};
 use redoubt_env::Env;
 use redoubt_executor::{Command, Executor, ExecutorFlags, Failure, Weight};
 use serde_json::Value;
@@ -28,7 +28,7 @@ fn flags_with_routes(dir: &Path, url: &str) -> ExecutorFlags {
 /// Waits until the alarm command has received an alarm, and returns it. There must be exactly one alarm.
 async fn wait_for_command_alarm(dir: &Path) -> Value {
     let text = || fs::read_to_string(dir.join("pager.out")).unwrap_or_default();
-    wait_until("the alarm command", || text().ends_with('\n')).await;
+    wait_for("the alarm command", || text().ends_with('\n')).await;
     serde_json::from_str(&text()).unwrap()
 }
 
@@ -57,10 +57,8 @@ async fn receive(webhook: &TcpListener, status: u16) -> Value {
 
 #[tokio::test]
 async fn an_alarm_takes_the_routes_of_its_weight_once() {
-    let (dir, webhook) = (
-        tempfile::tempdir().unwrap(),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let webhook = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://u:p@{}/hook", webhook.local_addr().unwrap());
     let executor = start(&flags_with_routes(dir.path(), &url));
     run_failing_command(&executor, Weight::Low, "low").await;
@@ -85,10 +83,8 @@ async fn an_alarm_takes_the_routes_of_its_weight_once() {
 #[tokio::test]
 async fn a_hung_webhook_delays_no_command_and_no_other_route() {
     let (dir, webhook) = (tempfile::tempdir().unwrap(), FakeHost::start(Behaviour::Hangs));
-    let executor = start(&flags_with_routes(
-        dir.path(),
-        &format!("http://{}", webhook.address),
-    ));
+    let url = format!("http://{}", webhook.address);
+    let executor = start(&flags_with_routes(dir.path(), &url));
     finish_in_time(async {
         for target in 0..200 {
             run_failing_command(&executor, Weight::High, &target.to_string()).await;

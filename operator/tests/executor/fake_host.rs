@@ -1,4 +1,4 @@
-//! Fake hosts on loopback, and a client for them. A healthy host answers `ping` with `pong`, and the others misbehave.
+//! Provides fake hosts on loopback, and a client for them. A healthy host answers `ping` with `pong`, and the others misbehave.
 
 use redoubt_env::{Env, Task};
 use redoubt_executor::{Command, Executor, Failure, Pool, Weight};
@@ -29,11 +29,8 @@ pub(super) struct FakeHost {
 /// Starts more hung hosts than the executor has slots, and then one host for each other fault.
 pub(super) fn bad_hosts() -> Vec<FakeHost> {
     let others = [Behaviour::Refuses, Behaviour::Slow, Behaviour::Garbage];
-    [Behaviour::Hangs; 100]
-        .into_iter()
-        .chain(others)
-        .map(FakeHost::start)
-        .collect()
+    let behaviours = [Behaviour::Hangs; 100].into_iter().chain(others);
+    behaviours.map(FakeHost::start).collect()
 }
 
 impl FakeHost {

@@ -1,7 +1,7 @@
 //! Tests that bad hosts delay no healthy host, and that connections stay within their limits.
 
 use super::fake_host::{Behaviour, FakeHost, bad_hosts};
-use super::{finish_in_time, flags_without_timeouts, metric, start, wait_until};
+use super::{finish_in_time, flags_without_timeouts, metric, start, wait_for};
 use futures_util::future::{join_all, try_join_all};
 use redoubt_executor::{ExecutorFlags, Failure, Pool, Weight};
 use std::time::Instant;
@@ -45,7 +45,7 @@ async fn bad_hosts_stall_a_naive_executor_but_not_the_real_executor() {
     measure("alone").await;
     let measure_beside_bad_hosts = async {
         measure("as the others begin to hang").await;
-        wait_until("100 suspects", || metric(&executor, "suspects") >= 100).await;
+        wait_for("100 suspects", || metric(&executor, "suspects") >= 100).await;
         measure("once they are suspects").await;
     };
     tokio::select! {
@@ -60,10 +60,8 @@ async fn bad_hosts_stall_a_naive_executor_but_not_the_real_executor() {
 async fn errors_name_each_fault_and_a_slow_host_eventually_succeeds() {
     let (executor, pool) = (start(&ExecutorFlags::default()), Pool::default());
     let fails = async |behaviour, expected: &str| {
-        let failure = FakeHost::start(behaviour)
-            .poll(&executor, &pool)
-            .await
-            .unwrap_err();
+        let host = FakeHost::start(behaviour);
+        let failure = host.poll(&executor, &pool).await.unwrap_err();
         assert!(failure.to_string().contains(expected), "{behaviour:?}: {failure}");
     };
     let slow = async {
@@ -111,7 +109,7 @@ async fn cancelled_commands_free_their_slots_and_leave_the_queue() {
     tokio::select! {
         biased;
         _ = join_all((0..20).map(|_| host.poll(&executor, &pool))) => panic!("the hung polls ended"),
-        () = wait_until("a full pool", || running_and_waiting() == [8, 12]) => {}
+        () = wait_for("a full pool", || running_and_waiting() == [8, 12]) => {}
     }
     assert_eq!(running_and_waiting(), [0, 0]);
     assert_eq!(metric(&executor, "given_up_total"), 0);

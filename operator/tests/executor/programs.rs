@@ -1,6 +1,6 @@
 //! Tests how the executor runs local programs.
 
-use super::{flags_without_timeouts, start, wait_until};
+use super::{flags_without_timeouts, start, wait_for};
 use redoubt_executor::{Command, Failure, Weight};
 use std::fs;
 
@@ -21,10 +21,8 @@ async fn a_program_returns_its_output_or_the_cause_of_its_failure() {
     ] {
         assert_eq!(run("sh", script).await, expected, "{script}");
     }
-    assert!(matches!(
-        run("/no/such/program", "").await,
-        Err(Failure::Refused(_))
-    ));
+    let missing = run("/no/such/program", "").await;
+    assert!(matches!(missing, Err(Failure::Refused(_))));
 }
 
 #[tokio::test]
@@ -36,10 +34,10 @@ async fn an_abandoned_program_is_killed_with_its_children() {
         tokio::select! {
             biased;
             result = run("sh", &script) => panic!("the program ended: {result:?}"),
-            () = wait_until("the child's start", || child().ends_with('\n')) => {}
+            () = wait_for("the child's start", || child().ends_with('\n')) => {}
         }
         let status = || fs::read_to_string(format!("/proc/{}/status", child().trim())).ok();
-        wait_until("the child's end", || {
+        wait_for("the child's end", || {
             status().is_none_or(|text| text.contains("State:\tZ"))
         })
         .await;

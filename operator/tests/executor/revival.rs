@@ -1,9 +1,9 @@
 //! Tests that the real operator restarts a dead server on a healthy host while many other hosts misbehave.
 
 use super::fake_host::{Behaviour, FakeHost, bad_hosts};
-use super::wait_until;
-use crate::lab::{A1, Lab, WAIT_TIMEOUT, clusters};
-use redoubt_tests::{binary, eventually};
+use super::wait_for;
+use crate::lab::{A1, Event, Lab, clusters};
+use redoubt_tests::binary;
 use std::process::Command;
 use std::time::Instant;
 
@@ -43,19 +43,15 @@ async fn the_operator_revives_a_server_beside_bad_hosts() {
         declaration += &format!("bad-{n} = \"{}\"\n", host.address);
     }
     lab.declare(&declaration);
-    wait_until("a poll of a bad host", || bad[0].accepted() > 0).await;
+    wait_for("a poll of a bad host", || bad[0].accepted() > 0).await;
     kill_and_await_revival(&lab, 1).await;
 
     for n in 0..bad.len() {
-        let report = format!("bad-{n}: could not");
-        wait_until(&report, || operator.log().contains(&report)).await;
+        operator.wait_for_log(&format!("bad-{n}: could not")).await;
     }
     kill_and_await_revival(&lab, 2).await;
 
-    wait_until("a lost alarm", || {
-        operator.log().contains("an alarm was not delivered: webhook")
-    })
-    .await;
+    operator.wait_for_log("an alarm was not delivered: webhook").await;
     assert!(!operator.log().contains("hunter2"));
 }
 
@@ -64,15 +60,10 @@ async fn kill_and_await_revival(lab: &Lab, phase: usize) {
     let server = || lab.process(A1, &instance, "server");
     let began = Instant::now();
     server().unwrap().kill().await;
-    wait_until("a new server", || server().is_some()).await;
+    wait_for("a new server", || server().is_some()).await;
     println!("from kill to revival, {}: {:.1?}", PHASES[phase], began.elapsed());
     // The event proves that the operator revived the server, and that the agent did not do it by itself.
-    eventually("the revival's event", WAIT_TIMEOUT, || async {
-        let events = lab.events().await;
-        let is_found = events.iter().any(|event| {
-            event.kind == "revive" && event.subject.contains(&instance) && event.result == "done"
-        });
-        is_found.then_some(()).ok_or(format!("{events:?}"))
-    })
-    .await;
+    let is_revival =
+        |event: &Event| event.kind == "revive" && event.subject.contains(&instance) && event.result == "done";
+    lab.wait_for_event("the revival's event", is_revival).await;
 }

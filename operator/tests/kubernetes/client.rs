@@ -1,4 +1,4 @@
-//! The tests' own client of an API server. Paths such as `pods/orders-0` are within the namespace `redoubt`.
+//! Provides the tests' own client of an API server. Paths such as `pods/orders-0` are within the namespace `redoubt`.
 
 use super::{array_items, as_text, wait_until};
 use reqwest::Method;
@@ -61,42 +61,30 @@ impl Client {
         path: &str,
         condition: impl Fn(&Value) -> bool,
     ) -> Value {
-        wait_until(
-            description,
-            async || self.get(path).await,
-            |result| result.as_ref().is_ok_and(&condition),
-        )
-        .await
-        .unwrap()
+        let is_met = |result: &ApiResult| result.as_ref().is_ok_and(&condition);
+        let found = wait_until(description, async || self.get(path).await, is_met).await;
+        found.unwrap()
     }
 
     pub(super) async fn wait_until_gone(&self, path: &str) {
-        wait_until(
-            &format!("the end of {path}"),
-            async || self.get(path).await,
-            |result| matches!(result, Err((404, _))),
-        )
-        .await
-        .unwrap_err();
+        let is_gone = |result: &ApiResult| matches!(result, Err((404, _)));
+        let get = async || self.get(path).await;
+        wait_until(&format!("the end of {path}"), get, is_gone)
+            .await
+            .unwrap_err();
     }
 
     /// The ready addresses of a Service, as the controller manager publishes them.
     pub(super) async fn endpoints(&self, service: &str) -> ApiResult<Vec<String>> {
-        let slices = self
-            .get(&format!(
-                "endpointslices?labelSelector=kubernetes.io/service-name={service}"
-            ))
-            .await?;
+        let path = format!("endpointslices?labelSelector=kubernetes.io/service-name={service}");
+        let slices = self.get(&path).await?;
         let mut addresses = Vec::new();
         for slice in array_items(&slices["items"]) {
             for endpoint in
                 array_items(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] == true)
             {
-                addresses.push(format!(
-                    "{}:{}",
-                    as_text(&endpoint["addresses"][0]),
-                    slice["ports"][0]["port"]
-                ));
+                let ip = as_text(&endpoint["addresses"][0]);
+                addresses.push(format!("{ip}:{}", slice["ports"][0]["port"]));
             }
         }
         Ok(addresses)

@@ -1,4 +1,4 @@
-//! One Kubernetes cluster: etcd, the API server, the controller manager and the kubelet.
+//! Runs one Kubernetes cluster: etcd, the API server, the controller manager and the kubelet.
 //!
 //! Cluster N has its control plane at 10.78.N.1, and its Pods at 10.78.N.2 and above. The operator and kubectl reach the API server through
 //! a gate, which is a TCP relay that a test can close. All other clients connect directly.
@@ -38,16 +38,10 @@ impl Cluster {
         let identity = rcgen::generate_simple_self_signed([ip.clone()]).unwrap();
         fs::write(dir.join("cert.pem"), identity.cert.pem()).unwrap();
         fs::write(dir.join("key.pem"), identity.signing_key.serialize_pem()).unwrap();
-        fs::write(
-            dir.join("tokens.csv"),
-            format!("{ADMIN_TOKEN},admin,admin,system:masters\n"),
-        )
-        .unwrap();
-        let admin = Client::new(
-            format!("https://{ip}:{DIRECT_PORT}"),
-            identity.cert.pem().as_bytes(),
-            ADMIN_TOKEN,
-        );
+        let tokens = format!("{ADMIN_TOKEN},admin,admin,system:masters\n");
+        fs::write(dir.join("tokens.csv"), tokens).unwrap();
+        let url = format!("https://{ip}:{DIRECT_PORT}");
+        let admin = Client::new(url, identity.cert.pem().as_bytes(), ADMIN_TOKEN);
         let kubelet = Kubelet::start(Node {
             api: admin.clone(),
             dir: dir.clone(),
@@ -71,11 +65,8 @@ impl Cluster {
              --initial-cluster=default=http://{ip}:2380"
         ));
         cluster.start_control_plane().await;
-        cluster
-            .admin
-            .post("/api/v1/nodes", json!({ "metadata": { "name": name } }))
-            .await
-            .unwrap();
+        let node = json!({ "metadata": { "name": name } });
+        cluster.admin.post("/api/v1/nodes", node).await.unwrap();
         cluster.open_gate().await;
         cluster
     }
@@ -130,9 +121,7 @@ impl Cluster {
 
     fn run(&mut self, program: &str, flags: &str) {
         let log = self.dir.join(format!("{program}.log"));
-        self.processes.push(spawn(
-            command(&self.dir, program).args(flags.split_whitespace()),
-            &log,
-        ));
+        let process = spawn(command(&self.dir, program).args(flags.split_whitespace()), &log);
+        self.processes.push(process);
     }
 }

@@ -3,7 +3,7 @@
 
 use super::cluster::Cluster;
 use super::{as_text, enter_network, shell, wait_until};
-use crate::lab::WAIT_TIMEOUT;
+use crate::lab::{WAIT_TIMEOUT, assert_refused};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
@@ -31,13 +31,8 @@ async fn kubernetes_keeps_the_contract_of_a_site() {
     let secret = json!({ "metadata": { "name": "login" }, "stringData": { "password": PASSWORD } });
     cluster.admin.post("secrets", secret).await.unwrap();
     let account = cluster.admin.as_account("redoubt-operator").await.unwrap();
-    account
-        .wait_until(
-            "the definition and the rights",
-            "redoubtworkloads",
-            Value::is_object,
-        )
-        .await;
+    let (description, path) = ("the definition and the rights", "redoubtworkloads");
+    account.wait_until(description, path, Value::is_object).await;
     for path in [
         "secrets/login",
         "configmaps",
@@ -67,12 +62,8 @@ async fn kubernetes_keeps_the_contract_of_a_site() {
     test.a_delayed_apply_does_not_undo_a_removal().await;
 
     test.cluster.close_gate().await;
-    let observed = wait_until(
-        "a failed observation",
-        async || test.site.observe().await,
-        Result::is_err,
-    )
-    .await;
+    let observe = async || test.site.observe().await;
+    let observed = wait_until("a failed observation", observe, Result::is_err).await;
     assert!(matches!(observed, Err(Failure::Transient(_))), "{observed:?}");
 }
 
@@ -93,12 +84,8 @@ fn site(cluster: &Cluster, name: &str, storage: &str) -> Arc<KubernetesSite> {
     });
     let env = Env::real();
     let executor = Executor::new(&env, &ExecutorFlags::default()).unwrap();
-    Arc::new(KubernetesSite::new(
-        &env,
-        &executor,
-        name,
-        &from_value(config).unwrap(),
-    ))
+    let config = from_value(config).unwrap();
+    Arc::new(KubernetesSite::new(&env, &executor, name, &config))
 }
 
 fn control(site: &Arc<KubernetesSite>) -> tokio::task::JoinHandle<()> {
@@ -135,14 +122,8 @@ impl Test {
     async fn the_highest_token_wins_a_race(&self) {
         assert_eq!(self.observe().await, []);
         let racers = [3, 6, 1, 5, 2, 4].map(|task| self.perform(task, apply("cache", task, 6379)));
-        for outcome in join_all(racers).await {
-            assert!(
-                outcome
-                    .as_ref()
-                    .err()
-                    .is_none_or(|why| why.to_string().contains("outdated")),
-                "{outcome:?}"
-            );
+        for failure in join_all(racers).await.into_iter().filter_map(Result::err) {
+            assert!(failure.to_string().contains("outdated"), "{failure:?}");
         }
         assert_eq!(self.containers().await.len(), 6);
         self.perform(10, apply("cache", 2, 6379)).await.unwrap();
@@ -154,39 +135,19 @@ impl Test {
         let other =
             |name, kind: &str, body| json!({ "apply": { "name": name, "containers": 1, kind: body } });
         let server = json!({ "port": 6379, "endpoints": [] });
+        let route = json!({ "route": { "workload": "cache", "master": "east-0" } });
+        let cell = json!({ "server": server });
+        let named_proxy = json!({ "server": server, "proxy": { "name": "x" } });
+        let master = json!({ "port": 1, "endpoints": [], "config": ["ReplicaOf no one"] });
         let rows = [
             (9, apply("cache", 1, 6379), "outdated"),
             (9, remove("cache"), "outdated"),
-            (
-                9,
-                json!({ "route": { "workload": "cache", "master": "east-0" } }),
-                "outdated",
-            ),
+            (9, route, "outdated"),
             (11, json!({ "revive": { "workload": "new" } }), "no such workload"),
             (11, apply("New", 1, 6379), "not a valid name"),
-            (
-                11,
-                other("cache", "cell", json!({ "server": server })),
-                "kind can't change",
-            ),
-            (
-                11,
-                other(
-                    "new",
-                    "cell",
-                    json!({ "server": server, "proxy": { "name": "x" } }),
-                ),
-                "`name` itself",
-            ),
-            (
-                11,
-                other(
-                    "new",
-                    "plain",
-                    json!({ "port": 1, "endpoints": [], "config": ["ReplicaOf no one"] }),
-                ),
-                "can't set replicaof",
-            ),
+            (11, other("cache", "cell", cell), "kind can't change"),
+            (11, other("new", "cell", named_proxy), "`name` itself"),
+            (11, other("new", "plain", master), "can't set replicaof"),
             (11, other("new", "node", json!({ "listen": "a:1" })), "Helm chart"),
         ];
         let before = self.observe().await;
@@ -194,18 +155,12 @@ impl Test {
             assert_refused(self.perform(task, action).await, reason);
         }
         let create = from_value(apply("new", 1, 6379)).unwrap();
-        assert_refused(
-            self.site.perform(Token::NONE, Weight::Normal, &create).await,
-            "lease",
-        );
+        let outcome = self.site.perform(Token::NONE, Weight::Normal, &create).await;
+        assert_refused(outcome, "lease");
         let west = site(&self.cluster, "west", "1Gi");
         let is_final = |observed: &Result<_, _>| !matches!(observed, Err(Failure::Transient(_)));
-        let observed = wait_until(
-            "another site's observation",
-            async || west.observe().await,
-            is_final,
-        )
-        .await;
+        let observe = async || west.observe().await;
+        let observed = wait_until("another site's observation", observe, is_final).await;
         assert_refused(observed.map(drop), "its own namespace");
         assert_eq!(self.observe().await, before);
     }
@@ -226,11 +181,8 @@ impl Test {
         ];
         for (workload, reason) in rows {
             let patch = json!({ "spec": { "workload": workload } });
-            let response = self
-                .cluster
-                .admin
-                .patch("redoubtworkloads/cache?fieldValidation=Strict", patch)
-                .await;
+            let path = "redoubtworkloads/cache?fieldValidation=Strict";
+            let response = self.cluster.admin.patch(path, patch).await;
             assert!(
                 response.as_ref().is_err_and(|(_, why)| why.contains(reason)),
                 "{response:?}"
@@ -241,17 +193,10 @@ impl Test {
     async fn a_change_waits_for_one_restart(&self) {
         self.wait_for_phase("cache", "Ready").await;
         let old = self.wait_running("").await;
-        assert_eq!(
-            run_command(&old, "SET kept 1").await.unwrap_err().code(),
-            Some("READONLY")
-        );
-        assert!(
-            run_command(&old, "SELECT 3")
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("out of range")
-        );
+        let error = run_command(&old, "SET kept 1").await.unwrap_err();
+        assert_eq!(error.code(), Some("READONLY"));
+        let error = run_command(&old, "SELECT 3").await.unwrap_err();
+        assert!(error.to_string().contains("out of range"));
         run_command(&old, "REPLICAOF NO ONE").await.unwrap();
         run_command(&old, "SET kept 1").await.unwrap();
 
@@ -276,10 +221,8 @@ impl Test {
         run_command(&new, "REPLICAOF NO ONE").await.unwrap();
         self.cluster.kubelet.kill("cache-0").await;
         let revived = self.wait_running(&new.incarnation).await;
-        assert_eq!(
-            run_command(&revived, "DEL kept").await.unwrap_err().code(),
-            Some("READONLY")
-        );
+        let error = run_command(&revived, "DEL kept").await.unwrap_err();
+        assert_eq!(error.code(), Some("READONLY"));
         // Applying the same description again changes nothing.
         let set = self.cluster.admin.get("statefulsets/cache").await.unwrap();
         assert_eq!(set["metadata"]["generation"], 2);
@@ -290,14 +233,11 @@ impl Test {
         self.perform(30, apply("cache", 1, 6380)).await.unwrap();
         admin.wait_until_gone("persistentvolumeclaims/data-cache-1").await;
         let old = self.wait_running("").await;
+        let edit = json!({ "spec": { "replicas": 0 } });
+        admin.patch("statefulsets/cache", edit).await.unwrap();
+        let is_repaired = |set: &Value| set["spec"]["replicas"] == 1;
         admin
-            .patch("statefulsets/cache", json!({ "spec": { "replicas": 0 } }))
-            .await
-            .unwrap();
-        admin
-            .wait_until("the count's repair", "statefulsets/cache", |set| {
-                set["spec"]["replicas"] == 1
-            })
+            .wait_until("the count's repair", "statefulsets/cache", is_repaired)
             .await;
         admin.delete("statefulsets/cache", json!({})).await.unwrap();
         let set = admin
@@ -306,10 +246,7 @@ impl Test {
         let is_new = |pod: &Value| pod["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"];
         admin.wait_until("its Pod", "pods/cache-0", is_new).await;
         let new = self.wait_running(&old.incarnation).await;
-        assert_eq!(
-            run_command(&new, "EXISTS kept").await.unwrap(),
-            redis::Value::Int(1)
-        );
+        assert_eq!(run_command(&new, "EXISTS kept").await, Ok(redis::Value::Int(1)));
     }
 
     async fn a_foreign_object_is_left_alone(&self) {
@@ -346,12 +283,8 @@ impl Test {
         admin.assert_removed("cache").await;
 
         self.perform(52, apply("cache", 1, 6379)).await.unwrap();
-        assert_eq!(
-            run_command(&self.wait_running("").await, "EXISTS kept")
-                .await
-                .unwrap(),
-            redis::Value::Int(0)
-        );
+        let new = self.wait_running("").await;
+        assert_eq!(run_command(&new, "EXISTS kept").await, Ok(redis::Value::Int(0)));
     }
 
     async fn perform(&self, task: u64, action: Value) -> Result<(), Failure> {
@@ -385,23 +318,12 @@ impl Test {
     }
 
     async fn wait_for_phase(&self, workload: &str, phase: &str) -> Value {
-        let (description, path) = (
-            format!("the phase {phase}"),
-            format!("redoubtworkloads/{workload}"),
-        );
+        let description = format!("the phase {phase}");
+        let path = format!("redoubtworkloads/{workload}");
+        let has_phase = |resource: &Value| resource["status"]["phase"] == phase;
         self.cluster
             .admin
-            .wait_until(&description, &path, |resource| {
-                resource["status"]["phase"] == phase
-            })
+            .wait_until(&description, &path, has_phase)
             .await
     }
-}
-
-#[track_caller]
-fn assert_refused(outcome: Result<(), Failure>, reason: &str) {
-    assert!(
-        matches!(&outcome, Err(Failure::Refused(why)) if why.contains(reason)),
-        "{outcome:?} instead of {reason:?}"
-    );
 }

@@ -1,5 +1,5 @@
-//! The name server of all Pods. It behaves like the worst possible cache: after a Pod's address changes, it returns the old address for the
-//! whole cache time. It knows only IPv4 addresses, because the headless Services are single-stack.
+//! Runs the name server of all Pods. It behaves like the worst possible cache: after a Pod's address changes, it returns the old address
+//! for the whole cache time. It knows only IPv4 addresses, because the headless Services are single-stack.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -53,11 +53,8 @@ pub(super) fn publish(name: &str, ip: &str) {
 
 fn look_up(name: &str) -> Option<Ipv4Addr> {
     let zone = ZONE.lock().unwrap();
-    let newest = zone
-        .addresses
-        .get(name)?
-        .iter()
-        .rfind(|(from, _)| *from <= Instant::now());
+    let addresses = zone.addresses.get(name)?;
+    let newest = addresses.iter().rfind(|(from, _)| *from <= Instant::now());
     newest.map(|(_, ip)| *ip)
 }
 
@@ -73,18 +70,8 @@ fn response(query: &[u8]) -> Vec<u8> {
     let record = found.filter(|_| query[at + 1..at + 3] == TYPE_A);
     let code = if found.is_some() { 0 } else { 3 };
     let mut response = query[..at + 5].to_vec();
-    response[2..HEADER_BYTES].copy_from_slice(&[
-        0x85,
-        0x80 | code,
-        0,
-        1,
-        0,
-        record.is_some().into(),
-        0,
-        0,
-        0,
-        0,
-    ]);
+    let answers = record.is_some().into();
+    response[2..HEADER_BYTES].copy_from_slice(&[0x85, 0x80 | code, 0, 1, 0, answers, 0, 0, 0, 0]);
     if let Some(ip) = record {
         // The record has a pointer to the question's name, type A, class IN, a TTL of 0, and a data length of four bytes.
         response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);

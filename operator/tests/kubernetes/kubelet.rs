@@ -1,5 +1,5 @@
-//! A small kubelet, which is also the scheduler. It runs all Pods on one node and reports their status. A test can make it kill a Pod,
-//! freeze a Pod, or simulate a power cut.
+//! Implements a small kubelet, which is also the scheduler. It runs all Pods on one node and reports their status. A test can make it kill
+//! a Pod, freeze a Pod, or simulate a power cut.
 
 use super::client::{ApiResult, Client};
 use super::pod::Pod;
@@ -68,10 +68,8 @@ impl Kubelet {
 
     async fn pod(&self, name: &str) -> MappedMutexGuard<'_, Pod> {
         MutexGuard::map(self.0.lock().await, |pods| {
-            pods.by_uid
-                .values_mut()
-                .find(|pod| pod.name.starts_with(name))
-                .expect(name)
+            let mut all = pods.by_uid.values_mut();
+            all.find(|pod| pod.name.starts_with(name)).expect(name)
         })
     }
 }

@@ -1,4 +1,4 @@
-//! A running Pod, with its own network namespace. Each container has its own root directory and mounts, and runs as the Pod's user. Every
+//! Runs a Pod in its own network namespace. Each container has its own root directory and mounts, and runs as the Pod's user. Every
 //! image is replaced by this machine's /usr and Redoubt's programs. Only an image with the tag `missing` fails to be pulled.
 //!
 //! The Pod has an IPv4 and an IPv6 address. Its hosts file lists both under its own name, and it finds all other names by DNS.
@@ -59,10 +59,8 @@ struct Container {
 impl Pod {
     pub(super) async fn start(node: &Node, object: &Value, host: u8) -> ApiResult<Pod> {
         let (name, spec) = (as_text(&object["metadata"]["name"]), &object["spec"]);
-        let (ip, link) = (
-            format!("10.78.{}.{host}", node.number),
-            format!("{}{host}", node.cluster),
-        );
+        let ip = format!("10.78.{}.{host}", node.number);
+        let link = format!("{}{host}", node.cluster);
         let ipv6 = format!("fd78::{}:{host}", node.number);
         let service = spec["subdomain"].as_str().unwrap_or("none");
         let full_name = format!("{name}.{service}.redoubt.svc.{}.example", node.cluster);
@@ -226,11 +224,8 @@ impl Container {
 
 /// The host's directory with redis-server.
 fn server_dir() -> PathBuf {
-    redoubt_tests::on_path("redis-server")
-        .parent()
-        .unwrap()
-        .canonicalize()
-        .unwrap()
+    let program = redoubt_tests::on_path("redis-server");
+    program.parent().unwrap().canonicalize().unwrap()
 }
 
 async fn script(node: &Node, pod: &Value, container: &Value, hosts: &str) -> ApiResult<String> {
@@ -266,11 +261,9 @@ async fn variables(
     container: &Value,
     ip: &str,
 ) -> ApiResult<BTreeMap<String, String>> {
+    let path = format!("/programs:{}:/usr/local/bin:/usr/bin", server_dir().display());
     let defaults = [
-        (
-            "PATH",
-            &*format!("/programs:{}:/usr/local/bin:/usr/bin", server_dir().display()),
-        ),
+        ("PATH", path.as_str()),
         ("TMPDIR", "/var/lib/redoubt"),
         ("KUBERNETES_SERVICE_HOST", &format!("10.78.{}.1", node.number)),
         ("KUBERNETES_SERVICE_PORT", &GATE_PORT.to_string()),

@@ -1,4 +1,4 @@
-//! One probe of a running container, with the delay, period, timeout and thresholds that its Pod asks for.
+//! Runs one probe of a container, with the delay, period, timeout and thresholds that its Pod asks for.
 
 use super::array_items;
 use serde_json::Value;
@@ -42,29 +42,22 @@ async fn keep_probing(address: String, probe: Value, result_sender: watch::Sende
     // The API server fills in a default for every field except the initial delay.
     let number = |key: &str| probe[key].as_u64().unwrap_or(0);
     let seconds = |key| Duration::from_secs(number(key));
-    let mut ticks = interval_at(
-        Instant::now() + seconds("initialDelaySeconds"),
-        seconds("periodSeconds"),
-    );
+    let start = Instant::now() + seconds("initialDelaySeconds");
+    let mut ticks = interval_at(start, seconds("periodSeconds"));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let (mut last, mut in_a_row) = (false, 0);
     while !result_sender.is_closed() {
         ticks.tick().await;
-        let attempt = timeout(
-            seconds("timeoutSeconds"),
-            probe_once(&address, probe["httpGet"]["path"].as_str()),
-        )
-        .await;
+        let probing = probe_once(&address, probe["httpGet"]["path"].as_str());
+        let attempt = timeout(seconds("timeoutSeconds"), probing).await;
         let passed = matches!(attempt, Ok(Ok(true)));
         in_a_row = if passed == last { in_a_row + 1 } else { 1 };
         last = passed;
-        if in_a_row
-            >= number(if passed {
-                "successThreshold"
-            } else {
-                "failureThreshold"
-            })
-        {
+        let threshold = match passed {
+            true => "successThreshold",
+            false => "failureThreshold",
+        };
+        if in_a_row >= number(threshold) {
             result_sender.send_replace(passed);
         }
     }

@@ -1,4 +1,4 @@
-//! TCP relays. One kind is the gate in front of an API server, which a test can close. The other kind replaces kube-proxy.
+//! Provides TCP relays. One kind is the gate in front of an API server, which a test can close. The other kind replaces kube-proxy.
 
 use super::client::Client;
 use std::io;
@@ -21,10 +21,10 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) async fn between(from: &str, to: String) -> Relay {
-        Relay::listen(from, move |mut client_stream| {
+        Relay::listen(from, move |mut client| {
             let to = to.clone();
             async move {
-                copy_bidirectional(&mut client_stream, &mut connect(&to).await?)
+                copy_bidirectional(&mut client, &mut connect(&to).await?)
                     .await
                     .map(drop)
             }
@@ -35,13 +35,9 @@ impl Relay {
     /// Opens a port on loopback that forwards connections to the ready endpoints of a Service, in round-robin order.
     pub(super) async fn to_service(api: &Client, service: &'static str) -> Relay {
         let (api, connection_count) = (api.clone(), AtomicUsize::new(0));
-        let relay = move |client_stream| {
-            serve(
-                client_stream,
-                api.clone(),
-                service,
-                connection_count.fetch_add(1, Ordering::Relaxed),
-            )
+        let relay = move |client| {
+            let number = connection_count.fetch_add(1, Ordering::Relaxed);
+            serve(client, api.clone(), service, number)
         };
         Relay::listen("127.0.0.1:0", relay).await
     }
@@ -61,9 +57,9 @@ impl Relay {
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
             loop {
-                let (client_stream, _) = listener.accept().await.unwrap();
-                client_stream.set_nodelay(true).unwrap();
-                connections.spawn(relay(client_stream));
+                let (client, _) = listener.accept().await.unwrap();
+                client.set_nodelay(true).unwrap();
+                connections.spawn(relay(client));
             }
         });
         Relay { port, task }
@@ -77,7 +73,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 async fn serve(
-    mut client_stream: TcpStream,
+    mut client: TcpStream,
     api: Client,
     service: &str,
     connection_number: usize,
@@ -85,15 +81,15 @@ async fn serve(
     sleep(LATENCY).await;
     let endpoints = api.endpoints(service).await.unwrap_or_default();
     let endpoint = endpoints.iter().cycle().nth(connection_number);
-    let mut server_stream = connect(endpoint.ok_or(io::ErrorKind::ConnectionRefused)?).await?;
+    let mut server = connect(endpoint.ok_or(io::ErrorKind::ConnectionRefused)?).await?;
     let (mut request, mut reply) = ([0; 4096], [0; 4096]);
     loop {
         let (bytes, to) = tokio::select! {
             biased;
-            read = server_stream.read(&mut reply) => (&reply[..read?], &mut client_stream),
-            read = timeout(CLIENT_TIMEOUT, client_stream.read(&mut request)) => {
+            read = server.read(&mut reply) => (&reply[..read?], &mut client),
+            read = timeout(CLIENT_TIMEOUT, client.read(&mut request)) => {
                 sleep(LATENCY).await;
-                (&request[..read??], &mut server_stream)
+                (&request[..read??], &mut server)
             }
         };
         if bytes.is_empty() {

@@ -1,4 +1,4 @@
-//! A release of the Helm chart. The keys in its Secrets have the names that cert-manager uses.
+//! Installs a release of the Helm chart. The keys in its Secrets have the names that cert-manager uses.
 
 use super::cluster::Cluster;
 use super::{array_items, as_text, command, dns, shell, wait_until};
@@ -37,16 +37,10 @@ impl Release {
             "upgrade --install redoubt packaging/helm/redoubt -n redoubt --set {VALUES},dnsCacheSeconds={cache} {flags}"
         );
         // Helm has its own timeout.
-        let ended = command(&self.dir, "helm")
-            .args(line.split_whitespace())
-            .output()
-            .await
-            .unwrap();
-        assert!(
-            ended.status.success(),
-            "helm {line}\n{}",
-            String::from_utf8_lossy(&ended.stderr)
-        );
+        let mut helm = command(&self.dir, "helm");
+        let ended = helm.args(line.split_whitespace()).output().await.unwrap();
+        let errors = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.success(), "helm {line}\n{errors}");
     }
 
     pub(super) async fn redoubt(&self, arguments: &str) -> Result<String, String> {
@@ -71,10 +65,8 @@ impl Release {
         let jobs = async || {
             let list = self.cluster.admin.get("jobs").await.unwrap();
             let state = |job: &Value| {
-                (
-                    as_text(&job["metadata"]["name"]).to_owned(),
-                    job["status"]["succeeded"] == 1,
-                )
+                let name = as_text(&job["metadata"]["name"]);
+                (name.to_owned(), job["status"]["succeeded"] == 1)
             };
             Vec::from_iter(array_items(&list["items"]).map(state))
         };

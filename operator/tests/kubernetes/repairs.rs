@@ -13,13 +13,12 @@ async fn an_upgrade_repairs_nodes_without_a_quorum_and_never_bootstraps_twice() 
     let kubectl =
         async |arguments: &str| shell(&release.dir, &format!("kubectl -n redoubt {arguments}")).await;
     let nodes = "-l app.kubernetes.io/component=journal";
+    let set = "statefulsets/redoubt-journal";
 
     helm("--set image.tag=missing").await;
     let has_three = |set: &Value| set["status"]["replicas"] == 3;
     let admin = &release.cluster.admin;
-    admin
-        .wait_until("the first Pods", "statefulsets/redoubt-journal", has_three)
-        .await;
+    admin.wait_until("the first Pods", set, has_three).await;
     helm("").await;
     let first_job = release.wait_for_job().await;
     release.wait_for_roll_out("redoubt-journal").await;
@@ -28,18 +27,12 @@ async fn an_upgrade_repairs_nodes_without_a_quorum_and_never_bootstraps_twice() 
     // All nodes restart at once, with a flag that makes them exit.
     helm("--set journal.args={--no-such-flag}").await;
     let has_update = |set: &Value| set["status"]["currentRevision"] != set["status"]["updateRevision"];
-    admin
-        .wait_until("the wrong flag", "statefulsets/redoubt-journal", has_update)
-        .await;
+    admin.wait_until("the wrong flag", set, has_update).await;
     // kubectl can miss the deletion of a Pod that returns at once under the same name, and then waits for ever.
     kubectl(&format!("delete pods {nodes} --wait=false")).await;
     let all_fail = |set: &Value| set["status"]["updatedReplicas"] == 3;
     admin
-        .wait_until(
-            "three nodes with that flag",
-            "statefulsets/redoubt-journal",
-            all_fail,
-        )
+        .wait_until("three nodes with that flag", set, all_fail)
         .await;
     helm("--set journal.args={--reserve-bytes=5MiB}").await;
     release.wait_for_roll_out("redoubt-journal").await;

@@ -48,10 +48,8 @@ async fn a_roll_out_and_a_drain_hardly_stop_writes() {
                 .arg(String::from_iter((0..500).map(|n| (n * 7919 + key).to_string())));
         }
         fill.exec_async(&mut connect(relay.port).await).await.unwrap();
-        release
-            .redoubt(&format!("compact --journal {journal}"))
-            .await
-            .unwrap();
+        let compact = format!("compact --journal {journal}");
+        release.redoubt(&compact).await.unwrap();
         // Each client measures its own pauses.
         let clients = ["a", "b", "c"].map(|name| TokenWriters::start(relay.port, 1, name));
         runs.push((service, relay, clients));
@@ -75,13 +73,9 @@ async fn a_roll_out_and_a_drain_hardly_stop_writes() {
         for pod in ["redoubt-cells-0", "redoubt-cells-1"] {
             evict(&release, pod).await;
         }
-        admin
-            .wait_until(
-                "the end of the evicted Pod",
-                "statefulsets/redoubt-cells",
-                |set| set["status"]["readyReplicas"] == 1,
-            )
-            .await;
+        let has_one = |set: &Value| set["status"]["readyReplicas"] == 1;
+        let set = "statefulsets/redoubt-cells";
+        admin.wait_until("the end of the evicted Pod", set, has_one).await;
     };
     let probe = format!("after={cache}s");
     tokio::join!(
@@ -133,15 +127,10 @@ async fn wait_for_operator(release: &Release, probe: &str) {
     };
     let are_new = |list: &Value| array_items(&list["items"]).filter(|pod| is_new(pod)).count() == 2;
     let pods = "pods?labelSelector=redoubt.io/workload=orders";
-    release
-        .cluster
-        .admin
-        .wait_until("the operator's Pods", pods, are_new)
-        .await;
+    let admin = &release.cluster.admin;
+    admin.wait_until("the operator's Pods", pods, are_new).await;
     let is_ready = |resource: &Value| resource["status"]["phase"] == "Ready";
-    release
-        .cluster
-        .admin
+    admin
         .wait_until("their readiness", "redoubtworkloads/orders", is_ready)
         .await;
     let plan = async || {

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const OPERATOR: &str = "redoubt-operator";
+const BUDGET: &str = "poddisruptionbudgets/orders";
 const SHORT_WAITS: &str = "hung-after = '8s'\ndown-after = '3s'\nfailback-after = '2s'\n";
 /// The page's sections that have commands.
 const SECTIONS: [&str; 4] = [
@@ -89,28 +90,17 @@ impl Test {
             .wait_until("the first resource", "redoubtworkloads/orders", Value::is_object)
             .await;
         self.wait_settled().await;
-        let without_ages = |table: &str| {
-            Vec::from_iter(
-                table
-                    .lines()
-                    .map(|row| row.rsplit_once(' ').unwrap().0.to_owned()),
-            )
-        };
-        let documented_table = without_ages(&blocks(&self.page, "text"));
-        wait_until(
-            "the page's table",
-            async || self.run_section("Use the instances").await,
-            |table| without_ages(table) == documented_table,
-        )
+        let without_age = |row: &str| row.rsplit_once(' ').unwrap().0.to_owned();
+        let without_ages = |table: &str| Vec::from_iter(table.lines().map(without_age));
+        let documented = without_ages(&blocks(&self.page, "text"));
+        let table = async || self.run_section("Use the instances").await;
+        wait_until("the page's table", table, |table| {
+            without_ages(table) == documented
+        })
         .await;
         let protects = |budget: &Value| budget["status"]["currentHealthy"] == 1;
-        self.east
-            .admin
-            .wait_until(
-                "a budget that covers the Pod",
-                "poddisruptionbudgets/orders",
-                protects,
-            )
+        let east = &self.east.admin;
+        east.wait_until("a budget that covers the Pod", BUDGET, protects)
             .await;
         self.count_in_cache(1).await;
     }
@@ -143,21 +133,13 @@ impl Test {
         self.plan_until("masters in the west", |plan| has_masters(plan, "west-0"))
             .await;
         clients.wait_for_progress(20, WAIT_TIMEOUT).await;
-        let count: u32 = self
-            .connect(&self.west, "cache")
-            .await
-            .incr("count", 1)
-            .await
-            .unwrap();
-        assert_eq!(count, 3);
+        let mut cache = self.connect(&self.west, "cache").await;
+        assert_eq!(cache.incr("count", 1).await, Ok(3));
 
         // Delete the Pods by force, as Kubernetes does once a node is declared out of service.
         for pod in pods {
-            self.east
-                .admin
-                .delete(&format!("pods/{pod}"), json!({ "gracePeriodSeconds": 0 }))
-                .await
-                .unwrap();
+            let (path, options) = (format!("pods/{pod}"), json!({ "gracePeriodSeconds": 0 }));
+            self.east.admin.delete(&path, options).await.unwrap();
         }
         self.wait_settled().await;
         self.count_in_cache(4).await;
@@ -172,20 +154,14 @@ impl Test {
         // Another manager takes over a field, so the operator's next apply conflicts.
         let edit =
             json!({ "metadata": { "annotations": { "team": "data" } }, "spec": { "maxUnavailable": 5 } });
-        self.east
-            .admin
-            .patch("poddisruptionbudgets/orders?fieldManager=someone", edit)
-            .await
-            .unwrap();
+        let path = format!("{BUDGET}?fieldManager=someone");
+        self.east.admin.patch(&path, edit).await.unwrap();
         self.wait_for_log("east: the watch of poddisruptionbudgets broke")
             .await;
         self.east.open_gate().await;
         let is_repaired = |budget: &Value| budget["spec"]["maxUnavailable"] == 1;
-        let budget = self
-            .east
-            .admin
-            .wait_until("the budget's repair", "poddisruptionbudgets/orders", is_repaired)
-            .await;
+        let east = &self.east.admin;
+        let budget = east.wait_until("the budget's repair", BUDGET, is_repaired).await;
         assert_eq!(budget["metadata"]["annotations"]["team"], "data");
     }
 
@@ -195,26 +171,14 @@ impl Test {
         let mut cache = self.connect(&self.east, "cache").await;
         // A new API server has no history, so no watch will ever report this deletion.
         self.east.close_gate().await;
-        self.east
-            .admin
-            .delete("services/orders", json!({}))
-            .await
-            .unwrap();
+        let east = &self.east.admin;
+        east.delete("services/orders", json!({})).await.unwrap();
         self.east.kill_control_plane().await;
         let outage = tokio::time::sleep(Duration::from_secs(number_from_env("KUBE_AWAY_SECONDS", 5)));
 
-        self.west
-            .admin
-            .delete("poddisruptionbudgets/orders", json!({}))
-            .await
-            .unwrap();
-        self.west
-            .admin
-            .wait_until(
-                "a repair in the other cluster",
-                "poddisruptionbudgets/orders",
-                Value::is_object,
-            )
+        let west = &self.west.admin;
+        west.delete(BUDGET, json!({})).await.unwrap();
+        west.wait_until("a repair in the other cluster", BUDGET, Value::is_object)
             .await;
         self.plan_until("a note on the east", |plan| {
             json!(plan.notes).to_string().contains("API server")
@@ -262,30 +226,23 @@ impl Test {
         }
         self.plan_until("the end of the deletion", |plan| plan.settled)
             .await;
-        let journals = self
+        let listing = self
             .west
             .kubelet
-            .exec("redoubt-west-admin", "redoubt journal list")
-            .await
-            .unwrap();
+            .exec("redoubt-west-admin", "redoubt journal list");
+        let journals = listing.await.unwrap();
         assert!(
             journals.contains("operator") && !journals.contains("orders"),
             "{journals}"
         );
-        assert_eq!(
-            self.load_base("cache").await.connect().await.get("count").await,
-            Ok(6)
-        );
+        let base = self.load_base("cache").await;
+        assert_eq!(base.connect().await.get("count").await, Ok(6));
     }
 
     fn commands(&self, heading: &str) -> String {
-        blocks(
-            self.page
-                .split("\n## ")
-                .find(|section| section.starts_with(heading))
-                .expect(heading),
-            "sh",
-        )
+        let mut sections = self.page.split("\n## ");
+        let section = sections.find(|section| section.starts_with(heading));
+        blocks(section.expect(heading), "sh")
     }
 
     async fn run_section(&self, heading: &str) -> String {
@@ -298,13 +255,15 @@ impl Test {
         self.run_section("Change the declaration").await;
     }
 
+    /// Runs a subcommand of the operator in its Pod, and returns the JSON output.
+    async fn report(&self, subcommand: &str) -> Result<String, String> {
+        let line = format!("redoubt-operator {subcommand} --output json");
+        self.west.kubelet.exec(OPERATOR, &line).await
+    }
+
     async fn plan_until(&self, description: &str, condition: impl Fn(&Plan) -> bool) {
         let plan = async || {
-            let json = self
-                .west
-                .kubelet
-                .exec(OPERATOR, "redoubt-operator plan --output json")
-                .await;
+            let json = self.report("plan").await;
             json.map(|json| serde_json::from_str::<Plan>(&json).expect(&json))
         };
         wait_until(description, plan, |plan| plan.as_ref().is_ok_and(&condition))
@@ -320,12 +279,7 @@ impl Test {
     }
 
     async fn assert_event(&self, subject: &str, kind: &str) {
-        let events = async || {
-            self.west
-                .kubelet
-                .exec(OPERATOR, "redoubt-operator events --output json")
-                .await
-        };
+        let events = async || self.report("events").await;
         let is_wanted = |line: &str| {
             let event: Event = serde_json::from_str(line).expect(line);
             event.subject == subject && event.kind == kind && event.result == "done"
@@ -343,12 +297,8 @@ impl Test {
     }
 
     async fn wait_for_log(&self, message: &str) {
-        wait_until(
-            message,
-            async || self.operator_log().await,
-            |log| log.contains(message),
-        )
-        .await;
+        let log = async || self.operator_log().await;
+        wait_until(message, log, |log| log.contains(message)).await;
     }
 
     /// Connects to the endpoint of an instance's Service.
@@ -378,17 +328,10 @@ impl Test {
 
     /// Starts a server on a deleted instance's last base.
     async fn load_base(&self, instance: &str) -> Server {
-        let claim = self
-            .west
-            .admin
-            .get("persistentvolumeclaims/redoubt-bases")
-            .await
-            .unwrap();
-        let volume = self
-            .west
-            .dir
-            .join("volumes")
-            .join(as_text(&claim["metadata"]["uid"]));
+        let path = "persistentvolumeclaims/redoubt-bases";
+        let claim = self.west.admin.get(path).await.unwrap();
+        let uid = as_text(&claim["metadata"]["uid"]);
+        let volume = self.west.dir.join("volumes").join(uid);
         let base = shell(&volume, &format!("ls {instance}*.rdb")).await;
         Server::start(&["--dir", volume.to_str().unwrap(), "--dbfilename", base.trim()]).await
     }

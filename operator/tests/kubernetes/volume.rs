@@ -11,11 +11,8 @@ use std::path::PathBuf;
 
 /// Creates or updates a volume, and returns its directory. A claim's directory is named after its UID, so a new claim is empty.
 pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> ApiResult<PathBuf> {
-    let mut id = format!(
-        "{}-{}",
-        as_text(&pod["metadata"]["uid"]),
-        as_text(&volume["name"])
-    );
+    let uid = as_text(&pod["metadata"]["uid"]);
+    let mut id = format!("{uid}-{}", as_text(&volume["name"]));
     let mut files: Vec<(String, Vec<u8>)> = Vec::new();
     let entries = |object: Value| object["data"].as_object().cloned().into_iter().flatten();
     if let Some(name) = volume["persistentVolumeClaim"]["claimName"].as_str() {
@@ -35,19 +32,15 @@ pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> ApiResu
         let decode = |value: &Value| ByteString::deserialize(value).map(|bytes| bytes.0);
         for item in array_items(&volume["secret"]["items"]) {
             let content = decode(&secret["data"][as_text(&item["key"])]);
-            files.push((
-                as_text(&item["path"]).to_owned(),
-                content.unwrap_or_else(|_| panic!("{name} lacks {item}")),
-            ));
+            let content = content.unwrap_or_else(|_| panic!("{name} lacks {item}"));
+            files.push((as_text(&item["path"]).to_owned(), content));
         }
         if files.is_empty() {
             files.extend(entries(secret).map(|(key, value)| (key, decode(&value).unwrap())));
         }
     } else if volume["projected"].is_object() {
-        let account = node
-            .api
-            .as_account(as_text(&pod["spec"]["serviceAccountName"]))
-            .await?;
+        let name = as_text(&pod["spec"]["serviceAccountName"]);
+        let account = node.api.as_account(name).await?;
         files.push(("token".into(), account.token.into()));
         files.push(("ca.crt".into(), fs::read(node.dir.join("cert.pem")).unwrap()));
         files.push(("namespace".into(), as_text(&pod["metadata"]["namespace"]).into()));

@@ -1,4 +1,4 @@
-//! A host of the lab. A test can connect from it, read its addresses and cause faults on it.
+//! Represents a host of the lab. A test can connect from it, read its addresses and cause faults on it.
 
 use super::{WAIT_TIMEOUT, output_of, script};
 use redis::aio::MultiplexedConnection;

@@ -63,10 +63,8 @@ impl Lab {
     /// Replaces the journal's members file. Each node listens on port 7100 of its host.
     pub(crate) fn write_members(&self, members: &[(&str, Host)]) {
         let table = |(name, host): &(&str, Host)| {
-            format!(
-                "[members.{name}]\nhost = \"{host}\"\naddress = \"{}\"\n",
-                host.address(7100)
-            )
+            let address = host.address(7100);
+            format!("[members.{name}]\nhost = \"{host}\"\naddress = \"{address}\"\n")
         };
         self.write("members.toml", &members.iter().map(table).collect::<String>());
     }
@@ -102,10 +100,8 @@ impl Lab {
         let mut command = tokio::process::Command::new(binary("redoubt-operator"));
         self.add_operator_flags("test", command.as_std_mut());
         let running = command.args(args).kill_on_drop(true).output();
-        let output = tokio::time::timeout(WAIT_TIMEOUT, running)
-            .await
-            .expect("the command ends")
-            .unwrap();
+        let ended = tokio::time::timeout(WAIT_TIMEOUT, running).await;
+        let output = ended.expect("the command ends").unwrap();
         match output.status.success() {
             true => Ok(String::from_utf8(output.stdout).unwrap()),
             false => Err(String::from_utf8(output.stderr).unwrap()),
@@ -140,9 +136,21 @@ impl Lab {
     pub(crate) async fn events(&self) -> Vec<Event> {
         let list_events = || self.run_operator_command(&["events", "--output", "json"]);
         let lines = eventually("a list of events", WAIT_TIMEOUT, list_events).await;
-        lines
-            .lines()
-            .map(|line| serde_json::from_str(line).expect(line))
-            .collect()
+        let parse = |line| serde_json::from_str(line).expect(line);
+        lines.lines().map(parse).collect()
+    }
+
+    /// Waits for an event that meets the condition, and returns the latest such event.
+    pub(crate) async fn wait_for_event(
+        &self,
+        description: &str,
+        condition: impl Fn(&Event) -> bool,
+    ) -> Event {
+        eventually(description, WAIT_TIMEOUT, || async {
+            let events = self.events().await;
+            let found = events.iter().rfind(|event| condition(event));
+            found.cloned().ok_or(format!("{events:#?}"))
+        })
+        .await
     }
 }

@@ -1,6 +1,6 @@
 //! Starts agents and other programs on hosts, and finds the processes that agents have started.
 
-use super::{Host, Lab, WAIT_TIMEOUT};
+use super::{Host, Lab, WAIT_TIMEOUT, wait_for};
 use redoubt_tests::{binary, eventually};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::fs;
@@ -156,5 +156,9 @@ impl Process {
     /// Returns the log, which includes the output of earlier processes with the same name.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
+    }
+
+    pub(crate) async fn wait_for_log(&self, text: &str) {
+        wait_for(text, || self.log().contains(text)).await;
     }
 }

@@ -74,10 +74,8 @@ struct Run {
 }
 
 async fn edit_under_writes(lab: Lab, service: Service) {
-    let (edits, seed) = (
-        number_from_env("MEMBER_EDITS", 3),
-        number_from_env("MEMBER_SEED", 1),
-    );
+    let edits = number_from_env("MEMBER_EDITS", 3);
+    let seed = number_from_env("MEMBER_SEED", 1);
     println!("MEMBER_EDITS={edits} MEMBER_SEED={seed}");
     let mut run = Run::start(lab, service, Random::new(seed, service as u64)).await;
     run.wait_for_some_steps().await;
@@ -211,14 +209,10 @@ impl Run {
         });
         let mut free = HOSTS.to_vec();
         free.retain(|host| self.entries.iter().all(|entry| entry.host != *host));
-        let (edit, host, name) = (
-            self.random.pick(&edits),
-            self.random.pick(&free),
-            format!("member-{round}"),
-        );
-        let old = self
-            .entries
-            .swap_remove(self.random.below(self.entries.len() as u64) as usize);
+        let (edit, host) = (self.random.pick(&edits), self.random.pick(&free));
+        let name = format!("member-{round}");
+        let index = self.random.below(self.entries.len() as u64) as usize;
+        let old = self.entries.swap_remove(index);
         let mut new = old.clone();
         match edit {
             Edit::Add | Edit::Swap => (new.name, new.host) = (name, host),
@@ -259,10 +253,8 @@ impl Run {
         let data = self.lab.workload_dir(host, &victim.name).join("data");
         if crash == Crash::Wipe && data.exists() {
             fs::rename(&data, data.with_extension(self.wiped.len().to_string())).unwrap();
-            let voter = self
-                .voters
-                .iter()
-                .find(|voter| voter.address == host.address(victim.port));
+            let address = host.address(victim.port);
+            let voter = self.voters.iter().find(|voter| voter.address == address);
             self.wiped
                 .push(voter.map(|voter| voter.id.clone()).unwrap_or_default());
         }
@@ -286,11 +278,8 @@ impl Run {
     /// After an undone edit, the dead operator's last request can take effect between the wait and the comparison. In that case, this waits
     /// and compares once more. There is only one such request, so the members must match once the new operator has reversed it.
     async fn settle(&mut self, is_undone: bool) {
-        let mut listed: Vec<_> = self
-            .entries
-            .iter()
-            .map(|entry| (entry.name.clone(), entry.host.address(entry.port)))
-            .collect();
+        let voter = |entry: &Entry| (entry.name.clone(), entry.host.address(entry.port));
+        let mut listed: Vec<_> = self.entries.iter().map(voter).collect();
         listed.sort();
         let mut found = self.settled_voters().await;
         if is_undone && found != listed {
@@ -321,17 +310,10 @@ impl Run {
 
 fn write_file(lab: &Lab, service: Service, entries: &[Entry]) {
     let mut text = "hung-after = '10s'\nreplace-after = '25s'\n".to_owned();
-    for Entry {
-        name,
-        host,
-        port,
-        setting,
-    } in entries
-    {
-        text += &format!(
-            "[members.{name}]\nhost = '{host}'\naddress = '{}'\n",
-            host.address(*port)
-        );
+    for entry in entries {
+        let (name, host, port, setting) = (&entry.name, entry.host, entry.port, entry.setting);
+        let address = host.address(port);
+        text += &format!("[members.{name}]\nhost = '{host}'\naddress = '{address}'\n");
         text += &match service {
             Service::Journal => format!("settings.merge-at-files = {}\n", 10 + setting),
             Service::Etcd => format!(

@@ -1,4 +1,4 @@
-//! A client for the journal and for etcd that shares no code with the operator. It lists the voters, writes numbers, and reads them back.
+//! Lists the voters of the journal or of etcd, writes numbers, and reads them back. This client shares no code with the operator.
 
 use crate::lab::WAIT_TIMEOUT;
 use redoubt_client::{AppendStart, Appender, Client, Session, TailEvent};
@@ -116,17 +116,13 @@ impl Writer {
     pub(super) async fn write(&mut self, number: u64) {
         match self {
             Writer::Journal(appender) => {
-                appender.push(
-                    format!("*2\r\n$4\r\nINCR\r\n$8\r\n{number:08}\r\n").into(),
-                    WallTime::from_ms(1),
-                );
+                let command = format!("*2\r\n$4\r\nINCR\r\n$8\r\n{number:08}\r\n");
+                appender.push(command.into(), WallTime::from_ms(1));
                 appender.next().await.unwrap();
             }
             Writer::Etcd(endpoints) => {
-                while etcd(&endpoints[0], "kv/put", json!({"key": format!("{number:08}")}))
-                    .await
-                    .is_err()
-                {
+                let body = json!({"key": format!("{number:08}")});
+                while etcd(&endpoints[0], "kv/put", body.clone()).await.is_err() {
                     endpoints.rotate_left(1);
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -138,29 +134,19 @@ impl Writer {
 /// The numbers that the member at `endpoint` serves.
 pub(super) async fn numbers(service: Service, endpoint: &str) -> BTreeSet<u64> {
     if service == Service::Etcd {
-        let all = || {
-            etcd(
-                endpoint,
-                "kv/range",
-                json!({"key": "AA==", "range_end": "AA==", "keys_only": true}),
-            )
-        };
+        let body = json!({"key": "AA==", "range_end": "AA==", "keys_only": true});
+        let all = || etcd(endpoint, "kv/range", body.clone());
         let range = eventually("a read of all keys", WAIT_TIMEOUT, all).await;
         let pairs = range["kvs"].as_array().unwrap().iter();
         return pairs
             .map(|pair| pair["key"].as_str().unwrap().parse().unwrap())
             .collect();
     }
-    let (mut tailer, mut stream) = (
-        journal(&[endpoint.to_owned()], JOURNAL).tail(Offset::ZERO, false),
-        String::new(),
-    );
+    let mut tailer = journal(&[endpoint.to_owned()], JOURNAL).tail(Offset::ZERO, false);
+    let mut stream = String::new();
     loop {
-        match tokio::time::timeout(WAIT_TIMEOUT, tailer.next())
-            .await
-            .unwrap()
-            .unwrap()
-        {
+        let event = tokio::time::timeout(WAIT_TIMEOUT, tailer.next()).await;
+        match event.unwrap().unwrap() {
             TailEvent::Entry(entry) => stream += str::from_utf8(&entry.bytes).unwrap(),
             TailEvent::End => return stream.lines().filter_map(|line| line.parse().ok()).collect(),
             _ => {}

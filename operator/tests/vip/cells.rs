@@ -80,10 +80,8 @@ async fn the_address_stays_until_another_host_may_have_taken_over() {
     let mut connection = CLIENT.connect(ADDRESSES[0]).await.unwrap();
 
     let leader = client().describe(WAIT_TIMEOUT).await.unwrap().leader;
-    let leader = WEST
-        .into_iter()
-        .find(|host| Some(host.address(7100)) == leader)
-        .unwrap();
+    let is_leader = |host: &Host| Some(host.address(7100)) == leader;
+    let leader = WEST.into_iter().find(is_leader).unwrap();
     leader.freeze();
     let (written, ()) = tokio::join!(call(&mut connection, "SET key value"), tokio::time::sleep(LEASE));
     written.unwrap();

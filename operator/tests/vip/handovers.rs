@@ -76,11 +76,8 @@ async fn no_client_hangs_in_a_planned_handover() {
     longest_pause(&writers).await;
 
     let (client, mut pauses) = (client(), Vec::new());
-    for next in [A2, A1]
-        .into_iter()
-        .cycle()
-        .take(number_from_env("VIP_HANDOVERS", 3) as usize)
-    {
+    let count = number_from_env("VIP_HANDOVERS", 3) as usize;
+    for next in [A2, A1].into_iter().cycle().take(count) {
         eventually("a fit standby", WAIT_TIMEOUT, || {
             client.hand_over(Some(next.name), WAIT_TIMEOUT)
         })

@@ -23,7 +23,7 @@ async fn the_address_follows_a_majority_of_sentinels() {
     reply(&A1.address(6379), "SET key value").await;
     let words = format!("{open} --replicaof {} 6379", A1.ip());
     let replica = start(&lab, A2, "server", REDIS_SERVER, &words);
-    wait_until("a full sync", || replica.log().contains("Finished with success")).await;
+    replica.wait_for_log("Finished with success").await;
     let config = "requirepass secret\nsentinel down-after-milliseconds orders 600000\nsentinel failover-timeout orders 5000";
     let sentinels = WEST.map(|host| start_sentinel(&lab, host, A1, config));
     lab.write("password", "secret\n");
@@ -43,7 +43,7 @@ async fn the_address_follows_a_majority_of_sentinels() {
     }
 
     let knows_all = |log: String| log.matches("+sentinel ").count() >= 2 && log.contains("+slave");
-    wait_until("the Sentinels' discovery", || {
+    wait_for("the Sentinels' discovery", || {
         sentinels.iter().map(Process::log).all(knows_all)
     })
     .await;
@@ -55,7 +55,7 @@ async fn the_address_follows_a_majority_of_sentinels() {
         }
     }
     master.kill().await;
-    wait_until("a promotion", || replica.log().contains("MASTER MODE enabled")).await;
+    replica.wait_for_log("MASTER MODE enabled").await;
     wait_until_held_by(&[A2], "a promotion by Sentinel").await;
     wait_for_announcement(A2).await;
     assert_eq!(reply(ADDRESSES[1], "GETSET key new").await, "value");

@@ -70,10 +70,7 @@ async fn a_cells_address_is_added_and_removed_with_its_workload() {
         env.files().lock_dir(&journals).unwrap()
     });
     for node in WEST.map(|host| start_node(&lab, host)) {
-        wait_until("a closed copy", || {
-            node.log().contains("no named journal can be opened yet")
-        })
-        .await;
+        node.wait_for_log("no named journal can be opened yet").await;
     }
     tokio::time::sleep(LONGER_THAN_A_LIFETIME).await;
     monitor.assert_nothing_was_removed();
@@ -115,7 +112,7 @@ async fn a_plain_servers_address_follows_the_operators_store() {
     let log = || std::fs::read_to_string(lab.dir().join("agent-a1.log")).unwrap();
     let (logged, changes) = (log().len(), monitor.0.log().matches(IPS[0]).count());
     A1.heal();
-    wait_until("the news on a1", || log()[logged..].contains("elsewhere")).await;
+    wait_for("the news on a1", || log()[logged..].contains("elsewhere")).await;
     assert_eq!(monitor.0.log().matches(IPS[0]).count(), changes);
 }
 

@@ -1,4 +1,4 @@
-//! The agent's flags for virtual IPs.
+//! Defines the agent's flags for virtual IPs.
 
 use super::authority;
 use redoubt_client::parse_listed_address;

@@ -45,16 +45,10 @@ impl Agent for Api {
 
 impl Api {
     async fn accept(&self, request: Request<PerformRequest>) -> Result<(), Status> {
-        let peer = self
-            .authorize(&request, &request.get_ref().agent, Role::Admin)?
-            .clone();
-        let PerformRequest {
-            epoch,
-            task,
-            action_json,
-            ..
-        } = request.into_inner();
-        let action: Action = serde_json::from_str(&action_json)
+        let peer = self.authorize(&request, &request.get_ref().agent, Role::Admin)?;
+        let (peer, request) = (peer.clone(), request.into_inner());
+        let (epoch, task) = (request.epoch, request.task);
+        let action: Action = serde_json::from_str(&request.action_json)
             .map_err(|error| Status::invalid_argument(format!("read the action: {error}")))?;
         let performed = self.workloads.perform(Token { epoch, task }, &action).await;
         performed.map_err(|failure| match failure {

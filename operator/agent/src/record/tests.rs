@@ -75,15 +75,9 @@ fn an_action_changes_the_record_once_or_is_refused() {
     for (row, (record, token, action, expected)) in rows.into_iter().enumerate() {
         let outcome = match record.after_action("a1", token, &action) {
             Ok(next) => {
-                assert!(
-                    next.token >= record.token && next.token >= Some(token),
-                    "row {row}"
-                );
-                assert_eq!(
-                    next.after_action("a1", token, &action).as_ref(),
-                    Ok(&next),
-                    "row {row}, repeated"
-                );
+                assert!(next.token >= record.token.max(Some(token)), "row {row}");
+                let repeated = next.after_action("a1", token, &action);
+                assert_eq!(repeated.as_ref(), Ok(&next), "row {row}, repeated");
                 next.workload
                     .map_or("absent".to_owned(), |_| format!("{:?}", next.goal))
             }
@@ -106,9 +100,8 @@ fn a_revived_process_gets_new_settings_unless_port_or_secret_changed() {
         let wanted = render(&tls_host(), &workload("cell", changes));
         let mut expected = record.started.clone().unwrap();
         if is_renewed {
-            expected
-                .processes
-                .insert(Role::Proxy, wanted.processes[&Role::Proxy].clone());
+            let proxy = wanted.processes[&Role::Proxy].clone();
+            expected.processes.insert(Role::Proxy, proxy);
         }
         record.prepare_partial_start(wanted, &[Role::Proxy]);
         assert_eq!(record.started, Some(expected));

@@ -34,11 +34,8 @@ fn a_description_becomes_flags_and_directives() {
         let rendering = render(host, &workload(kind, changes));
         let Invocation { command, config } = &rendering.processes[&role];
         let key = expected.split([' ', '=']).next();
-        let found: Vec<_> = command
-            .iter()
-            .chain(config)
-            .filter(|word| word.split([' ', '=']).next() == key)
-            .collect();
+        let has_key = |word: &&String| word.split([' ', '=']).next() == key;
+        let found: Vec<_> = command.iter().chain(config).filter(has_key).collect();
         assert_eq!(found, [expected], "{rendering:?}");
     }
     assert!(!format!("{:?}", render(&tls, &workload("etcd", json!({})))).contains("cluster-"));

@@ -28,16 +28,12 @@ pub(super) fn spawn(
     command: &[String],
 ) -> io::Result<Option<Process>> {
     let path = directory.log(name, role);
-    let log = OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(&path)
-        .map_err(failed("open", &path))?;
+    let log = OpenOptions::new().create(true).append(true).open(&path);
+    let log = log.map_err(failed("open", &path))?;
     let inherited = std::env::vars_os().filter(|(variable, _)| {
         let variable = variable.to_string_lossy();
-        !AGENT_VARIABLE_PREFIXES
-            .iter()
-            .any(|prefix| variable.starts_with(prefix))
+        let is_prefix = |prefix| variable.starts_with(prefix);
+        !AGENT_VARIABLE_PREFIXES.into_iter().any(is_prefix)
     });
     let (pipe_reader, mut pipe_writer) = io::pipe()?;
     // This path works even after an upgrade has replaced the agent's file.

@@ -1,4 +1,4 @@
-//! A handle on a process that need not be the agent's child.
+//! Provides a handle on a process that need not be the agent's child.
 //!
 //! A pid file holds `PID START-TIME BOOT-ID`. The kernel reuses pids, but the three values together are unique. The handle is a pidfd, so
 //! its signals can't reach a later process with the same pid.
@@ -95,10 +95,8 @@ impl Process {
 
     /// Kills the children that an ended process has left, such as a server's fork. Returns the process's status if the agent is its parent.
     pub(super) fn reap(&self) -> Option<ExitStatus> {
-        let status = waitid(
-            WaitId::PidFd(self.pidfd.as_fd()),
-            WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
-        );
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
+        let status = waitid(WaitId::PidFd(self.pidfd.as_fd()), options);
         // A pid is not reused while its process group has members. So if a live process has this pid, the process group belongs to that
         // process, and must not be killed.
         if matches!(Process::open(self.pid.as_raw_pid().unsigned_abs()), Ok(None)) {

@@ -7,7 +7,7 @@ use crate::directory::{Directory, failed, if_found, read_text, write_text};
 use crate::render::Role;
 use redoubt_executor::{Command, Executor, Weight};
 use std::ffi::OsString;
-use std::fs::{Permissions, set_permissions};
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
@@ -35,9 +35,7 @@ impl Systemd {
             ("--user", Path::new(&runtime_dir).join("systemd/user"))
         };
         let socket = units_dir.with_file_name("private");
-        socket
-            .metadata()
-            .map_err(failed("find a running systemd at", &socket))?;
+        fs::metadata(&socket).map_err(failed("find a running systemd at", &socket))?;
         Ok(Systemd {
             executor: executor.clone(),
             agent: agent.to_owned(),
@@ -59,14 +57,12 @@ impl Systemd {
         let (dir, path) = (self.units_dir.clone(), self.units_dir.join(&unit));
         let writing = directory.run(move |directory| {
             if if_found(read_text(&path))?.as_ref() != Some(&text) {
-                directory
-                    .files()
-                    .create_dir(&dir)
-                    .map_err(failed("create", &dir))?;
+                let files = directory.files();
+                files.create_dir(&dir).map_err(failed("create", &dir))?;
                 write_text(&path, &text)?;
             }
             // systemd warns about a unit file that is not world-readable.
-            set_permissions(&path, Permissions::from_mode(0o644))
+            fs::set_permissions(&path, Permissions::from_mode(0o644))
         });
         writing.await?;
         if self.property(name, &unit, "NeedDaemonReload").await? == "yes" {
@@ -74,11 +70,8 @@ impl Systemd {
         }
         // Use `restart`, because `start` would keep a running process that has no pid file. The command line of such a process is unknown.
         self.systemctl(name, &["restart", &unit]).await?;
-        let pid = self
-            .property(name, &unit, "MainPID")
-            .await?
-            .parse()
-            .map_err(io::Error::other)?;
+        let pid = self.property(name, &unit, "MainPID").await?;
+        let pid = pid.parse().map_err(io::Error::other)?;
         let pid_file = directory.pid_file(name, role);
         let recording = directory.run(move |_| {
             // The unit runs even if the pid file can't be written, so such an error is only logged.
@@ -98,12 +91,8 @@ Process::open(pid)
     pub(super) async fn exit_status(&self, name: &str, role: Role) -> Option<ExitStatus> {
         let unit = self.unit_name(name, role);
         let cause = self.property(name, &unit, "ExecMainCode").await.ok()?;
-        let number: i32 = self
-            .property(name, &unit, "ExecMainStatus")
-            .await
-            .ok()?
-            .parse()
-            .ok()?;
+        let number = self.property(name, &unit, "ExecMainStatus").await.ok()?;
+        let number: i32 = number.parse().ok()?;
         // These are CLD_EXITED, CLD_KILLED and CLD_DUMPED of waitid(2).
         match cause.as_str() {
             "1" => Some(ExitStatus::from_raw(number << 8)),
@@ -116,11 +105,9 @@ Process::open(pid)
         for &role in roles {
             self.systemctl_if_loaded("reset-failed", name, role).await?;
             let path = self.units_dir.join(self.unit_name(name, role));
-            directory
-                .run(move |directory| {
-                    if_found(directory.files().remove(&path)).map_err(failed("remove", &path))
-                })
-                .await?;
+            let remove =
+                move |directory: &Directory| directory.files().remove(&path).map_err(failed("remove", &path));
+            if_found(directory.run(remove).await)?;
         }
         self.systemctl(name, &["daemon-reload"]).await.map(drop)
     }
@@ -140,11 +127,7 @@ Process::open(pid)
         };
         // env(1) finds the program on the agent's PATH, and writes a failure to the log.
         let path_variable = std::env::var("PATH").ok().map(|path| format!("PATH={path}"));
-        let words: Vec<String> = path_variable
-            .iter()
-            .chain(command)
-            .map(|word| quote(word))
-            .collect();
+        let words = Vec::from_iter(path_variable.iter().chain(command).map(|word| quote(word)));
         let escape = |path: PathBuf| path.to_string_lossy().replace('%', "%%");
         // With systemd's default OOMPolicy, the whole unit would stop when the kernel kills a server's forked child or a scratch server.
         format!(
@@ -180,10 +163,8 @@ Process::open(pid)
     }
 
     async fn property(&self, name: &str, unit: &str, property: &str) -> io::Result<String> {
-        let value = self
-            .systemctl(name, &["show", "--value", "--property", property, unit])
-            .await?;
-        Ok(value.trim().to_owned())
+        let args = ["show", "--value", "--property", property, unit];
+        Ok(self.systemctl(name, &args).await?.trim().to_owned())
     }
 
     /// Runs systemctl and returns its output. Each workload is a separate target of the executor, so a hanging unit does not use up another
@@ -191,15 +172,10 @@ Process::open(pid)
     async fn systemctl(&self, name: &str, args: &[&str]) -> io::Result<String> {
         let command = Command::new(Weight::High, name, format!("run systemctl {}", args.join(" ")))
             .lasting(self.stop_timeout);
-        let args: Vec<OsString> = [self.manager, "--no-ask-password"]
-            .iter()
-            .chain(args)
-            .map(OsString::from)
-            .collect();
-        self.executor
-            .run_program(command, Path::new("systemctl"), &args)
-            .await
-            .map_err(io::Error::other)
+        let options = [self.manager, "--no-ask-password"];
+        let args = Vec::from_iter(options.iter().chain(args).map(OsString::from));
+        let running = self.executor.run_program(command, Path::new("systemctl"), &args);
+        running.await.map_err(io::Error::other)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The state of one workload. The request handlers and the workload's supervisor share it. A record appears here only once it is durable.
+//! Holds the state that the request handlers share with one workload's supervisor. A record appears here only once it is durable.
 
 use super::{SharedState, lock};
 use crate::health::Health;

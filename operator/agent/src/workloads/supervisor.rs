@@ -44,12 +44,8 @@ impl Supervisor {
     pub(super) async fn adopt(&mut self) -> io::Result<()> {
         for &role in self.entry.record().roles() {
             let pid_file = self.shared.directory.pid_file(&self.entry.name, role);
-            if let Some(process) = self
-                .shared
-                .directory
-                .run(move |_| Process::adopt(&pid_file))
-                .await?
-            {
+            let adopted = self.shared.directory.run(move |_| Process::adopt(&pid_file));
+            if let Some(process) = adopted.await? {
                 tracing::info!(workload = self.entry.name, pid = %process.pid(), "adopted {role}");
                 self.track_process(role, process);
             }
@@ -89,12 +85,8 @@ impl Supervisor {
         self.check_data_and_rotate_logs().await;
         while let Some(role) = self.next_ended_process().now_or_never() {
             let process = self.processes.remove(&role);
-            let why = self
-                .shared
-                .runner
-                .explain_end(&self.entry.name, role, process)
-                .await;
-            self.report_end(role, why);
+            let (runner, name) = (&self.shared.runner, &self.entry.name);
+            self.report_end(role, runner.explain_end(name, role, process).await);
         }
         let record = self.entry.record();
         if record.goal != Goal::Run {
@@ -133,10 +125,8 @@ impl Supervisor {
         rendering.processes.retain(|role, _| due.contains(role));
         for (role, invocation) in rendering.processes {
             let (runner, name) = (&self.shared.runner, &self.entry.name);
-            match runner
-                .start(name, role, invocation, rendering.secret.clone())
-                .await
-            {
+            let secret = rendering.secret.clone();
+            match runner.start(name, role, invocation, secret).await {
                 Ok(Some(process)) => {
                     tracing::info!(pid = %process.pid(), "started {role}");
                     self.track_process(role, process);
@@ -151,10 +141,8 @@ impl Supervisor {
     /// Stops the processes in reverse order. The proxy stops first, because it still needs the server while it answers its last clients.
     async fn stop(&mut self, roles: &[Role]) -> io::Result<()> {
         for &role in roles.iter().rev() {
-            self.shared
-                .runner
-                .stop(&self.entry.name, role, self.processes.get(&role))
-                .await?;
+            let (runner, name) = (&self.shared.runner, &self.entry.name);
+            runner.stop(name, role, self.processes.get(&role)).await?;
             if self.processes.remove(&role).is_some() {
                 tracing::info!("stopped {role}");
             }
@@ -189,10 +177,8 @@ impl Supervisor {
             let (name, record) = (&entry.name, entry.record());
             let has_data = record.roles().iter().any(|&role| directory.has_data(name, role));
             entry.health().has_data = has_data;
-            record
-                .roles()
-                .iter()
-                .try_for_each(|&role| logs::rotate(directory.files(), &directory.log(name, role)))
+            let rotate = |&role| logs::rotate(directory.files(), &directory.log(name, role));
+            record.roles().iter().try_for_each(rotate)
         });
         if let Err(error) = file_work.await {
             self.log.warn(format!("a log can't be rotated: {error}"));
@@ -206,13 +192,9 @@ impl Supervisor {
 
     fn report_end(&self, role: Role, why: String) {
         tracing::warn!("{why}");
-        self.shared
-            .counters
-            .process_failures
-            .fetch_add(1, Ordering::Relaxed);
-        self.entry
-            .health()
-            .ended(role, why, self.shared.env.now(), self.shared.restart_after);
+        let (shared, mut health) = (&self.shared, self.entry.health());
+        shared.counters.process_failures.fetch_add(1, Ordering::Relaxed);
+        health.ended(role, why, shared.env.now(), shared.restart_after);
     }
 
     /// Waits until a process has ended. Cancel-safe.

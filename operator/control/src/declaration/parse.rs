@@ -1,4 +1,4 @@
-//! The declaration's file format, and its checks.
+//! Parses and checks the declaration's file.
 
 use super::capacity::Capacity;
 use super::{ActionDelays, Declaration, DeclaredSite, Instance, SiteAccess};

@@ -11,35 +11,24 @@ instances.orders = { rule = 'both', containers = 4 }
 
 #[test]
 fn the_rule_divides_the_containers_among_the_clusters() {
-    let counts = |text: &str| {
-        Vec::from_iter(
-            parse(text.as_bytes()).unwrap().instances["orders"]
-                .containers
-                .values()
-                .copied(),
-        )
+    let counts = |old, new| {
+        let declaration = parse(FILE.replace(old, new).as_bytes()).unwrap();
+        Vec::from_iter(declaration.instances["orders"].containers.values().copied())
     };
-    assert_eq!(counts(FILE), [2, 2]);
-    assert_eq!(counts(&FILE.replace("= 4", "= 5")), [3, 2]);
-    assert_eq!(counts(&FILE.replace("= 4", "= 1")), [1, 0]);
-    assert_eq!(
-        counts(&FILE.replace("['west']", "['west'], spread = 'near-master'")),
-        [3, 1]
-    );
+    assert_eq!(counts("= 4", "= 4"), [2, 2]);
+    assert_eq!(counts("= 4", "= 5"), [3, 2]);
+    assert_eq!(counts("= 4", "= 1"), [1, 0]);
+    assert_eq!(counts("['west']", "['west'], spread = 'near-master'"), [3, 1]);
 }
 
 #[test]
 fn a_byte_order_mark_and_crlf_are_accepted_but_utf16_is_not() {
     let windows = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
-    assert_eq!(
-        parse(windows.as_bytes()).unwrap(),
-        parse(FILE.as_bytes()).unwrap()
-    );
+    let expected = parse(FILE.as_bytes()).unwrap();
+    assert_eq!(parse(windows.as_bytes()).unwrap(), expected);
     let utf16: Vec<_> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert_eq!(
-        parse(&utf16).unwrap_err(),
-        "it is not UTF-8 text: save the file as UTF-8"
-    );
+    let refusal = parse(&utf16).unwrap_err();
+    assert_eq!(refusal, "it is not UTF-8 text: save the file as UTF-8");
 }
 
 #[test]

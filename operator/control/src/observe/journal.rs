@@ -31,11 +31,10 @@ impl JournalView {
 
     pub(super) fn role(&self, cell: &str) -> Role {
         match &self.journal {
-            JournalState::Found { .. } => self
-                .roles
-                .get(cell)
-                .cloned()
-                .unwrap_or_else(|| Role::Silent("its proxy does not report to the journal".to_owned())),
+            JournalState::Found { .. } => match self.roles.get(cell) {
+                Some(role) => role.clone(),
+                None => Role::Silent("its proxy does not report to the journal".to_owned()),
+            },
             _ => Role::Unready("the journal does not answer for it".to_owned()),
         }
     }
@@ -81,50 +80,33 @@ impl JournalReader {
             Err(error) => return Err(Failure::Transient(error.to_string())),
         };
         let no_leader = || Failure::Transient("the journal's leader does not answer".to_owned());
-        let leader = self
-            .leader
-            .get(context, name, vec![description.leader.ok_or_else(no_leader)?])?;
-        let mut responses = leader
-            .status()
-            .await
-            .into_iter()
-            .filter_map(|(_, status)| status.ok());
-        let status = responses
-            .find(|status| status.role == "leader")
-            .ok_or_else(no_leader)?;
+        let address = description.leader.ok_or_else(no_leader)?;
+        let leader = self.leader.get(context, name, vec![address])?;
+        let mut responses = leader.status().await.into_iter().flat_map(|(_, status)| status);
+        let status = responses.find(|status| status.role == "leader");
+        let status = status.ok_or_else(no_leader)?;
         let end = JournalEnd {
             cluster: description.cluster.to_string(),
             offset: description.position.tail.get(),
         };
-        let writer = status
-            .description
-            .as_ref()
-            .and_then(|newer| serving_cell(&newer.writer));
-        let epoch = status.description.as_ref().and_then(|newer| newer.writer.epoch);
-        if self
-            .last_release
-            .as_ref()
-            .is_none_or(|(known, _)| *known != epoch)
-        {
-            let response = context
-                .env
-                .timeout(DESCRIBE_DEADLINE, released_by(leader, epoch))
-                .await;
-            self.last_release = response.ok().and_then(Result::ok).map(|cell| (epoch, cell));
+        let latest = status.description.as_ref().map(|newer| &newer.writer);
+        let writer = latest.and_then(serving_cell);
+        let epoch = latest.and_then(|writer| writer.epoch);
+        if self.last_release.as_ref().map(|(known, _)| *known) != Some(epoch) {
+            let response = context.env.timeout(DESCRIBE_DEADLINE, released_by(leader, epoch));
+            self.last_release = response.await.ok().and_then(Result::ok).map(|cell| (epoch, cell));
         }
         let mut roles = roles(&status);
-        let reporting = roles.keys().cloned().collect();
-        roles.extend(
-            writer
-                .iter()
-                .map(|name| (name.clone(), role_of_writer(&status, name))),
-        );
+        let reporting_cells = roles.keys().cloned().collect();
+        if let Some(name) = &writer {
+            roles.insert(name.clone(), role_of_writer(&status, name));
+        }
         Ok(JournalView {
             journal: JournalState::Found {
                 writer,
                 released_by: self.last_release.clone().and_then(|(_, cell)| cell),
                 end,
-                reporting_cells: reporting,
+                reporting_cells,
             },
             roles,
         })
@@ -164,10 +146,8 @@ fn role_of_writer(status: &NodeStatus, name: &str) -> Role {
 fn roles(status: &NodeStatus) -> BTreeMap<String, Role> {
     let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
     let roles = fresh.map(|(cell, _)| {
-        let has_replay = status
-            .replicas
-            .iter()
-            .any(|(replay, _, age)| *replay == cell.name && *age < REPORT_AGE_MAX);
+        let mut replays = status.replicas.iter();
+        let has_replay = replays.any(|(replay, _, age)| *replay == cell.name && *age < REPORT_AGE_MAX);
         let role = match (has_replay && !cell.server.is_empty(), cell.unfit.is_empty()) {
             _ if cell.unfit == Cell::LOADING => Role::Unready(cell.unfit.clone()),
             (true, true) => Role::Replica {

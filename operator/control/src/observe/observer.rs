@@ -49,11 +49,8 @@ impl<S: PartialEq> StateTimers<S> {
 
 impl Observer {
     pub(crate) fn new(context: &Arc<Context>, instance: &Instance) -> Observer {
-        let shared = Arc::new((
-            Mutex::new(JournalReader::default()),
-            Arc::clone(context),
-            instance.name.clone(),
-        ));
+        let reader = Mutex::new(JournalReader::default());
+        let shared = Arc::new((reader, Arc::clone(context), instance.name.clone()));
         let read = move || {
             let shared = Arc::clone(&shared);
             async move {
@@ -179,10 +176,8 @@ impl Observer {
                     }]
                 });
         }
-        let all = self
-            .known_containers
-            .iter()
-            .flat_map(|(site, containers)| containers.iter().map(move |item| (site, item)));
+        let known = self.known_containers.iter();
+        let all = known.flat_map(|(site, containers)| containers.iter().map(move |item| (site, item)));
         all.map(|(site, container)| ObservedContainer {
             site: site.clone(),
             report: container.clone(),
@@ -197,10 +192,7 @@ impl Observer {
     /// Asks plain servers for their roles.
     async fn probe(&mut self, record: &Record, containers: &mut [ObservedContainer], since: BootTime) {
         let mut earlier = std::mem::take(&mut self.probes);
-        for address in containers
-            .iter()
-            .filter_map(|container| container.report.address.clone())
-        {
+        for address in containers.iter().filter_map(|item| item.report.address.clone()) {
             let poller = earlier.remove(&address).unwrap_or_else(|| {
                 let (servers, address) = (self.servers.clone(), address.clone());
                 Poller::start(&self.context.env, POLL_PAUSE, move || {
@@ -209,18 +201,10 @@ impl Observer {
             });
             self.probes.entry(address).or_insert(poller);
         }
-        let master = record
-            .master
-            .as_ref()
-            .and_then(|master| master.address.as_deref());
-        let probes = &self.probes;
+        let (master, probes) = (record.master_address(), &self.probes);
         let probing = containers.iter_mut().map(|container| async move {
-            let Some(poller) = container
-                .report
-                .address
-                .as_ref()
-                .and_then(|address| probes.get(address))
-            else {
+            let address = container.report.address.as_ref();
+            let Some(poller) = address.and_then(|address| probes.get(address)) else {
                 return;
             };
             (container.role, container.probe) = match poller.latest(since).await {
@@ -239,10 +223,8 @@ fn site(site_report: PollResult, instance: &Instance) -> ObservedSite {
         PollResult::Seen(all) => {
             let (matching, others): (Vec<_>, Vec<_>) =
                 all.iter().partition(|item| item.workload.name == instance.name);
-            let state = match matching
-                .first()
-                .map(|matching| (*matching, &matching.workload.kind, instance.journal))
-            {
+            let found = matching.first().copied();
+            let state = match found.map(|item| (item, &item.workload.kind, instance.journal)) {
                 None => SiteState::Empty,
                 Some((matching, Kind::Cell(_), true) | (matching, Kind::Plain(_), false)) => {
                     SiteState::Deployed(Box::new(matching.clone()))
@@ -268,18 +250,12 @@ fn addresses_of_others(site_reports: &PollResults, instance: &Instance) -> BTree
         let PollResult::Seen(all) = site_report else {
             continue;
         };
-        for other in all
-            .iter()
-            .map(|item| &item.workload)
-            .filter(|item| item.name != instance.name)
-        {
-            if let Kind::Cell(Cell { server, .. }) | Kind::Plain(server) = &other.kind {
-                other_virtual_ips.extend(
-                    server
-                        .addresses
-                        .iter()
-                        .map(|address| (address.ip, other.name.clone())),
-                );
+        for other in all.iter().map(|item| &item.workload) {
+            if other.name != instance.name
+                && let Kind::Cell(Cell { server, .. }) | Kind::Plain(server) = &other.kind
+            {
+                let ips = server.addresses.iter().map(|address| address.ip);
+                other_virtual_ips.extend(ips.map(|ip| (ip, other.name.clone())));
             }
         }
     }

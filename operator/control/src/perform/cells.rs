@@ -1,11 +1,11 @@
-//! Tasks that the journal executes.
+//! Carries out the tasks that the journal executes.
 
 use super::{EXPORT_MAX, TaskContext, TaskOutcome, done};
 use crate::observe::serving_cell;
 use crate::record::JournalEnd;
 use crate::server::transient;
 use crate::task::{RecordChange, Target};
-use redoubt_client::{Client, WriterError};
+use redoubt_client::{Client, Description, WriterError};
 use redoubt_executor::{Command, Failure, Weight};
 use redoubt_types::{HolderId, Quota};
 use redoubt_workload::PollResult;
@@ -23,21 +23,13 @@ pub(super) async fn create_journal(job: &TaskContext) -> Result<TaskOutcome, Fai
     let client = &job.context.client(&job.instance.name)?;
     let create = || async move {
         job.check_lease()?;
-        client
-            .create_journal(client.journal(), Quota::default(), REQUEST_TIMEOUT)
-            .await
-            .map_err(to_failure)?;
-        client.describe(REQUEST_TIMEOUT).await.map_err(transient)
+        let creating = client.create_journal(client.journal(), Quota::default(), REQUEST_TIMEOUT);
+        creating.await.map_err(to_failure)?;
+        describe(client).await
     };
-    let created = job
-        .context
-        .executor
-        .run(command(job, Weight::Normal, "create the journal"), create)
-        .await?;
-    done(
-        format!("its cluster id is {}", created.cluster),
-        RecordChange::None,
-    )
+    let command = command(job, Weight::Normal, "create the journal");
+    let cluster = job.run(command, create).await?.cluster;
+    done(format!("its cluster id is {cluster}"), RecordChange::None)
 }
 
 /// Waits until a cell has taken over. The failover itself does not wait for the operator: the journal demotes the old master by granting a
@@ -45,11 +37,7 @@ pub(super) async fn create_journal(job: &TaskContext) -> Result<TaskOutcome, Fai
 pub(super) async fn await_takeover(job: &TaskContext, expected: Target) -> Result<TaskOutcome, Failure> {
     let client = &job.context.client(&job.instance.name)?;
     let command = command(job, Weight::Critical, "wait for a cell to take over");
-    let (name, text) = job
-        .context
-        .executor
-        .run(command, || await_writer(job, client))
-        .await?;
+    let (name, text) = job.run(command, || await_writer(job, client)).await?;
     if name == expected.container {
         return done(text, RecordChange::Promoted(expected));
     }
@@ -59,50 +47,39 @@ pub(super) async fn await_takeover(job: &TaskContext, expected: Target) -> Resul
             return None;
         };
         let deployed = all.iter().find(|item| item.workload.name == job.instance.name)?;
-        let address = deployed
-            .containers
-            .iter()
-            .find(|item| item.name == name)?
-            .address
-            .clone();
+        let container = deployed.containers.iter().find(|item| item.name == name)?;
         Some(Target {
             site,
             container: name.clone(),
-            address,
+            address: container.address.clone(),
             run_id: None,
         })
     });
-    done(
-        format!("{text}; it was ready first"),
-        winner.map_or(RecordChange::None, RecordChange::Promoted),
-    )
+    let effect = winner.map_or(RecordChange::None, RecordChange::Promoted);
+    done(format!("{text}; it was ready first"), effect)
 }
 
 pub(super) async fn hand_over(job: &TaskContext, to: Target) -> Result<TaskOutcome, Failure> {
     let (client, name) = (&job.context.client(&job.instance.name)?, to.container.as_str());
     let hand_over = || async move {
-        let mut description = client.describe(REQUEST_TIMEOUT).await.map_err(transient)?;
+        let mut description = describe(client).await?;
         let (epoch, mut requested_leader) = (description.writer.epoch, None);
         while description.writer.epoch == epoch && serving_cell(&description.writer).as_deref() != Some(name)
         {
             // The leader keeps a handover request only in memory, so the request must be repeated to a new leader.
             if description.leader != requested_leader && description.writer.serves() {
                 job.check_lease()?;
-                client
-                    .hand_over(Some(name), REQUEST_TIMEOUT)
-                    .await
-                    .map_err(to_failure)?;
+                let request = client.hand_over(Some(name), REQUEST_TIMEOUT);
+                request.await.map_err(to_failure)?;
                 requested_leader = description.leader;
             }
             job.context.env.sleep(POLL_INTERVAL).await;
-            description = client.describe(REQUEST_TIMEOUT).await.map_err(transient)?;
+            description = describe(client).await?;
         }
         await_writer(job, client).await
     };
-    let command = command(job, Weight::High, &format!("hand over to {name}"))
-        .lasting(HANDOVER_MAX)
-        .once();
-    match job.context.executor.run(command, hand_over).await? {
+    let command = command(job, Weight::High, &format!("hand over to {name}"));
+    match job.run(command.lasting(HANDOVER_MAX).once(), hand_over).await? {
         (winner, text) if winner == name => done(text, RecordChange::Promoted(to)),
         (_, text) => Err(Failure::Refused(format!("{name} did not take over; {text}"))),
     }
@@ -111,7 +88,7 @@ pub(super) async fn hand_over(job: &TaskContext, to: Target) -> Result<TaskOutco
 /// Waits until a cell serves. Returns its name and a text for the event.
 async fn await_writer(job: &TaskContext, client: &Client) -> Result<(String, String), Failure> {
     loop {
-        let writer = client.describe(REQUEST_TIMEOUT).await.map_err(transient)?.writer;
+        let writer = describe(client).await?.writer;
         if let (Some(name), Some(epoch)) = (serving_cell(&writer), writer.epoch) {
             let text = format!("{name} serves in epoch {epoch}, and earlier masters are fenced");
             return Ok((name, text));
@@ -124,44 +101,26 @@ async fn await_writer(job: &TaskContext, client: &Client) -> Result<(String, Str
 /// appears only once it is complete and synced, and its name contains the cluster id and the offset.
 pub(super) async fn export(job: &TaskContext) -> Result<TaskOutcome, Failure> {
     let (context, flags) = (&job.context, &job.context.flags);
-    let description = context
-        .client(&job.instance.name)?
-        .describe(REQUEST_TIMEOUT)
-        .await
-        .map_err(transient)?;
+    let description = describe(&context.client(&job.instance.name)?).await?;
     let end = JournalEnd {
         cluster: description.cluster.to_string(),
         offset: description.position.tail.get(),
     };
-    let path = job
-        .base_path(&format!("{:.12}-{}", end.cluster, end.offset))
-        .await?;
+    let suffix = format!("{:.12}-{}", end.cluster, end.offset);
+    let path = job.base_path(&suffix).await?;
     if !context.on_disk(path.clone(), |_, path| path.try_exists()).await? {
         let endpoints = context.endpoints().join(",");
-        let words = [
-            "export",
-            "--endpoints",
-            &endpoints,
-            "--journal",
-            &job.instance.name,
-            "--cluster",
-            &end.cluster,
-        ];
-        let mut args: Vec<OsString> = words.map(OsString::from).into();
+        let mut args: Vec<OsString> = vec!["export".into(), "--endpoints".into(), endpoints.into()];
+        args.extend(["--journal", &job.instance.name, "--cluster", &end.cluster].map(OsString::from));
         args.extend(flags.tls.arguments());
         args.extend(["--redis-server".into(), flags.redis_server.clone().into()]);
-        args.extend(
-            flags
-                .redis_module
-                .iter()
-                .flat_map(|module| ["--redis-module".into(), module.into()]),
-        );
+        for module in &flags.redis_module {
+            args.extend(["--redis-module".into(), module.into()]);
+        }
         args.push(path.clone().into());
-        let sibling_program = std::env::current_exe().map(|deployed| deployed.with_file_name("redoubt"));
-        let program = sibling_program
-            .ok()
-            .filter(|path| path.exists())
-            .unwrap_or_else(|| "redoubt".into());
+        let sibling = std::env::current_exe().map(|operator| operator.with_file_name("redoubt"));
+        let program = sibling.ok().filter(|path| path.exists());
+        let program = program.unwrap_or_else(|| "redoubt".into());
         let command = command(job, Weight::Normal, "export a last base")
             .lasting(EXPORT_MAX)
             .once();
@@ -186,14 +145,7 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
             None => return Ok(()),
         };
         let changed_error = || Failure::Refused("the journal has changed since its last base".to_owned());
-        if client
-            .describe(REQUEST_TIMEOUT)
-            .await
-            .map_err(transient)?
-            .cluster
-            .to_string()
-            != end.cluster
-        {
+        if describe(client).await?.cluster.to_string() != end.cluster {
             return Err(changed_error());
         }
         job.check_lease()?;
@@ -214,13 +166,12 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
             .await
             .map_err(to_failure)
     };
-    job.context
-        .executor
-        .run(
-            command(job, Weight::Normal, "delete the journal").lasting(REQUEST_TIMEOUT),
-            delete,
-        )
-        .await
+    let command = command(job, Weight::Normal, "delete the journal").lasting(REQUEST_TIMEOUT);
+    job.run(command, delete).await
+}
+
+async fn describe(client: &Client) -> Result<Description, Failure> {
+    client.describe(REQUEST_TIMEOUT).await.map_err(transient)
 }
 
 fn command(job: &TaskContext, weight: Weight, action: &str) -> Command {

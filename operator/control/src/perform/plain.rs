@@ -1,4 +1,4 @@
-//! Tasks that plain servers execute. A plain server is a stock server without a proxy or a journal.
+//! Carries out the tasks that plain servers execute. A plain server is a stock server without a proxy or a journal.
 
 use super::{EXPORT_MAX, TaskContext, TaskOutcome, done};
 use crate::server::{Connection, Servers};
@@ -33,10 +33,7 @@ pub(super) async fn promote(
 ) -> Result<TaskOutcome, Failure> {
     // Try only once: if this server fails too, the planner must choose again.
     let command = command(Weight::Critical, &to, "promote the server").once();
-    job.context
-        .executor
-        .run(command, || replicate(job, &to, ("NO", "ONE")))
-        .await?;
+    job.run(command, || replicate(job, &to, ("NO", "ONE"))).await?;
     let text = match from {
         Some(from) if from.container == to.container => {
             format!("{} serves; writes that it had not saved are lost", to.container)
@@ -57,10 +54,7 @@ pub(super) async fn follow(
 ) -> Result<TaskOutcome, Failure> {
     let address = host_and_port(master)?;
     let command = command(Weight::High, replica, "make the server a replica").once();
-    job.context
-        .executor
-        .run(command, || replicate(job, replica, address))
-        .await?;
+    job.run(command, || replicate(job, replica, address)).await?;
     done(format!("it follows {}", master.container), RecordChange::None)
 }
 
@@ -90,15 +84,9 @@ pub(super) async fn hand_over(job: &TaskContext, from: &Target, to: Target) -> R
     let hand_over = || async {
         let (mut old, info) = connect(job, from).await?;
         if is_master(&info) && !is_handing_over(&info) {
-            old.call(&[
-                "FAILOVER",
-                "TO",
-                host,
-                port,
-                "TIMEOUT",
-                &CATCH_UP_MAX.as_millis().to_string(),
-            ])
-            .await?;
+            let timeout = CATCH_UP_MAX.as_millis().to_string();
+            old.call(&["FAILOVER", "TO", host, port, "TIMEOUT", &timeout])
+                .await?;
         }
         while is_handing_over(&old.info().await?) {
             job.context.env.sleep(POLL_INTERVAL).await;
@@ -114,11 +102,9 @@ pub(super) async fn hand_over(job: &TaskContext, from: &Target, to: Target) -> R
     let command = command(Weight::High, from, "hand over")
         .lasting(CATCH_UP_MAX)
         .once();
-    job.context.executor.run(command, hand_over).await?;
-    done(
-        format!("{} serves, and has every write", to.container),
-        RecordChange::Promoted(to),
-    )
+    job.run(command, hand_over).await?;
+    let text = format!("{} serves, and has every write", to.container);
+    done(text, RecordChange::Promoted(to))
 }
 
 pub(super) async fn export(job: &TaskContext, master: &Target) -> Result<TaskOutcome, Failure> {
@@ -134,7 +120,7 @@ pub(super) async fn export(job: &TaskContext, master: &Target) -> Result<TaskOut
     let command = command(Weight::Normal, master, "export a last base")
         .lasting(EXPORT_MAX)
         .once();
-    job.context.executor.run(command, export).await?;
+    job.run(command, export).await?;
     job.export_outcome(&path, None)
 }
 
@@ -177,41 +163,28 @@ pub(super) async fn allow_writes(job: &TaskContext, target: &Target) -> Result<T
     let allow_writes = || async {
         let (mut server, _) = connect(job, target).await?;
         for (key, default) in WRITES_ALLOWED {
-            let declared = job
-                .instance
-                .server
-                .config
-                .iter()
-                .rev()
-                .find_map(|line| line.trim().strip_prefix(key));
-            server
-                .call(&["CONFIG", "SET", key, declared.map_or(default, str::trim)])
-                .await?;
+            let mut lines = job.instance.server.config.iter().rev();
+            let declared = lines.find_map(|line| line.trim().strip_prefix(key));
+            let value = declared.map_or(default, str::trim);
+            server.call(&["CONFIG", "SET", key, value]).await?;
         }
         Ok(())
     };
-    job.context
-        .executor
-        .run(command(Weight::High, target, "allow writes").once(), allow_writes)
-        .await?;
-    done(
-        "it takes writes",
-        RecordChange::WritesAllowed(target.container.clone()),
-    )
+    let command = command(Weight::High, target, "allow writes").once();
+    job.run(command, allow_writes).await?;
+    let effect = RecordChange::WritesAllowed(target.container.clone());
+    done("it takes writes", effect)
 }
 
 /// Connects to the server, and checks that it is still the process that the planner saw. Also returns its `INFO`.
 async fn connect(job: &TaskContext, target: &Target) -> Result<(Connection, Vec<u8>), Failure> {
     let servers = Servers::new(&job.context, &job.instance);
-    let mut server = servers
-        .connect(target.address.as_deref().unwrap_or_default())
-        .await?;
+    let address = target.address.as_deref().unwrap_or_default();
+    let mut server = servers.connect(address).await?;
     let info = server.info().await?;
     if parse_info(&info).get("run_id") != target.run_id.as_deref() {
-        return Err(Failure::Refused(format!(
-            "{} has restarted meanwhile",
-            target.container
-        )));
+        let why = format!("{} has restarted meanwhile", target.container);
+        return Err(Failure::Refused(why));
     }
     job.check_lease()?;
     Ok((server, info))
@@ -228,17 +201,12 @@ fn is_handing_over(info: &[u8]) -> bool {
 }
 
 fn host_and_port(target: &Target) -> Result<(&str, &str), Failure> {
-    let split = target
-        .address
-        .as_deref()
-        .and_then(|address| Some((host_of(address), address.rsplit_once(':')?.1)));
+    let address = target.address.as_deref();
+    let split = address.and_then(|address| Some((host_of(address), address.rsplit_once(':')?.1)));
     split.ok_or_else(|| Failure::Refused(format!("{} has no address", target.container)))
 }
 
 fn command(weight: Weight, target: &Target, action: &str) -> Command {
-    Command::new(
-        weight,
-        target.address.as_ref().unwrap_or(&target.container),
-        action,
-    )
+    let name = target.address.as_ref().unwrap_or(&target.container);
+    Command::new(weight, name, action)
 }

@@ -26,29 +26,20 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     for (name, site) in &inputs.observed.sites {
         remove_from_site(inputs, name, site, DELETION_REASON, plan);
     }
+    let base = record.base.clone();
     match &inputs.observed.journal {
         _ if !plan.is_settled() => {}
         JournalState::Found {
             writer: Some(cell), ..
         } => plan.add_wait_reason(format!("the cell {cell} still serves")),
-        JournalState::Found { .. } if record.base.is_none() => plan.add(Task::ExportJournal, DELETION_REASON),
-        _ => plan.add(
-            Task::Delete {
-                base: record.base.clone(),
-            },
-            DELETION_REASON,
-        ),
+        JournalState::Found { .. } if base.is_none() => plan.add(Task::ExportJournal, DELETION_REASON),
+        _ => plan.add(Task::Delete { base }, DELETION_REASON),
     }
 }
 
 fn export_server(inputs: &PlanInputs<'_>, plan: &mut Plan) {
-    match inputs.master {
-        Some(master) => plan.add(
-            Task::ExportServer {
-                master: Target::from_observed(master),
-            },
-            DELETION_REASON,
-        ),
+    match inputs.master.map(Target::from_observed) {
+        Some(master) => plan.add(Task::ExportServer { master }, DELETION_REASON),
         None => {
             failover::plan(inputs, plan);
             repair::plan(inputs, plan);
@@ -71,14 +62,9 @@ pub(super) fn remove_from_site(
         _ if inputs.record.strangers.contains(name) => plan.add_wait_reason(format!(
             "{name} keeps its containers, since they have data of unknown origin"
         )),
-        // Send the removal even if the site looks empty. The removal's newer token makes the site refuse a deployment that is still in
-        // flight.
-        (_, true) => plan.add(
-            Task::Remove {
-                site: name.to_owned(),
-            },
-            why,
-        ),
+        // Send the removal even if the site looks empty. The removal's newer token makes the site refuse a deployment that is
+        // still in flight.
+        (_, true) => plan.add(Task::Remove { site: name.into() }, why),
         (SiteState::Deployed(_), false) => plan.add_wait_reason(format!("{name} is removing its containers")),
         (_, false) => {}
     }

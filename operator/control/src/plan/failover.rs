@@ -18,7 +18,7 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
                 writer, released_by, ..
             },
             _,
-        ) => choose_among_cells(inputs, writer.as_deref(), released_by.as_ref()),
+        ) => choose_among_cells(inputs, writer.as_deref(), released_by.as_deref()),
         (JournalState::Unused, Some(from)) => choose_among_servers(inputs, from),
         (JournalState::Unused, None) => server_with_most_keys(inputs)
             .map(|container| (container, "the instance has no master yet".to_owned())),
@@ -26,29 +26,19 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     match choice {
         Ok((to, why)) if !inputs.record.instance.journal && inputs.record.condemned.contains(&to.site) => {
             let why = format!("{why}; the removal of {} must be called off first", to.name());
-            match inputs
-                .observed
-                .sites
-                .get(&to.site)
-                .and_then(ObservedSite::deployed)
-            {
-                Some(deployed) => plan.add(
-                    Task::Deploy {
-                        site: to.site.clone(),
-                        workload: deployed.workload.clone(),
-                    },
-                    why,
-                ),
+            let site = inputs.observed.sites.get(&to.site);
+            match site.and_then(ObservedSite::deployed) {
+                Some(deployed) => {
+                    let (site, workload) = (to.site.clone(), deployed.workload.clone());
+                    plan.add(Task::Deploy { site, workload }, why);
+                }
                 None => plan.add_wait_reason(why),
             }
         }
-        Ok((to, why)) => plan.add(
-            Task::Failover {
-                from: from.cloned(),
-                to: Target::from_observed(to),
-            },
-            why,
-        ),
+        Ok((to, why)) => {
+            let (from, to) = (from.cloned(), Target::from_observed(to));
+            plan.add(Task::Failover { from, to }, why);
+        }
         Err(why) => plan.add_wait_reason(why),
     }
 }
@@ -58,23 +48,15 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
 fn choose_among_cells<'a>(
     inputs: &PlanInputs<'a>,
     writer: Option<&str>,
-    released_by: Option<&String>,
+    released_by: Option<&str>,
 ) -> SuccessorChoice<'a> {
-    let serving = writer
-        .map(|name| {
-            inputs
-                .observed
-                .container(name)
-                .ok_or(format!("the cell {name} serves, and no site reports it"))
-        })
-        .transpose()?;
-    let from = &inputs
-        .record
-        .master
-        .as_ref()
-        .ok_or("no cell serves yet")?
-        .container;
-    if writer == Some(from.as_str()) {
+    let find = |name| {
+        let cell = inputs.observed.container(name);
+        cell.ok_or(format!("the cell {name} serves, and no site reports it"))
+    };
+    let serving = writer.map(find).transpose()?;
+    let from = inputs.record.master_name().ok_or("no cell serves yet")?;
+    if writer == Some(from) {
         return Err(format!(
             "the master {from} holds the lease, but its server does not answer"
         ));
@@ -86,21 +68,14 @@ fn choose_among_cells<'a>(
         };
         return Ok((serving, why));
     }
-    if inputs
-        .observed
-        .container(from)
-        .is_some_and(|old| !old.has_ended() && !matches!(old.role, Role::Silent(_)))
-    {
+    let old = inputs.observed.container(from);
+    if old.is_some_and(|old| !old.has_ended() && !matches!(old.role, Role::Silent(_))) {
         return Err(format!("the master {from} has no lease"));
     }
-    let standbys = inputs
-        .observed
-        .containers
-        .iter()
-        .filter_map(|container| match container.role {
-            Role::Replica { offset } if container.name() != from => Some((container, offset)),
-            _ => None,
-        });
+    let standbys = inputs.containers().filter_map(|container| match container.role {
+        Role::Replica { offset } if container.name() != from => Some((container, offset)),
+        _ => None,
+    });
     let best = standbys.max_by_key(|(container, offset)| (*offset, preference(inputs, container)));
     let why = format!("the master {from} has failed");
     best.map(|(container, _)| (container, why.clone()))
@@ -114,13 +89,7 @@ fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> Successor
         None => format!("the master {name} is gone"),
         Some((old, _)) if old.probe.is_some() => format!("the master {name} was restarted or demoted"),
         Some((old, Role::Silent(_))) if old.has_ended() => format!("the master {name} has ended"),
-        Some((_, Role::Silent(_)))
-            if inputs
-                .observed
-                .containers
-                .iter()
-                .any(ObservedContainer::is_replica) =>
-        {
+        Some((_, Role::Silent(_))) if inputs.containers().any(ObservedContainer::is_replica) => {
             return Err(format!(
                 "the master {name} does not answer, but its replicas hear it"
             ));
@@ -138,7 +107,7 @@ fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> Successor
     let is_successor = |container: &&ObservedContainer| {
         container.role == Role::Master && container.report.address.as_ref() == followed
     };
-    if let Some(container) = inputs.observed.containers.iter().find(is_successor) {
+    if let Some(container) = inputs.containers().find(is_successor) {
         return Ok((container, format!("the master {name} has handed over")));
     }
     // Wait briefly for a replica that has only just stopped replying, because it may have the highest offset.
@@ -147,13 +116,8 @@ fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> Successor
             && !container.has_ended()
             && container.unchanged_for < inputs.delays.down_after
     };
-    if let Some(late) = inputs
-        .observed
-        .containers
-        .iter()
-        .filter(is_late)
-        .find(|container| inputs.record.in_sync.contains_key(container.name()))
-    {
+    let was_in_sync = |container: &&ObservedContainer| inputs.record.in_sync.contains_key(container.name());
+    if let Some(late) = inputs.containers().filter(is_late).find(was_in_sync) {
         return Err(format!("{why}; waiting for {} to answer", late.name()));
     }
     // Offsets are comparable only among the processes that shared the master's history.
@@ -162,64 +126,49 @@ fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> Successor
             || container.run_id() == from.run_id.as_ref()
     });
     let best = in_sync.max_by_key(|(container, probe)| {
-        (
-            probe.offset,
-            probe.master_address.is_none(),
-            preference(inputs, container),
-        )
+        let is_master = probe.master_address.is_none();
+        (probe.offset, is_master, preference(inputs, container))
     });
     if let Some((container, _)) = best {
-        return Ok((
-            container,
-            format!("{why}, and no replica is ahead of {}", container.name()),
-        ));
+        let why = format!("{why}, and no replica is ahead of {}", container.name());
+        return Ok((container, why));
     }
-    match old
-        .filter(|old| inputs.observed.sites.contains_key(&old.site))
-        .map(|old| (old, old.loaded_state()))
-    {
+    let old = old.filter(|old| inputs.observed.sites.contains_key(&old.site));
+    match old.map(|old| (old, old.loaded_state())) {
         Some((old, Some(probe))) if probe.keys > 0 => Ok((old, format!("{why}, and no replica was in sync"))),
         Some((_, None)) => Err(format!(
             "{why}, and no replica was in sync: bring it back, or give up its data by removing its host from the declaration"
         )),
         _ => server_with_most_keys(inputs).map(|container| {
-            (
-                container,
-                format!(
-                    "{why}, its data is lost, and {} has the most keys",
-                    container.name()
-                ),
-            )
+            let name = container.name();
+            let why = format!("{why}, its data is lost, and {name} has the most keys");
+            (container, why)
         }),
     }
 }
 
 /// Returns the server with the most keys, once every server that may have data has replied.
 fn server_with_most_keys<'a>(inputs: &PlanInputs<'a>) -> Result<&'a ObservedContainer, String> {
-    let observed = inputs.observed;
-    let silent_sites = inputs
-        .record
-        .sites
-        .iter()
-        .filter(|site| observed.sites.get(*site).is_none_or(|site| site.is_silent()));
-    let silent_servers = observed
-        .containers
-        .iter()
+    let is_silent = |name: &&String| {
+        inputs
+            .observed
+            .sites
+            .get(*name)
+            .is_none_or(ObservedSite::is_silent)
+    };
+    let silent_sites = inputs.record.sites.iter().filter(is_silent).map(String::as_str);
+    let silent_servers = inputs
+        .containers()
         .filter(|container| container.is_reported && container.loaded_state().is_none());
-    let mut silent = silent_sites
-        .map(String::as_str)
-        .chain(silent_servers.map(ObservedContainer::name));
+    let mut silent = silent_sites.chain(silent_servers.map(ObservedContainer::name));
     if let Some(name) = silent.next().filter(|_| inputs.record.holds_data) {
         return Err(format!(
             "there is no master, and {name} does not say what data it has"
         ));
     }
     let best = loaded_servers(inputs).max_by_key(|(container, probe)| {
-        (
-            probe.keys > 0 && probe.master_address.is_none(),
-            probe.keys,
-            preference(inputs, container),
-        )
+        let is_master_with_data = probe.keys > 0 && probe.master_address.is_none();
+        (is_master_with_data, probe.keys, preference(inputs, container))
     });
     best.map(|(container, _)| container)
         .ok_or_else(|| "no server answers yet".to_owned())
@@ -229,9 +178,7 @@ fn loaded_servers<'a>(
     inputs: &PlanInputs<'a>,
 ) -> impl Iterator<Item = (&'a ObservedContainer, &'a ServerState)> + use<'a> {
     inputs
-        .observed
-        .containers
-        .iter()
+        .containers()
         .filter_map(|container| Some((container, container.loaded_state()?)))
 }
 

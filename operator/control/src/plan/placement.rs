@@ -13,58 +13,33 @@ pub(super) fn place<'a>(
 ) -> BTreeMap<&'a str, u32> {
     let instance = &record.instance;
     // Instances that are created together see the same loads. To spread them, each instance starts its search at a different host.
-    let position = declaration
-        .instances
-        .keys()
-        .take_while(|name| **name < instance.name)
-        .count();
+    let names = declaration.instances.keys();
+    let position = names.take_while(|name| **name < instance.name).count();
     let mut wanted = BTreeMap::new();
     for (cluster, count) in instance.containers.iter().filter(|(_, count)| **count > 0) {
         let mut hosts = Vec::new();
-        for (name, site) in declaration
-            .sites
-            .iter()
-            .filter(|(_, site)| site.cluster == *cluster && !site.drained)
-        {
+        for (name, site) in &declaration.sites {
             match site.access {
+                _ if site.cluster != *cluster || site.drained => {}
                 SiteAccess::Kubernetes(_) => drop(wanted.insert(name.as_str(), *count)),
-                SiteAccess::Agent(_) => hosts.extend(
-                    observed
-                        .sites
-                        .get(name)
-                        .map(|observed_site| (name, observed_site)),
-                ),
+                SiteAccess::Agent(_) => hosts.extend(observed.sites.get(name).map(|site| (name, site))),
             }
         }
         let first = position % hosts.len().max(1);
         hosts.rotate_left(first);
-        hosts.sort_by_key(|(name, observed_site)| {
-            let is_lost =
-                observed_site.is_silent() && observed_site.unchanged_for >= declaration.delays.replace_after;
+        hosts.sort_by_key(|(name, site)| {
+            let is_lost = site.is_silent() && site.unchanged_for >= declaration.delays.replace_after;
             // A host that has a container counts as down only after a delay, so that a single late response does not move the container.
-            let is_down = observed_site.is_silent()
-                && (!record.sites.contains(*name)
-                    || observed_site.unchanged_for >= declaration.delays.down_after);
+            let is_down = site.is_silent()
+                && (!record.sites.contains(*name) || site.unchanged_for >= declaration.delays.down_after);
             let has_master = record.master.as_ref().is_some_and(|master| master.site == **name);
-            let has_replica = observed
-                .containers
-                .iter()
-                .any(|container| container.site == **name && container.is_replica());
-            (
-                is_lost,
-                !record.sites.contains(*name),
-                is_down,
-                !has_master,
-                !has_replica,
-                observed_site.load,
-            )
+            let mut containers = observed.containers.iter();
+            let has_replica = containers.any(|container| container.site == **name && container.is_replica());
+            let is_new = !record.sites.contains(*name);
+            (is_lost, is_new, is_down, !has_master, !has_replica, site.load)
         });
-        wanted.extend(
-            hosts
-                .iter()
-                .take(*count as usize)
-                .map(|(name, _)| (name.as_str(), 1)),
-        );
+        hosts.truncate(*count as usize);
+        wanted.extend(hosts.iter().map(|(name, _)| (name.as_str(), 1)));
     }
     wanted
 }

@@ -22,12 +22,7 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
             .iter()
             .for_each(|(site, count)| deploy(inputs, site, *count, plan)),
     }
-    for container in inputs
-        .observed
-        .containers
-        .iter()
-        .filter(|container| container.is_reported)
-    {
+    for container in inputs.containers().filter(|container| container.is_reported) {
         restart(inputs, container, plan);
     }
 }
@@ -35,27 +30,16 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
 /// Points the clients and the other plain servers at the master.
 fn point_at_master(inputs: &PlanInputs<'_>, master: &Target, plan: &mut Plan) {
     for (name, site) in &inputs.observed.sites {
-        let route = site
-            .deployed()
-            .filter(|deployed| !deployed.removing)
-            .and_then(|deployed| deployed.route.as_ref());
+        let deployed = site.deployed().filter(|deployed| !deployed.removing);
+        let route = deployed.and_then(|deployed| deployed.route.as_ref());
         if route.is_some_and(|route| *route != master.container) {
-            plan.add(
-                Task::Route {
-                    site: name.clone(),
-                    master: master.container.clone(),
-                },
-                "the master has changed",
-            );
+            let (site, master) = (name.clone(), master.container.clone());
+            plan.add(Task::Route { site, master }, "the master has changed");
         }
     }
     // Compare run IDs and not addresses, because a Pod can inherit the address of another Pod.
-    for container in inputs
-        .observed
-        .containers
-        .iter()
-        .filter(|container| container.run_id() != master.run_id.as_ref())
-    {
+    let is_other = |container: &&ObservedContainer| container.run_id() != master.run_id.as_ref();
+    for container in inputs.containers().filter(is_other) {
         let why = match container.loaded_state().map(|probe| &probe.master_address) {
             _ if inputs.record.strangers.contains(&container.site) => {
                 plan.add_wait_reason(format!(
@@ -69,23 +53,14 @@ fn point_at_master(inputs: &PlanInputs<'_>, master: &Target, plan: &mut Plan) {
             Some(follows) if *follows != master.address => "it does not follow the master",
             _ => continue,
         };
-        plan.add(
-            Task::Follow {
-                replica: Target::from_observed(container),
-                master: master.clone(),
-            },
-            why,
-        );
+        let (replica, master) = (Target::from_observed(container), master.clone());
+        plan.add(Task::Follow { replica, master }, why);
     }
-    for container in inputs.observed.containers.iter().filter(|container| {
-        container.loaded_state().is_some() && inputs.record.frozen.contains(container.name())
-    }) {
-        plan.add(
-            Task::Thaw {
-                server: Target::from_observed(container),
-            },
-            "the deletion was called off",
-        );
+    for container in inputs.containers() {
+        if container.loaded_state().is_some() && inputs.record.frozen.contains(container.name()) {
+            let server = Target::from_observed(container);
+            plan.add(Task::Thaw { server }, "the deletion was called off");
+        }
     }
 }
 
@@ -117,10 +92,8 @@ fn deploy(inputs: &PlanInputs<'_>, site: &str, count: u32, plan: &mut Plan) {
         Some(SiteState::Deployed(deployed)) => {
             let wanted = workload(count.max(deployed.workload.containers));
             if wanted != deployed.workload {
-                plan.add(
-                    task(wanted),
-                    "the declaration or the journal's members have changed",
-                );
+                let why = "the declaration or the journal's members have changed";
+                plan.add(task(wanted), why);
             } else if inputs.record.condemned.contains(site) {
                 plan.add(task(wanted), "an unanswered removal must not take effect later");
             }
@@ -131,35 +104,27 @@ fn deploy(inputs: &PlanInputs<'_>, site: &str, count: u32, plan: &mut Plan) {
 fn restart(inputs: &PlanInputs<'_>, container: &ObservedContainer, plan: &mut Plan) {
     let name = container.name();
     // Count the time only since the site began to answer again, so that a container on a host that was cut off gets time to reconnect.
-    let unchanged_for = inputs
-        .observed
-        .sites
-        .get(&container.site)
-        .map_or(Duration::ZERO, |site| {
-            site.unchanged_for.min(container.unchanged_for)
-        });
+    let site = inputs.observed.sites.get(&container.site);
+    let unchanged_for = container
+        .unchanged_for
+        .min(site.map_or(Duration::ZERO, |site| site.unchanged_for));
     let may_stop_servers = !inputs.record.has_former_cells(inputs.observed);
     match (&container.report.status, &container.role) {
         (Status::Running, Role::Master | Role::Replica { .. }) => {}
-        _ if may_stop_servers && should_restart_for_settings(inputs, container, unchanged_for) => plan.add(
-            restart_task(container, RestartCause::Outdated),
-            "it does not work, and has earlier settings",
-        ),
-        (Status::Ended(why), _) => plan.add(
-            Task::Revive {
-                site: container.site.clone(),
-            },
-            why,
-        ),
+        _ if may_stop_servers && should_restart_for_settings(inputs, container, unchanged_for) => {
+            plan.restart_outdated(container, "it does not work, and has earlier settings")
+        }
+        (Status::Ended(why), _) => {
+            let site = container.site.clone();
+            plan.add(Task::Revive { site }, why);
+        }
         (Status::Running, Role::Silent(why))
             if may_stop_servers
                 && unchanged_for >= inputs.delays.hung_after
                 && silence_proves_hang(inputs, container) =>
         {
-            plan.add(
-                restart_task(container, RestartCause::Hung),
-                format!("it hangs: {why}"),
-            );
+            let task = restart_task(container, RestartCause::Hung);
+            plan.add(task, format!("it hangs: {why}"));
         }
         (Status::Running, Role::Silent(why)) => plan.add_wait_reason(format!("{name} is silent: {why}")),
         (Status::Pending(why), _) | (_, Role::Unready(why)) => {
@@ -189,18 +154,19 @@ fn should_restart_for_settings(
 /// Whether the container's silence proves that it hangs. A silent plain server may be healthy, and only unreachable from this operator. If
 /// the operator restarted such a server, it could not promote the server again.
 fn silence_proves_hang(inputs: &PlanInputs<'_>, container: &ObservedContainer) -> bool {
-    let containers = || inputs.observed.containers.iter();
-    let is_master = inputs
-        .record
-        .master
-        .as_ref()
-        .is_some_and(|master| master.container == container.name());
+    let is_master = inputs.record.master_name() == Some(container.name());
     inputs.record.instance.journal
-        || containers().any(|other| other.probe.is_some())
-            && !(is_master && containers().any(ObservedContainer::is_replica))
+        || inputs.containers().any(|other| other.probe.is_some())
+            && !(is_master && inputs.containers().any(ObservedContainer::is_replica))
 }
 
-pub(super) fn restart_task(container: &ObservedContainer, cause: RestartCause) -> Task {
+impl Plan {
+    pub(super) fn restart_outdated(&mut self, container: &ObservedContainer, why: &str) {
+        self.add(restart_task(container, RestartCause::Outdated), why);
+    }
+}
+
+fn restart_task(container: &ObservedContainer, cause: RestartCause) -> Task {
     Task::Restart {
         site: container.site.clone(),
         container: container.name().to_owned(),

@@ -2,52 +2,38 @@
 
 use super::deletion::remove_from_site;
 use super::failover::preference;
-use super::repair::restart_task;
 use super::{Plan, PlanInputs};
 use crate::observe::{JournalState, ObservedContainer};
-use crate::task::{RestartCause, Target, Task};
+use crate::task::{Target, Task};
 use redoubt_workload::ANSWER_LIFE;
 use std::time::Duration;
 
 pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
-    for container in inputs
-        .observed
-        .containers
-        .iter()
-        .filter(|container| container.is_reported)
-    {
+    for container in inputs.containers().filter(|container| container.is_reported) {
         if let Some(problem) = &container.report.address_problem {
-            plan.add_wait_reason(format!(
-                "{} can't hold the virtual IP {problem}",
-                container.name()
-            ));
+            let name = container.name();
+            plan.add_wait_reason(format!("{name} can't hold the virtual IP {problem}"));
         }
     }
     let Some(master) = inputs.master else { return };
     let is_unready = |container: &&ObservedContainer| {
         container.is_running() && container.is_replica() && container.report.is_unready
     };
-    for container in inputs.observed.containers.iter().filter(is_unready) {
-        plan.add_wait_reason(format!(
-            "{} is not ready: its Pod fails the readiness probe",
-            container.name()
-        ));
+    for container in inputs.containers().filter(is_unready) {
+        let name = container.name();
+        plan.add_wait_reason(format!("{name} is not ready: its Pod fails the readiness probe"));
     }
     let is_working = |container: &&ObservedContainer| {
         container.is_running() && (container.is_replica() || inputs.is_master(container))
     };
-    let staying: Vec<_> = inputs
-        .observed
-        .containers
-        .iter()
-        .filter(|container| inputs.is_wanted(container))
-        .filter(is_working)
-        .collect();
-    let are_all_working = plan
+    let is_staying = |container: &&ObservedContainer| inputs.is_wanted(container) && is_working(container);
+    let staying: Vec<_> = inputs.containers().filter(is_staying).collect();
+    let is_deploying = plan
         .tasks
         .iter()
-        .all(|(task, _)| !matches!(task, Task::Deploy { .. }))
-        && staying.len() == inputs.record.instance.containers.values().sum::<u32>() as usize;
+        .any(|(task, _)| matches!(task, Task::Deploy { .. }));
+    let declared_count = inputs.record.instance.containers.values().sum::<u32>() as usize;
+    let are_all_working = !is_deploying && staying.len() == declared_count;
     let (unready, standbys): (Vec<&ObservedContainer>, Vec<&ObservedContainer>) = staying
         .into_iter()
         .filter(|container| container.is_replica())
@@ -55,10 +41,8 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     let is_complete = are_all_working && unready.is_empty();
     let outdated = standbys.iter().find(|container| container.report.outdated);
     // Just after a restart, a report that a replica is healthy may still come from its previous process.
-    let is_steady = standbys
-        .iter()
-        .chain(&unready)
-        .all(|container| container.unchanged_for >= ANSWER_LIFE);
+    let mut replicas = standbys.iter().chain(&unready);
+    let is_steady = replicas.all(|container| container.unchanged_for >= ANSWER_LIFE);
     let should_update_master = is_complete && is_steady && outdated.is_none() && master.report.outdated;
 
     move_master(inputs, master, &standbys, should_update_master, plan);
@@ -68,24 +52,16 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         }
         return;
     }
-    if let Some(container) = outdated
-        .or(Some(&master).filter(|master| master.report.outdated))
-        .filter(|_| !is_steady)
-    {
+    let next = outdated.or(Some(&master).filter(|master| master.report.outdated));
+    if let Some(container) = next.filter(|_| !is_steady) {
         plan.add_wait_reason(format!(
             "{} has earlier settings, and is restarted once the replicas have been well for a moment",
             container.name()
         ));
     } else if let Some(container) = outdated {
-        plan.add(
-            restart_task(container, RestartCause::Outdated),
-            "it has earlier settings",
-        );
+        plan.restart_outdated(container, "it has earlier settings");
     } else if should_update_master && standbys.is_empty() {
-        plan.add(
-            restart_task(master, RestartCause::Outdated),
-            "it has earlier settings, and no replica could take over",
-        );
+        plan.restart_outdated(master, "it has earlier settings, and no replica could take over");
     }
     if inputs.is_wanted(master) {
         remove_surplus(inputs, plan);
@@ -98,10 +74,7 @@ fn restart_unready(inputs: &PlanInputs<'_>, unready: &[&ObservedContainer], plan
     let may_restart = matches!(inputs.observed.journal, JournalState::Found { .. })
         && unready.iter().all(|container| container.report.outdated);
     if let Some(container) = unready.first().filter(|_| may_restart) {
-        plan.add(
-            restart_task(container, RestartCause::Outdated),
-            "it is not ready, and has earlier settings",
-        );
+        plan.restart_outdated(container, "it is not ready, and has earlier settings");
     }
 }
 
@@ -146,17 +119,12 @@ fn move_master(
     } else {
         return;
     };
-    match candidates
-        .into_iter()
-        .max_by_key(|container| preference(inputs, container))
-    {
-        Some(to) => plan.add(
-            Task::Handover {
-                from: Target::from_observed(master),
-                to: Target::from_observed(to),
-            },
-            why,
-        ),
+    let best = candidates.into_iter().max_by_key(|to| preference(inputs, to));
+    match best.map(Target::from_observed) {
+        Some(to) => {
+            let from = Target::from_observed(master);
+            plan.add(Task::Handover { from, to }, why);
+        }
         None => plan.add_wait_reason(format!(
             "{why}, and moves once a replica has been well for long enough"
         )),
@@ -169,17 +137,10 @@ fn remove_surplus(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         match (inputs.wanted_counts.get(name.as_str()), site.deployed()) {
             (None, _) => remove_from_site(inputs, name, site, SURPLUS_REASON, plan),
             (Some(count), Some(deployed)) if deployed.workload.containers > *count => {
-                let workload = inputs
-                    .record
-                    .instance
-                    .workload(*count, &inputs.observed.endpoints);
-                plan.add(
-                    Task::Shrink {
-                        site: name.clone(),
-                        workload,
-                    },
-                    "it has more than the rule asks for",
-                );
+                let (site, instance) = (name.clone(), &inputs.record.instance);
+                let workload = instance.workload(*count, &inputs.observed.endpoints);
+                let why = "it has more than the rule asks for";
+                plan.add(Task::Shrink { site, workload }, why);
             }
             _ => {}
         }

@@ -11,21 +11,27 @@ use world::{ProcessState, World};
 type Row = (&'static str, fn(&mut World), usize, &'static str);
 
 const DELETE: &str = "rule = 'east', containers = 3, delete = true";
+const NEW_SETTING: &str = "rule = 'east', containers = 3, config = ['hz 5']";
 
 /// Runs each row on a settled instance whose master is a1 and whose replicas are a2 and west-0.
 fn check_rows(journal: bool, rows: &[Row]) {
-    let mismatches = rows
-        .iter()
-        .filter_map(|(situation, apply_event, seconds, expected)| {
-            let mut world = World::new(journal);
-            world.run(100);
-            assert_eq!(world.serving().as_deref(), Some("a1"));
-            apply_event(&mut world);
-            let tasks = world.run(*seconds);
-            (tasks != *expected).then(|| format!("{situation}: {tasks}"))
-        });
-    let mismatches: Vec<_> = mismatches.collect();
+    let mut mismatches = Vec::new();
+    for (situation, apply_event, seconds, expected) in rows {
+        let mut world = settled(journal);
+        assert_eq!(world.serving().as_deref(), Some("a1"));
+        apply_event(&mut world);
+        let tasks = world.run(*seconds);
+        if tasks != *expected {
+            mismatches.push(format!("{situation}: {tasks}"));
+        }
+    }
     assert!(mismatches.is_empty(), "{mismatches:#?}");
+}
+
+fn settled(journal: bool) -> World {
+    let mut world = World::new(journal);
+    world.run(100);
+    world
 }
 
 fn cut_off_sites(world: &mut World, sites: &[&str]) {
@@ -76,7 +82,7 @@ fn each_situation_of_cells_gets_the_expected_tasks() {
         ("fewer, while one is cut off", |w| { cut_off_sites(w, &["west"]); w.declare("", "rule = 'east', containers = 2") }, 99, ""),
         ("the master's host is drained", |w| w.declare("'a1'", "rule = 'east', containers = 3"), 99,
             "deploy 1 container to a3; demote a1, promote a2; remove the containers from a1"),
-        ("a setting changes", |w| w.declare("", "rule = 'east', containers = 3, config = ['hz 5']"), 99,
+        ("a setting changes", |w| w.declare("", NEW_SETTING), 99,
             "deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west; \
              restart a2; restart west-0; demote a1, promote a2; restart a1"),
         ("a deletion", |w| w.declare("", DELETE), 99,
@@ -89,9 +95,8 @@ fn each_situation_of_cells_gets_the_expected_tasks() {
 
 #[test]
 fn a_roll_out_waits_until_the_restarted_standby_is_ready() {
-    let mut world = World::new(true);
-    world.run(100);
-    world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
+    let mut world = settled(true);
+    world.declare("", NEW_SETTING);
     let mut tasks = String::new();
     while !tasks.contains("restart west-0") {
         assert!(world.now < 999, "{tasks}");
@@ -106,10 +111,9 @@ fn a_roll_out_waits_until_the_restarted_standby_is_ready() {
 
 #[test]
 fn unready_standbys_get_new_settings_first_and_in_sequence() {
-    let mut world = World::new(true);
-    world.run(100);
+    let mut world = settled(true);
     world.unready.extend(["a2", "west-0"].map(str::to_owned));
-    world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
+    world.declare("", NEW_SETTING);
     assert_eq!(
         world.run(999),
         "deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west; restart a2"
@@ -123,8 +127,7 @@ fn unready_standbys_get_new_settings_first_and_in_sequence() {
 #[test]
 fn a_manual_failover_is_not_recorded_as_a_lost_lease() {
     for (released_by, reason) in [(Some("a1"), "has handed over"), (None, "has lost its lease")] {
-        let mut world = World::new(true);
-        world.run(100);
+        let mut world = settled(true);
         (world.writer, world.released_by) = (Some("a2".to_owned()), released_by.map(str::to_owned));
         let tasks = world.step().tasks;
         assert!(tasks[0].1.contains(reason), "{tasks:?}");
@@ -140,15 +143,14 @@ fn h26_after_a_recovery_no_server_is_stopped_until_every_cell_has_joined() {
 }
 
 fn recover_with_record_of(cluster: Option<String>) {
-    let mut world = World::new(true);
-    world.run(100);
+    let mut world = settled(true);
     assert_eq!(world.record.cluster.as_deref(), Some("0"));
     world.record.cluster = cluster;
     world.cluster += 1;
     assert_eq!(world.run(999), "");
     assert!(world.step().wait_reasons[0].contains("save their data"));
     // Change the cells' settings, as a change of the journal's members would.
-    world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
+    world.declare("", NEW_SETTING);
     assert_eq!(
         world.run(999),
         "deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west"
@@ -162,7 +164,7 @@ fn recover_with_record_of(cluster: Option<String>) {
     );
     world.declare("", DELETE);
     assert!(!world.run(999).contains("remove"));
-    world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
+    world.declare("", NEW_SETTING);
     world.run(99);
     world.unit("a1").state = ProcessState::Ended;
     assert_eq!(world.run(99), "start the ended processes on a1");
@@ -328,14 +330,8 @@ fn assert_as_declared(world: &World) {
     assert!(!instance.delete);
     assert_eq!(site(&master).cluster, instance.home);
     for (cluster, count) in &instance.containers {
-        assert_eq!(
-            world
-                .units
-                .keys()
-                .filter(|name| site(name).cluster == *cluster)
-                .count(),
-            *count as usize
-        );
+        let in_cluster = world.units.keys().filter(|name| site(name).cluster == *cluster);
+        assert_eq!(in_cluster.count(), *count as usize);
     }
     for (name, unit) in &world.units {
         assert!(

@@ -23,10 +23,8 @@ impl Backoff {
     pub(super) fn record_end(&mut self, task: &Task, now: BootTime) {
         self.0
             .retain(|earlier| now.since(earlier.ended_at) < FORGET_AFTER);
-        let earlier = self
-            .0
-            .extract_if(.., |earlier| is_repetition(&earlier.task, task))
-            .next();
+        let is_same = |earlier: &mut RepeatedTask| is_repetition(&earlier.task, task);
+        let earlier = self.0.extract_if(.., is_same).next();
         self.0.push(RepeatedTask {
             task: task.clone(),
             count: earlier.map_or(1, |earlier| earlier.count + 1),
@@ -46,10 +44,8 @@ impl Backoff {
         };
         let earlier = self.0.iter().find(|earlier| is_repetition(&earlier.task, task));
         earlier.is_none_or(|earlier| {
-            now.since(earlier.ended_at)
-                >= first_pause
-                    .saturating_mul(2_u32.saturating_pow(earlier.count))
-                    .min(pause_max)
+            let pause = first_pause.saturating_mul(2_u32.saturating_pow(earlier.count));
+            now.since(earlier.ended_at) >= pause.min(pause_max)
         })
     }
 }

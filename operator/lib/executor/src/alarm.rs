@@ -55,10 +55,8 @@ impl Alarms {
             alarms.add(&route, &flags.alarm_webhook_weights);
         }
         if let Some(program) = &flags.alarm_command {
-            alarms.add(
-                &AlarmRoute::Program(program.clone()),
-                &flags.alarm_command_weights,
-            );
+            let route = AlarmRoute::Program(program.clone());
+            alarms.add(&route, &flags.alarm_command_weights);
         }
         Ok(alarms)
     }
@@ -85,11 +83,7 @@ impl Alarms {
 
     /// Reports that the executor has given up `command` a number of times (`failures`). The last time, it made `tries` tries.
     pub(crate) fn raise(&self, command: &Command, error: &str, tries: u32, failures: u64) {
-        let (target, action, error) = (
-            sanitize(&command.target),
-            sanitize(&command.what),
-            sanitize(error),
-        );
+        let [target, action, error] = [&command.target, &command.what, error].map(sanitize);
         let text = format!("{target}: could not {action}: {error}");
         let weight = command.weight.name();
         match command.weight {
@@ -107,12 +101,8 @@ impl Alarms {
             "failures": failures,
             "text": text,
         });
-        for alarm_queue in self
-            .queues
-            .iter()
-            .filter(|alarm_queue| alarm_queue.weight == command.weight)
-        {
-            if alarm_queue.queue.try_send(alarm.to_string()).is_err() {
+        for AlarmQueue { weight, queue, .. } in &self.queues {
+            if *weight == command.weight && queue.try_send(alarm.to_string()).is_err() {
                 self.lost.fetch_add(1, Relaxed);
             }
         }
@@ -163,19 +153,12 @@ impl AlarmRoute {
     async fn send(&self, alarm: &str) -> Result<(), String> {
         match self {
             AlarmRoute::Webhook(client, url) => {
-                let request = client
-                    .post(url.clone())
-                    .header("content-type", "application/json");
-                let status = request
-                    .body(alarm.to_owned())
-                    .send()
-                    .await
-                    .map_err(root_cause)?
-                    .status();
-                status
-                    .is_success()
-                    .then_some(())
-                    .ok_or_else(|| status.to_string())
+                let request = client.post(url.clone()).body(alarm.to_owned());
+                let request = request.header("content-type", "application/json");
+                match request.send().await.map_err(root_cause)?.status() {
+                    status if status.is_success() => Ok(()),
+                    status => Err(status.to_string()),
+                }
             }
             AlarmRoute::Program(path) => {
                 let output = program::run(path, &[alarm.into()]).await;

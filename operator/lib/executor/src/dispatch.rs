@@ -1,4 +1,4 @@
-//! The asynchronous shell around the scheduler. It wakes each try when the scheduler admits it.
+//! Wakes each try when the scheduler admits it. This module is the asynchronous shell around the scheduler.
 
 use crate::scheduler::{Scheduler, Ticket};
 use crate::{Command, Weight, lock};
@@ -57,9 +57,8 @@ impl Permits {
         let (waker, wake_signal) = oneshot::channel();
         let permit = {
             let mut queue = lock(&dispatcher.queue);
-            let ticket = queue
-                .scheduler
-                .enqueue(dispatcher.env.now(), command.weight, &command.target);
+            let now = dispatcher.env.now();
+            let ticket = queue.scheduler.enqueue(now, command.weight, &command.target);
             queue.wakers.insert(ticket, waker);
             Permit { dispatcher, ticket }
         };

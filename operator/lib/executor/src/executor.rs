@@ -173,11 +173,8 @@ impl Executor {
         let now = self.0.env.now();
         let is_prompt = self.0.policy.is_prompt(command, now.since(started));
         if lock(&self.0.history).record_success(now, command, is_prompt) {
-            tracing::info!(
-                "{}: can {} again",
-                sanitize(&command.target),
-                sanitize(&command.what)
-            );
+            let (target, action) = (sanitize(&command.target), sanitize(&command.what));
+            tracing::info!("{target}: can {action} again");
         }
     }
 

@@ -1,4 +1,4 @@
-//! The executor's flags, which the operator and the agent share.
+//! Defines the executor's flags, which the operator and the agent share.
 
 use crate::Weight;
 use clap::value_parser;

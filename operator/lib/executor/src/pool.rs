@@ -51,10 +51,8 @@ impl<C> Pool<C> {
             weight: command.weight,
             since: now,
         };
-        lock(&self.0)
-            .entry(command.target.clone())
-            .or_default()
-            .push(idle);
+        let mut targets = lock(&self.0);
+        targets.entry(command.target.clone()).or_default().push(idle);
     }
 
     /// Closes a target's idle connections of all weights.

@@ -45,12 +45,9 @@ async fn output(program: &Path, args: &[OsString]) -> io::Result<String> {
         .process_group(0)
         .spawn()
         .map(ProcessGroup)?;
+    let (stdout, stderr) = (process_group.0.stdout.take(), process_group.0.stderr.take());
     // Read before reaping: a grandchild that keeps the pipes open must still be killed at the timeout.
-    let (stdout, stderr) = try_join(
-        read(process_group.0.stdout.take()),
-        read(process_group.0.stderr.take()),
-    )
-    .await?;
+    let (stdout, stderr) = try_join(read(stdout), read(stderr)).await?;
     let status = process_group.0.wait().await?;
     match stderr.trim() {
         _ if status.success() => Ok(stdout),

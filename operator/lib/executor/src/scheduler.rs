@@ -134,14 +134,12 @@ impl Scheduler {
             if has_slot || is_suspect || is_overdue {
                 *lane_connections += 1;
                 slots[lane.weight as usize] += usize::from(has_slot);
-                admitted.push((
-                    *ticket,
-                    RunningTry {
-                        lane: lane.clone(),
-                        started: now,
-                        has_slot,
-                    },
-                ));
+                let running = RunningTry {
+                    lane: lane.clone(),
+                    started: now,
+                    has_slot,
+                };
+                admitted.push((*ticket, running));
             }
         }
 
@@ -165,17 +163,13 @@ impl Scheduler {
     }
 
     pub(crate) fn waiting(&self, weight: Weight) -> usize {
-        self.waiting
-            .values()
-            .filter(|entry| entry.lane.weight == weight)
-            .count()
+        let lanes = self.waiting.values().map(|entry| &entry.lane);
+        lanes.filter(|lane| lane.weight == weight).count()
     }
 
     pub(crate) fn running(&self, weight: Weight) -> usize {
-        self.running
-            .values()
-            .filter(|entry| entry.lane.weight == weight)
-            .count()
+        let lanes = self.running.values().map(|entry| &entry.lane);
+        lanes.filter(|lane| lane.weight == weight).count()
     }
 
     pub(crate) fn suspects(&mut self, now: BootTime) -> usize {

@@ -39,12 +39,8 @@ pub(crate) async fn perform(
     if is_deleted(&resource) {
         return Err(Error::Unavailable(format!("{name} is being removed")));
     }
-    let spec = WorkloadSpec::after_action(
-        WorkloadSpec::from_resource(&resource, &site.name)?,
-        &site.name,
-        token,
-        action,
-    )?;
+    let before = WorkloadSpec::from_resource(&resource, &site.name)?;
+    let spec = WorkloadSpec::after_action(before, &site.name, token, action)?;
     // Building the template now also refuses a workload for which the controller could not make a Pod.
     let template = pod::template(&site.config, &spec)?;
     if resource.is_null() {
@@ -84,10 +80,8 @@ async fn restart(
         return Ok(());
     };
     // Wait until Kubernetes has seen the current template. Otherwise the new Pod would use an older template and need a second restart.
-    let set = api
-        .get(ObjectKind::StatefulSet, workload)
-        .await?
-        .unwrap_or_default();
+    let set = api.get(ObjectKind::StatefulSet, workload).await?;
+    let set = set.unwrap_or_default();
     if pod::revision(&set["spec"]["template"]) != pod::revision(template)
         || set["status"]["observedGeneration"] != set["metadata"]["generation"]
     {
@@ -119,10 +113,8 @@ async fn read_removals(api: &Api) -> Result<(Value, Removals), Error> {
             "the ConfigMap {REMOVALS} is missing: apply rbac.yaml in this namespace"
         )));
     };
-    let removals = map["data"][REMOVALS_KEY]
-        .as_str()
-        .map(serde_json::from_str)
-        .transpose();
+    let json = map["data"][REMOVALS_KEY].as_str();
+    let removals = json.map(serde_json::from_str).transpose();
     let removals =
         removals.map_err(|error| Error::Refused(format!("read the ConfigMap {REMOVALS}: {error}")))?;
     Ok((map, removals.unwrap_or_default()))

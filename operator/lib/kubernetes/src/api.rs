@@ -1,4 +1,4 @@
-//! Requests to the API server, within one namespace. Objects are JSON values.
+//! Sends requests to the API server, within one namespace. Objects are JSON values.
 
 use crate::KubernetesConfig;
 use kube::api::{
@@ -31,7 +31,7 @@ pub(crate) enum ObjectKind {
 
 impl ObjectKind {
     pub(crate) fn resource(self) -> ApiResource {
-        let (group, kind) = match self {
+        let (api_group, kind) = match self {
             Self::Workload => ("redoubt.io", "RedoubtWorkload"),
             Self::StatefulSet => ("apps", "StatefulSet"),
             Self::Service => ("", "Service"),
@@ -40,7 +40,7 @@ impl ObjectKind {
             Self::VolumeClaim => ("", "PersistentVolumeClaim"),
             Self::ConfigMap => ("", "ConfigMap"),
         };
-        ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind))
+        ApiResource::from_gvk(&GroupVersionKind::gvk(api_group, "v1", kind))
     }
 }
 
@@ -66,11 +66,8 @@ impl From<kube::Error> for Error {
             }
             return Error::Unavailable(format!("reach the API server: {cause}"));
         };
-        let message = format!(
-            "the API server answers {}: {}",
-            status.code,
-            status.message.trim()
-        );
+        let (code, text) = (status.code, status.message.trim());
+        let message = format!("the API server answers {code}: {text}");
         match status.code {
             409 => Error::Conflict(message),
             400 | 403 | 413 | 422 => Error::Refused(message),
@@ -126,36 +123,30 @@ impl Api {
     }
 
     pub(crate) async fn create(&self, kind: ObjectKind, object: &Value) -> Result<Value, Error> {
-        let request = self
-            .path(kind)
-            .create(&post_params(), object.to_string().into())?;
+        let body = object.to_string().into();
+        let request = self.path(kind).create(&post_params(), body)?;
         Ok(self.0.request(request).await?)
     }
 
     /// Writes an object back, unless it has changed since it was read.
     pub(crate) async fn replace(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
-        let request = self
-            .path(kind)
-            .replace(name_of(object), &post_params(), object.to_string().into())?;
+        let body = object.to_string().into();
+        let request = self.path(kind).replace(name_of(object), &post_params(), body)?;
         check_replaced(object, self.0.request(request).await)
     }
 
     /// Like [`Api::replace`], but writes the object's status.
     pub(crate) async fn replace_status(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
-        let body = object.to_string().into();
-        let request = self
-            .path(kind)
-            .replace_subresource("status", name_of(object), &post_params(), body)?;
+        let (path, body) = (self.path(kind), object.to_string().into());
+        let request = path.replace_subresource("status", name_of(object), &post_params(), body)?;
         check_replaced(object, self.0.request(request).await)
     }
 
     /// Writes `object` with server-side apply, which overwrites changes that others have made to its fields. A resource version in `object`
     /// is a precondition.
     pub(crate) async fn apply(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
-        let params = PatchParams::apply(MANAGER).force();
-        let request = self
-            .path(kind)
-            .patch(name_of(object), &params, &Patch::Apply(object))?;
+        let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(object));
+        let request = self.path(kind).patch(name_of(object), &params, &patch)?;
         self.0.request_text(request).await?;
         Ok(())
     }
@@ -175,10 +166,8 @@ impl Api {
     }
 
     fn path(&self, kind: ObjectKind) -> Request {
-        Request::new(DynamicObject::url_path(
-            &kind.resource(),
-            Some(self.0.default_namespace()),
-        ))
+        let namespace = self.0.default_namespace();
+        Request::new(DynamicObject::url_path(&kind.resource(), Some(namespace)))
     }
 }
 

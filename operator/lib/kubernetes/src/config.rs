@@ -1,4 +1,4 @@
-//! How to reach a cluster, and what its Pods look like. docs/automate/kubernetes.md lists the keys.
+//! Defines how to reach a cluster, and what its Pods look like. docs/automate/kubernetes.md lists the keys.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

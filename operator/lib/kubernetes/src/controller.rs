@@ -54,12 +54,9 @@ impl Backlog {
     }
 
     async fn wait_for_change(&self, workload: &str) {
+        let mut backlog = self.0.subscribe();
         // `self` is the sender, so the channel stays open.
-        let _ = self
-            .0
-            .subscribe()
-            .wait_for(|workloads| workloads.get(workload) == Some(&true))
-            .await;
+        let _ = backlog.wait_for(|all| all.get(workload) == Some(&true)).await;
     }
 
     fn finish(&self, workload: &str) {
@@ -105,11 +102,8 @@ async fn reconcile_until_done(site: &KubernetesSite, name: String) -> String {
     loop {
         site.backlog.set(&name, false);
         let command = Command::new(Weight::Normal, &site.name, format!("reconcile {name}"));
-        let outcome = site
-            .run(command.lasting(RECONCILE_TIME).once(), |api| {
-                reconcile(site, api, &name)
-            })
-            .await;
+        let command = command.lasting(RECONCILE_TIME).once();
+        let outcome = site.run(command, |api| reconcile(site, api, &name)).await;
         site.env.sleep(CHANGE_PAUSE).await;
         match outcome {
             Ok(()) => return name,

@@ -1,4 +1,4 @@
-//! A [`Site`](redoubt_workload::Site) that is one namespace of a Kubernetes cluster.
+//! Implements a [`Site`](redoubt_workload::Site) that is one namespace of a Kubernetes cluster.
 //!
 //! ```text
 //! perform ─▶ RedoubtWorkload ─▶ control ─▶ StatefulSet, Services, PodDisruptionBudget ─▶ Pods ─▶ observe

@@ -58,10 +58,8 @@ impl Observer {
 async fn read(site: &KubernetesSite, api: Api, last: Option<&Observation>) -> Result<Observation, Error> {
     let now = site.env.now();
     let resources = api.list(ObjectKind::Workload, "").await?;
-    let versions: Vec<_> = resources
-        .iter()
-        .map(|resource| resource["metadata"]["resourceVersion"].clone())
-        .collect();
+    let version = |resource: &Value| resource["metadata"]["resourceVersion"].clone();
+    let versions: Vec<_> = resources.iter().map(version).collect();
     if let Some(last) =
         last.filter(|last| last.versions == versions && now.since(last.pods_read_at) < PODS_AGE_MAX)
     {

@@ -1,4 +1,4 @@
-//! The Pod of a cell or of a plain server. It meets Kubernetes' `restricted` security standard.
+//! Builds the Pod of a cell or of a plain server. The Pod meets Kubernetes' `restricted` security standard.
 //!
 //! Any change to the template makes all running Pods outdated, and the operator then restarts them one by one.
 
@@ -163,16 +163,12 @@ impl PodBuilder<'_> {
         }
         if !cell.replay.contains_key("redis-module") {
             // The server that builds a base needs the same modules.
-            flags.extend(
-                self.server
-                    .modules()
-                    .map(|path| ("redis-module", escape_dollars(path))),
-            );
+            let modules = self.server.modules();
+            flags.extend(modules.map(|path| ("redis-module", escape_dollars(path))));
         }
         let mut replay = self.program("replay", &self.config.resources.replay, flags, &cell.replay)?;
-        if let Some(variables) = replay["env"]
-            .as_array_mut()
-            .filter(|_| self.server.secret.is_some())
+        if self.server.secret.is_some()
+            && let Some(variables) = replay["env"].as_array_mut()
         {
             // Use a variable: an image of an earlier release ignores it, but would refuse the flag.
             variables
@@ -213,16 +209,14 @@ impl PodBuilder<'_> {
         }
         let mut command = vec![format!("redoubt-{name}")];
         command.extend(flags.iter().map(|(key, value)| format!("--{key}={value}")));
-        command.extend(
-            settings
-                .iter()
-                .filter_map(|(key, value)| match (key.as_str(), value.as_str()) {
-                    // This is the only flag without a value that a description can use.
-                    ("proxy-protocol", "true") => Some(format!("--{key}")),
-                    ("proxy-protocol", "false") => None,
-                    _ => Some(escape_dollars(&format!("--{key}={value}"))),
-                }),
-        );
+        for (key, value) in settings {
+            match (key.as_str(), value.as_str()) {
+                // This is the only flag without a value that a description can use.
+                ("proxy-protocol", "true") => command.push(format!("--{key}")),
+                ("proxy-protocol", "false") => {}
+                _ => command.push(escape_dollars(&format!("--{key}={value}"))),
+            }
+        }
         Ok(self.container(name, &command, requirements, mounts))
     }
 
@@ -236,13 +230,14 @@ impl PodBuilder<'_> {
     }
 
     fn plain_server(&self) -> Value {
+        let bind = if self.config.ipv6 {
+            "bind 0.0.0.0 ::"
+        } else {
+            "bind 0.0.0.0"
+        };
         let mut server = self.stock_server(&[
             &format!("port {}", self.server.port),
-            if self.config.ipv6 {
-                "bind 0.0.0.0 ::"
-            } else {
-                "bind 0.0.0.0"
-            },
+            bind,
             "protected-mode no",
             // Nothing listens on port 0, so the server stays an unconnected replica until the operator gives it a role.
             "replicaof 127.0.0.1 0",
@@ -308,19 +303,17 @@ impl PodBuilder<'_> {
         // List the expected keys, because a Pod does not start while its Secret lacks a listed key. Without the list, a misspelt key would
         // leave the server without a password.
         let secret = |name: &str, secret: &str, files: &[(&str, &str)]| {
-            let items: Value = files
-                .iter()
-                .map(|(key, path)| json!({ "key": key, "path": path }))
-                .collect();
+            let items = Value::from_iter(
+                files
+                    .iter()
+                    .map(|(key, path)| json!({ "key": key, "path": path })),
+            );
             json!({ "name": name, "secret": { "secretName": secret, "items": items, "defaultMode": 0o440 } })
         };
         let mut volumes = vec![json!({ "name": "run", "emptyDir": { "medium": "Memory" } })];
-        volumes.extend(
-            self.server
-                .secret
-                .as_deref()
-                .map(|name| secret("secret", name, &[("password", "password")])),
-        );
+        if let Some(name) = &self.server.secret {
+            volumes.push(secret("secret", name, &[("password", "password")]));
+        }
         let TlsKeys { ca, cert, key } = &self.config.tls_keys;
         let files = [(&**ca, "ca.pem"), (cert, "cert.pem"), (key, "key.pem")];
         volumes.extend(self.tls_secret().map(|name| secret("tls", name, &files)));
@@ -341,10 +334,8 @@ impl PodBuilder<'_> {
     }
 
     fn tls_secret(&self) -> Option<&str> {
-        self.config
-            .tls_secret
-            .as_deref()
-            .filter(|_| !self.spec.is_plain())
+        let secret = self.config.tls_secret.as_deref();
+        secret.filter(|_| !self.spec.is_plain())
     }
 
     fn server_command(&self) -> &str {

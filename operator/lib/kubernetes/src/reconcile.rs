@@ -62,10 +62,8 @@ impl LiveObjects {
     /// Returns the objects that a removal must delete next. Pods and volume claims are deleted only after the StatefulSet is gone, because
     /// the StatefulSet would create them again.
     fn next_to_delete(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
-        let parts = self
-            .parts
-            .iter()
-            .filter_map(|(part, live)| Some((part.kind(), live.as_ref()?)));
+        let parts = self.parts.iter();
+        let parts = parts.filter_map(|(part, live)| Some((part.kind(), live.as_ref()?)));
         let mut remaining: Vec<_> = parts.filter(|(_, live)| belongs_to(live, resource)).collect();
         if remaining.is_empty() {
             remaining.extend(self.pods.iter().map(|pod| (ObjectKind::Pod, pod)));

@@ -92,23 +92,16 @@ pub(crate) fn status(
 
 /// Returns a Pod's incarnation: its UID, and the number of times that the kubelet has restarted all of its processes.
 pub(crate) fn incarnation(pod: &Value) -> String {
-    let restarts = processes(pod)
-        .filter_map(|process| process["restartCount"].as_u64())
-        .min();
-    format!(
-        "{}.{}",
-        text(&pod["metadata"]["uid"]),
-        restarts.unwrap_or_default()
-    )
+    let counts = processes(pod).filter_map(|process| process["restartCount"].as_u64());
+    let restarts = counts.min().unwrap_or_default();
+    format!("{}.{restarts}", text(&pod["metadata"]["uid"]))
 }
 
 /// Returns a Pod's address. The port comes from the Pod, since an outdated Pod may use another port than the description. Returns `None`
 /// for an ended Pod: it still shows its IP, but another Pod may have that IP by now.
 fn address(pod: &Value) -> Option<String> {
-    let ip = text(&pod["status"]["podIP"])
-        .parse()
-        .ok()
-        .filter(|_| !has_ended(pod))?;
+    let ip = text(&pod["status"]["podIP"]);
+    let ip = ip.parse().ok().filter(|_| !has_ended(pod))?;
     let mut ports =
         list_items(&pod["spec"]["containers"]).flat_map(|container| list_items(&container["ports"]));
     let port = ports.find(|port| port["name"] == "redis")?["containerPort"].as_u64()?;

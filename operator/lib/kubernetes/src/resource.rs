@@ -1,4 +1,4 @@
-//! The custom resource, and how each action changes it. packaging/kubernetes/crd.yaml has its schema.
+//! Defines the custom resource, and how each action changes it. packaging/kubernetes/crd.yaml has its schema.
 
 use crate::api::{Error, name_of};
 use redoubt_workload::{Action, Kind, Server, Token, Workload};
@@ -104,13 +104,8 @@ pub(crate) struct Removals {
 impl Removals {
     pub(crate) fn check(&self, workload: &str, token: Token) -> Result<(), Error> {
         let task = self.tasks.get(workload).copied().unwrap_or_default();
-        check_token(
-            token,
-            Token {
-                epoch: self.epoch,
-                task,
-            },
-        )
+        let epoch = self.epoch;
+        check_token(token, Token { epoch, task })
     }
 
     pub(crate) fn record(&mut self, workload: &str, token: Token) -> Result<(), Error> {

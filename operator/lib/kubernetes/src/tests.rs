@@ -1,4 +1,4 @@
-//! Table tests of the pure cores. operator/tests/kubernetes.rs tests the rest against real API servers.
+//! Tests the pure cores with tables. operator/tests/kubernetes.rs tests the rest against real API servers.
 
 use crate::objects::{WorkloadPart, is_surplus};
 use crate::resource::{Removals, WorkloadSpec};
@@ -17,6 +17,15 @@ fn spec(kind: &str, body: Value) -> WorkloadSpec {
 
 fn server() -> Value {
     json!({ "port": 6379, "endpoints": ["a:7100"] })
+}
+
+fn cell(server: Value) -> WorkloadSpec {
+    spec("cell", json!({"server": server}))
+}
+
+fn client_service(spec: &WorkloadSpec) -> Value {
+    let service = WorkloadPart::ClientService.desired_object(&config(), &json!({}), spec, None);
+    service.unwrap()
 }
 
 #[test]
@@ -60,7 +69,7 @@ fn a_pods_status_gives_its_containers_state() {
             ended("its Pod has ended: Evicted"),
         ),
     ];
-    let spec = spec("cell", json!({ "server": server() }));
+    let spec = cell(server());
     for (status, expected) in rows {
         let pods = [json!({ "metadata": { "name": "orders-1" }, "status": status })];
         let containers = report::deployed(&config(), &none, &spec, &pods).containers;
@@ -84,11 +93,8 @@ fn only_a_change_that_affects_a_pod_makes_it_outdated() {
         ),
     ];
     let revisions = |server: Value| {
-        [
-            spec("plain", server.clone()),
-            spec("cell", json!({ "server": server })),
-        ]
-        .map(|spec| pod::revision(&pod::template(&config(), &spec).unwrap()).to_owned())
+        [spec("plain", server.clone()), cell(server)]
+            .map(|spec| pod::revision(&pod::template(&config(), &spec).unwrap()).to_owned())
     };
     for (field, value, expected) in rows {
         let mut changed = server();
@@ -101,7 +107,7 @@ fn only_a_change_that_affects_a_pod_makes_it_outdated() {
 #[test]
 fn a_replay_requires_the_password_of_its_server() {
     let requires_password = |server: Value| {
-        let template = pod::template(&config(), &spec("cell", json!({ "server": server }))).unwrap();
+        let template = pod::template(&config(), &cell(server)).unwrap();
         let variables = template["spec"]["initContainers"][0]["env"].to_string();
         variables.contains("REDOUBT_REPLAY_LISTEN_PASSWORD_FILE")
     };
@@ -120,11 +126,8 @@ fn a_server_drops_the_byte_order_mark_of_its_password() {
     let line = r#"printf '\357\273\277a"b\r\n' | sh -ec "$0" true /dev/stdin"#;
     for locale in ["C", "C.UTF-8"] {
         let mut shell = std::process::Command::new("sh");
-        let ended = shell
-            .args(["-c", line, &script])
-            .env("LC_ALL", locale)
-            .output()
-            .unwrap();
+        shell.args(["-c", line, &script]).env("LC_ALL", locale);
+        let ended = shell.output().unwrap();
         let written = String::from_utf8(ended.stdout).unwrap();
         assert!(written.contains(r#"requirepass "a\"b""#), "{locale}: {written:?}");
     }
@@ -142,12 +145,10 @@ fn a_cells_probe_waits_for_dns_only_if_cells_use_names() {
             dns_cache_seconds: seconds,
             ..config()
         };
-        let template = pod::template(&config, &spec("cell", json!({ "server": server() }))).unwrap();
+        let template = pod::template(&config, &cell(server())).unwrap();
         let probe = &template["spec"]["containers"][0]["readinessProbe"];
-        assert_eq!(
-            probe["httpGet"]["path"],
-            format!("/ready?caught-up&after={after}s")
-        );
+        let expected = format!("/ready?caught-up&after={after}s");
+        assert_eq!(probe["httpGet"]["path"], expected);
     }
 }
 
@@ -157,9 +158,7 @@ fn pods_can_listen_on_ipv6() {
         ipv6: true,
         ..config()
     };
-    let cell = pod::template(&config, &spec("cell", json!({ "server": server() })))
-        .unwrap()
-        .to_string();
+    let cell = pod::template(&config, &cell(server())).unwrap().to_string();
     for flag in [
         "--listen=[::]:6379",
         "--metrics=[::]:6382",
@@ -174,11 +173,9 @@ fn pods_can_listen_on_ipv6() {
 #[test]
 fn the_only_cell_of_a_cluster_gets_clients_before_it_is_ready() {
     for (containers, expected) in [(1, json!(true)), (2, Value::Null)] {
-        let mut spec = spec("cell", json!({ "server": server() }));
+        let mut spec = cell(server());
         spec.workload.containers = containers;
-        let service = WorkloadPart::ClientService
-            .desired_object(&config(), &json!({}), &spec, None)
-            .unwrap();
+        let service = client_service(&spec);
         assert_eq!(service["spec"]["publishNotReadyAddresses"], expected);
     }
 }
@@ -187,7 +184,7 @@ fn the_only_cell_of_a_cluster_gets_clients_before_it_is_ready() {
 fn a_replay_loads_the_modules_of_its_server() {
     let mut server = server();
     server["config"] = json!(["loadmodule /modules/rejson.so"]);
-    let template = pod::template(&config(), &spec("cell", json!({ "server": server }))).unwrap();
+    let template = pod::template(&config(), &cell(server)).unwrap();
     let command = |n: usize| template["spec"]["initContainers"][n]["command"].to_string();
     assert!(command(0).contains("--redis-module=/modules/rejson.so"));
     assert!(command(1).contains("loadmodule /modules/rejson.so"));
@@ -200,13 +197,8 @@ fn a_plain_service_selects_the_master_or_nothing() {
             route: route.to_owned(),
             ..spec("plain", server())
         };
-        let service = WorkloadPart::ClientService
-            .desired_object(&config(), &json!({}), &spec, None)
-            .unwrap();
-        assert_eq!(
-            service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"], pod,
-            "{route}"
-        );
+        let selector = &client_service(&spec)["spec"]["selector"];
+        assert_eq!(selector["statefulset.kubernetes.io/pod-name"], pod, "{route}");
     }
 }
 
@@ -239,11 +231,7 @@ fn a_removal_outdates_earlier_tokens() {
         ("carts", 2, 6, true),
     ];
     for (name, epoch, task, is_accepted) in rows {
-        let token = Token { epoch, task };
-        assert_eq!(
-            removals.check(name, token).is_ok(),
-            is_accepted,
-            "{name} {token:?}"
-        );
+        let outcome = removals.check(name, Token { epoch, task });
+        assert_eq!(outcome.is_ok(), is_accepted, "{name} {epoch} {task}");
     }
 }

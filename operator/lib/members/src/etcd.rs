@@ -1,4 +1,4 @@
-//! The adapter for etcd.
+//! Observes an etcd cluster, and changes its members.
 
 mod gateway;
 
@@ -74,10 +74,8 @@ impl Etcd {
             };
             // A process of another cluster may answer at a member's new client URL. Its response must replace the member's response, or the
             // conflict would go unnoticed.
-            let is_foreign = report
-                .roster
-                .as_ref()
-                .is_some_and(|roster| response.cluster.as_ref() != Some(&roster.cluster));
+            let roster = report.roster.as_ref();
+            let is_foreign = roster.is_some_and(|roster| response.cluster.as_ref() != Some(&roster.cluster));
             match (is_foreign, member, &report.roster) {
                 (true, ..) => drop(report.responses.insert(address.clone(), response)),
                 // This member has just been removed, and is about to exit.
@@ -126,14 +124,11 @@ impl Etcd {
 }
 
 fn health(status: &Status, leader: &Status) -> Health {
+    let applied = status.raft_applied_index;
+    let lag = leader.raft_applied_index.saturating_sub(applied);
     if status.leader == 0 {
         Health::Down
-    } else if status.raft_term != leader.raft_term
-        || leader
-            .raft_applied_index
-            .saturating_sub(status.raft_applied_index)
-            >= LAG_ENTRIES_MIN
-    {
+    } else if status.raft_term != leader.raft_term || lag >= LAG_ENTRIES_MIN {
         Health::Uncertain
     } else {
         Health::Healthy
@@ -143,10 +138,8 @@ fn health(status: &Status, leader: &Status) -> Health {
 fn roster(list: MemberList, health: impl Fn(u64) -> Health) -> Result<Roster, Failure> {
     let members = list.members.into_iter().map(|member| {
         let Ok([address]) = <[String; 1]>::try_from(member.peer_urls) else {
-            return Err(Failure::Refused(format!(
-                "the member {:x} must have exactly one peer URL",
-                member.id
-            )));
+            let why = format!("the member {:x} must have exactly one peer URL", member.id);
+            return Err(Failure::Refused(why));
         };
         Ok(Member {
             peer: Peer {

@@ -107,15 +107,10 @@ impl MembersFile {
     fn check_addresses(&self) -> Result<(), String> {
         let mut owners = BTreeMap::new();
         for member in &self.members {
+            let name = &member.name;
             for socket in [socket(&member.address), socket(&member.client)] {
-                if let Some(other) = owners
-                    .insert(socket, &member.name)
-                    .filter(|other| **other != member.name)
-                {
-                    return Err(format!(
-                        "{other} and {} have the same address, {socket}",
-                        member.name
-                    ));
+                if let Some(other) = owners.insert(socket, name).filter(|other| *other != name) {
+                    return Err(format!("{other} and {name} have the same address, {socket}"));
                 }
             }
         }
@@ -148,10 +143,8 @@ pub(crate) fn salvage_addresses(bytes: &[u8]) -> Vec<String> {
         host_and_port(table.get("address")?.as_str()?).ok()
     };
     let text = String::from_utf8_lossy(bytes);
-    text.split(['\r', '\n'])
-        .filter_map(address)
-        .take(MEMBERS_MAX)
-        .collect()
+    let addresses = text.split(['\r', '\n']).filter_map(address);
+    addresses.take(MEMBERS_MAX).collect()
 }
 
 fn parse_member(

@@ -1,4 +1,4 @@
-//! The adapter for the journal. It changes the members of the journal `default`, and the nodes apply each change to the named journals.
+//! Observes the journal nodes, and changes the members of the journal `default`. The nodes apply each change to the named journals.
 
 use crate::observed::{Health, Member, MemberResponse, Peer, Roster, ServiceReport, Targets};
 use crate::step::Change;
@@ -70,11 +70,8 @@ impl JournalAdapter {
         let nodes = self.nodes.get(&self.env, addresses, None);
         let attempt = || async { Ok(nodes.status().await) };
         let (mut report, mut leaders) = (ServiceReport::default(), Vec::new());
-        for (address, status) in self
-            .executor
-            .run(command(Weight::Low, "ask for the members"), attempt)
-            .await?
-        {
+        let command = command(Weight::Low, "ask for the members");
+        for (address, status) in self.executor.run(command, attempt).await? {
             match status {
                 Ok(status) => {
                     report.responses.insert(address, to_response(&status));
@@ -90,10 +87,10 @@ impl JournalAdapter {
         }
         let is_followed =
             |cluster: &ClusterId| followed.is_some_and(|roster| roster.cluster == cluster.to_string());
-        if let Some((cluster, status)) = leaders
+        let leader = leaders
             .into_iter()
-            .max_by_key(|(cluster, _)| is_followed(cluster))
-        {
+            .max_by_key(|(cluster, _)| is_followed(cluster));
+        if let Some((cluster, status)) = leader {
             report.roster = Some(self.roster(cluster, status).await?);
         }
         Ok(report)
@@ -102,17 +99,14 @@ impl JournalAdapter {
     /// Builds the roster from the leader's status and the list of journals. The list must be fetched after the status. An older list could
     /// report the previous change as complete, while the status already shows the members after the next change.
     async fn roster(&mut self, cluster: ClusterId, status: NodeStatus) -> Result<Roster, Failure> {
-        let leader = self
-            .leader
-            .get(&self.env, vec![status.identity.address], Some(cluster));
+        let addresses = vec![status.identity.address];
+        let leader = self.leader.get(&self.env, addresses, Some(cluster));
         let list = self.list(&leader).await?;
         let mut unfinished = unfinished(&list);
         let mut members: Vec<_> = status.standings.into_iter().map(member).collect();
         let names: Vec<_> = members.iter().map(|member| member.peer.name.clone()).collect();
-        for voter in members
-            .iter_mut()
-            .filter(|m| m.is_voter && m.health == Health::Healthy)
-        {
+        let is_healthy_voter = |member: &&mut Member| member.is_voter && member.health == Health::Healthy;
+        for voter in members.iter_mut().filter(is_healthy_voter) {
             // A member that moves has the same name at its old and its new address, and a list shows only one node for each name. So ask
             // the node itself.
             let shares_name = names.iter().filter(|name| **name == voter.peer.name).count() > 1;
@@ -123,10 +117,8 @@ impl JournalAdapter {
                 closed_copies(&list, &voter.peer)
             };
             for (journal, why) in &voter.failed_copies {
-                unfinished.insert(
-                    journal.clone(),
-                    format!("journal {journal} is closed on {}: {why}", voter.peer),
-                );
+                let reason = format!("journal {journal} is closed on {}: {why}", voter.peer);
+                unfinished.insert(journal.clone(), reason);
             }
             voter
                 .failed_copies
@@ -141,9 +133,8 @@ impl JournalAdapter {
 
     async fn list(&self, node: &Client) -> Result<Listing, Failure> {
         let attempt = || async { Ok(node.journals(Duration::ZERO).await) };
-        self.executor
-            .run(command(Weight::Low, "list the journals"), attempt)
-            .await
+        let command = command(Weight::Low, "list the journals");
+        self.executor.run(command, attempt).await
     }
 
     /// Bootstraps the journal on these nodes. The client makes this safe to interrupt, and safe for two operators at once.
@@ -152,50 +143,35 @@ impl JournalAdapter {
         addresses: &[String],
         cluster: Option<&str>,
     ) -> Result<String, Failure> {
-        let nodes = connect(
-            &self.env,
-            addresses.to_vec(),
-            cluster.map(cluster_id).transpose()?,
-        );
+        let cluster = cluster.map(cluster_id).transpose()?;
+        let nodes = connect(&self.env, addresses.to_vec(), cluster);
         let attempt = || async { nodes.bootstrap(DEADLINE).await.map_err(to_failure) };
-        let cluster = self
-            .executor
-            .run(command(Weight::High, "bootstrap the journal"), attempt)
-            .await?;
+        let command = command(Weight::High, "bootstrap the journal");
+        let cluster = self.executor.run(command, attempt).await?;
         Ok(format!("the cluster is {cluster}"))
     }
 
     /// Requests a change once, and returns the leader's message. Only a later roster shows whether the change took effect.
     pub(crate) async fn request(&self, roster: &Roster, change: &Change) -> Result<String, Failure> {
         let healthy_voters = roster.voters().filter(|voter| voter.health == Health::Healthy);
-        let nodes = connect(
-            &self.env,
-            healthy_voters.map(|voter| voter.peer.address.clone()).collect(),
-            Some(cluster_id(&roster.cluster)?),
-        );
+        let addresses = healthy_voters.map(|voter| voter.peer.address.clone()).collect();
+        let nodes = connect(&self.env, addresses, Some(cluster_id(&roster.cluster)?));
         let attempt = || self.send(&nodes, roster, change);
-        self.executor
-            .run(command(Weight::High, "change the members"), attempt)
-            .await
+        let command = command(Weight::High, "change the members");
+        self.executor.run(command, attempt).await
     }
 
     async fn send(&self, nodes: &Client, roster: &Roster, change: &Change) -> Result<String, Failure> {
         let response = match change {
             Change::Add { address, id, .. } => {
-                let new = self
-                    .join(nodes, address, node_id(*id)?)
-                    .await
-                    .map_err(to_failure)?;
+                let joined = self.join(nodes, address, node_id(*id)?).await;
+                let new = joined.map_err(to_failure)?;
                 // `Add` refuses a name that is in use. For such a name, use the first step of a replacement, which also adds a learner.
-                match roster
-                    .members
-                    .iter()
-                    .find(|old| old.peer.name.as_ref() == Some(&new.name))
-                {
+                let mut members = roster.members.iter();
+                match members.find(|old| old.peer.name.as_ref() == Some(&new.name)) {
                     Some(old) => {
-                        nodes
-                            .replace_member(&node_id(Some(old.peer.id))?.to_string(), &new, DEADLINE)
-                            .await
+                        let old = node_id(Some(old.peer.id))?.to_string();
+                        nodes.replace_member(&old, &new, DEADLINE).await
                     }
                     None => nodes.change_member(&MemberChange::Add(new), DEADLINE).await,
                 }
@@ -209,12 +185,8 @@ impl JournalAdapter {
                 nodes.change_member(&MemberChange::Add(learner), DEADLINE).await
             }
             Change::Remove(peer) => {
-                nodes
-                    .change_member(
-                        &MemberChange::Remove(node_id(Some(peer.id))?.to_string()),
-                        DEADLINE,
-                    )
-                    .await
+                let removal = MemberChange::Remove(node_id(Some(peer.id))?.to_string());
+                nodes.change_member(&removal, DEADLINE).await
             }
         };
         match response {
@@ -262,10 +234,8 @@ fn unfinished(list: &Listing) -> BTreeMap<String, String> {
     let reasons = lagging.map(|journal| {
         let note = Some(journal.members_note.as_str()).filter(|note| !note.is_empty());
         let (name, note) = (&journal.name, note.unwrap_or("the leader is checking it"));
-        (
-            name.to_string(),
-            format!("journal {name} has yet to follow the members: {note}"),
-        )
+        let reason = format!("journal {name} has yet to follow the members: {note}");
+        (name.to_string(), reason)
     });
     reasons.collect()
 }
@@ -311,14 +281,12 @@ fn member(member_status: MemberStanding) -> Member {
 
 fn connect(env: &Env, endpoints: Vec<String>, cluster: Option<ClusterId>) -> Client {
     let journal = JournalName::default();
-    Client::new(
-        env.clone(),
-        ClientConfig {
-            endpoints,
-            journal,
-            cluster,
-        },
-    )
+    let config = ClientConfig {
+        endpoints,
+        journal,
+        cluster,
+    };
+    Client::new(env.clone(), config)
 }
 
 /// Returns a command with a single try, because a retry needs a new plan.

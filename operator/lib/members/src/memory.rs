@@ -32,18 +32,13 @@ pub(crate) struct PlannerMemory {
 impl PlannerMemory {
     /// Remembers the report's roster. A roster of another cluster is instead removed from the report, so that no rule acts on it.
     pub(crate) fn track_cluster(&mut self, file: Option<&MembersFile>, observed: &mut Observation) {
-        if let Some(recovered_roster) = self
-            .roster
-            .as_ref()
-            .and_then(|old| recovered_roster(old, observed))
-        {
-            self.roster = Some(recovered_roster);
+        let old = self.roster.as_ref();
+        if let Some(recovered) = old.and_then(|old| recovered_roster(old, observed)) {
+            self.roster = Some(recovered);
         }
         if let Some(new) = observed.report.roster.take() {
-            let is_only_cluster = observed
-                .report
-                .clusters()
-                .all(|(_, cluster)| *cluster == new.cluster);
+            let report = &observed.report;
+            let is_only_cluster = report.clusters().all(|(_, cluster)| *cluster == new.cluster);
             let is_ours = match &self.roster {
                 Some(old) => old.cluster == new.cluster || (is_only_cluster && is_gone(old, file, observed)),
                 None => is_only_cluster,
@@ -54,11 +49,9 @@ impl PlannerMemory {
                 observed.report.foreign = Some(new.cluster);
             }
         }
-        if let Some(followed_roster) = &self.roster {
-            observed
-                .report
-                .quorums
-                .retain(|cluster| *cluster == followed_roster.cluster);
+        if let Some(followed) = &self.roster {
+            let quorums = &mut observed.report.quorums;
+            quorums.retain(|cluster| *cluster == followed.cluster);
         }
     }
 
@@ -133,10 +126,7 @@ impl PlannerMemory {
 /// lost nodes still list it. Only the member's own response shows which cluster it belongs to.
 fn recovered_roster(old: &Roster, observed: &Observation) -> Option<Roster> {
     observed.report.responses.values().find_map(|response| {
-        let cluster = response
-            .cluster
-            .clone()
-            .filter(|cluster| *cluster != old.cluster)?;
+        let cluster = response.cluster.clone().filter(|id| *id != old.cluster)?;
         let survivor = old.members.iter().find(|member| member.peer.id == response.id)?;
         Some(Roster {
             cluster,

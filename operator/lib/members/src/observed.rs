@@ -135,10 +135,8 @@ impl Observation {
 
     /// The member's host, if it has one and that host answers.
     pub(crate) fn reachable_host<'a>(&self, listed: &'a ListedMember) -> Option<&'a String> {
-        listed
-            .host
-            .as_ref()
-            .filter(|host| self.hosts.get(*host) == Some(&true))
+        let host = listed.host.as_ref()?;
+        (self.hosts.get(host) == Some(&true)).then_some(host)
     }
 
     pub(crate) fn response_from(&self, address: &str) -> Option<&MemberResponse> {
@@ -169,10 +167,8 @@ impl Observation {
     /// Returns the process that runs a member. If an address has moved between hosts, there are two candidates, and only one of them can
     /// listen.
     pub(crate) fn process_of(&self, member: &Member) -> Option<&Process> {
-        let candidates = self
-            .processes
-            .iter()
-            .filter(|process| self.may_run(process, member));
+        let all = self.processes.iter();
+        let candidates = all.filter(|process| self.may_run(process, member));
         candidates.max_by_key(|process| (process.is_running(), process.container.has_data))
     }
 
@@ -184,6 +180,11 @@ impl Observation {
                 || self
                     .response_from(&process.address)
                     .is_some_and(|response| response.id == peer.id))
+    }
+
+    /// Whether the process may hold the data of any member.
+    pub(crate) fn may_run_any(&self, process: &Process, roster: &Roster) -> bool {
+        roster.members.iter().any(|member| self.may_run(process, member))
     }
 
     pub(crate) fn health(&self, member: &Member) -> Health {
@@ -213,10 +214,8 @@ impl Observation {
     /// Returns the best available explanation of why the process at `address` does not work.
     pub(crate) fn failure_reason(&self, address: &str) -> &str {
         let process = self.processes.iter().find(|process| process.address == address);
-        match (
-            process.map(|process| &process.container.status),
-            self.report.errors.get(address),
-        ) {
+        let status = process.map(|process| &process.container.status);
+        match (status, self.report.errors.get(address)) {
             (Some(Status::Ended(why) | Status::Pending(why)), _) | (_, Some(why)) => why,
             _ if self.response_from(address).is_none() => "it does not answer",
             _ => "it has not caught up with a leader",

@@ -26,11 +26,12 @@ mod processes;
 mod tests;
 
 use crate::Service;
-use crate::file::MembersFile;
+use crate::file::{ListedMember, MembersFile};
 use crate::memory::PlannerMemory;
 use crate::observed::{Observation, Process};
 use crate::step::{HostAction, Plan, Request, Step};
 use redoubt_workload::Workload;
+use std::slice::Iter;
 
 /// All inputs of a decision.
 pub(crate) struct Planner<'a> {
@@ -91,17 +92,13 @@ impl Planner<'_> {
     fn find_contradiction(&self) -> Option<String> {
         for listed in &self.file.members {
             let name = &listed.name;
-            if let Some(host) = listed
-                .host
-                .as_ref()
-                .filter(|host| !self.observed.hosts.contains_key(*host))
+            if let Some(host) = &listed.host
+                && !self.observed.hosts.contains_key(host)
             {
                 return Some(format!("the host {host} of {name} is not in the declaration"));
             }
-            if let Some(response) = self
-                .observed
-                .response_from(&listed.address)
-                .filter(|response| response.address != listed.address)
+            if let Some(response) = self.observed.response_from(&listed.address)
+                && response.address != listed.address
             {
                 return Some(format!(
                     "{name} has the address {}: write that instead of {}",
@@ -116,20 +113,24 @@ impl Planner<'_> {
                 "{first} and {second} belong to different clusters, {cluster} and {other}"
             ));
         }
-        let (foreign, followed) = (
-            self.observed.report.foreign.as_ref()?,
-            &self.memory.roster.as_ref()?.cluster,
-        );
+        let foreign = self.observed.report.foreign.as_ref()?;
+        let followed = &self.memory.roster.as_ref()?.cluster;
         Some(format!(
             "{first} belongs to the cluster {foreign}, not {followed}: stop it, or restart the operator if {followed} is gone for good"
         ))
     }
 
+    fn processes(&self) -> Iter<'_, Process> {
+        self.observed.processes.iter()
+    }
+
+    fn listed(&self) -> Iter<'_, ListedMember> {
+        self.file.members.iter()
+    }
+
     fn is_overdue(&self, address: &str) -> bool {
-        self.memory
-            .down_outages
-            .get(address)
-            .is_some_and(|outage| outage.duration_with_quorum >= self.file.replace_after)
+        let outage = self.memory.down_outages.get(address);
+        outage.is_some_and(|outage| outage.duration_with_quorum >= self.file.replace_after)
     }
 
     /// Marks a step for the journal as not needing the lease. The lease is stored in the journal, so the steps that bring the journal up

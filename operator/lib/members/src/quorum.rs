@@ -1,4 +1,4 @@
-//! The shell around the planner: it reads the file, observes, and carries out steps.
+//! Reads the members file, observes, and carries out steps. This module is the shell around the planner.
 
 use crate::Service;
 use crate::etcd::Etcd;
@@ -177,10 +177,8 @@ impl Quorum {
         let mut observed = Observation::new(self.service, &site_reports);
         let listed = self.file.iter().flat_map(|file| &file.members);
         let listed = listed.map(|listed| (listed.address.clone(), listed.client.clone()));
-        let hosted = observed
-            .processes
-            .iter()
-            .map(|process| (process.address.clone(), process.client.clone()));
+        let processes = observed.processes.iter();
+        let hosted = processes.map(|process| (process.address.clone(), process.client.clone()));
         self.targets = listed.chain(hosted).collect();
         if self.targets.is_empty() && self.service == Service::Journal {
             self.targets = self.guess_node_addresses(&site_reports);
@@ -208,10 +206,8 @@ impl Quorum {
                 }
             }
         }
-        addresses
-            .into_iter()
-            .map(|address| (address.clone(), address))
-            .collect()
+        let pairs = addresses.into_iter().map(|address| (address.clone(), address));
+        pairs.collect()
     }
 
     /// Adds the known members to the targets, and returns whether any was new.
@@ -225,12 +221,9 @@ impl Quorum {
 
     async fn ask_service(&mut self, observed: &mut Observation) -> Result<(), Failure> {
         let tls = self.file.as_ref().and_then(|file| file.tls.as_ref());
+        let followed = self.memory.roster.as_ref();
         observed.report = match &mut self.adapter {
-            Adapter::Journal(journal) => {
-                journal
-                    .observe(&self.targets, self.memory.roster.as_ref())
-                    .await?
-            }
+            Adapter::Journal(journal) => journal.observe(&self.targets, followed).await?,
             Adapter::Etcd(etcd) => etcd.observe(&self.targets, tls).await?,
         };
         // If the file names a member of another cluster, `endpoints` must not return that member's address.
@@ -241,10 +234,8 @@ impl Quorum {
     }
 
     async fn ask_host(&mut self, host: &str, token: Token, action: Action) -> Result<String, Failure> {
-        let site = self
-            .fleet
-            .site(host)
-            .ok_or_else(|| Failure::Refused(format!("{host} is not in the declaration")))?;
+        let site = self.fleet.site(host);
+        let site = site.ok_or_else(|| Failure::Refused(format!("{host} is not in the declaration")))?;
         let outcome = site.perform(token, Weight::High, &action).await;
         self.acted_at = self.env.now();
         outcome.map(|()| format!("{host} has accepted it"))
@@ -257,11 +248,8 @@ impl Quorum {
         loop {
             self.env.sleep(CHANGE_PAUSE).await;
             let plan = self.plan().await;
-            if let Some(roster) = self
-                .memory
-                .roster
-                .as_ref()
-                .filter(|roster| roster.reflects(change))
+            if let Some(roster) = &self.memory.roster
+                && roster.reflects(change)
             {
                 let mut voters: Vec<_> = roster.voters().map(|voter| voter.peer.to_string()).collect();
                 voters.sort();

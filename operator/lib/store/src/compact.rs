@@ -43,10 +43,8 @@ pub(crate) async fn run(writer: &Writer) {
 }
 
 fn needs_base(writer: &Writer, base: Option<&Base>) -> bool {
-    let uncovered = writer
-        .image()
-        .offset
-        .since(base.map(Base::at).unwrap_or_default());
+    let covered = base.map(Base::at).unwrap_or_default();
+    let uncovered = writer.image().offset.since(covered);
     // A base with a timestamp far in the future counts as old too. Otherwise one wrong clock could stop compaction for years.
     let age = base.map(|base| Duration::from_millis(writer.env.wall().ms().abs_diff(base.captured.ms())));
     is_due(uncovered.unwrap_or(0), age)
@@ -107,10 +105,8 @@ async fn members(client: &Client) -> Vec<String> {
 }
 
 fn chunks(file: &Bytes, from: u64) -> Chunks {
-    let rest = file
-        .get(from as usize..)
-        .unwrap_or_default()
-        .chunks(BASE_CHUNK_BYTES);
+    let rest = file.get(from as usize..).unwrap_or_default();
+    let rest = rest.chunks(BASE_CHUNK_BYTES);
     let (sender, chunks) = mpsc::channel(rest.len().max(1));
     for chunk in rest {
         let _never_full = sender.try_send(Ok(file.slice_ref(chunk)));

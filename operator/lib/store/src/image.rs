@@ -1,4 +1,4 @@
-//! The store's content at one offset, and its encoding in the stream and in bases. This module is pure.
+//! Holds the store's content at one offset, and encodes it for the stream and for bases. This module is pure.
 
 use crate::{Change, Entries, StoreError, rdb};
 use bytes::{Bytes, BytesMut};
@@ -36,12 +36,8 @@ impl Image {
             ..Image::default()
         };
         let entries = rdb::decode(file).ok_or_else(|| foreign_data_error("its base holds more than text"))?;
-        image.apply_changes(
-            entries
-                .into_iter()
-                .map(|(key, value)| (key, Some(value)))
-                .collect(),
-        )?;
+        let changes = entries.into_iter().map(|(key, value)| (key, Some(value)));
+        image.apply_changes(changes.collect())?;
         Ok(image)
     }
 
@@ -176,10 +172,8 @@ mod tests {
             (FORMAT_KEY.into(), Some("2".into())),
         ]);
         assert_eq!(image.apply(&later, NOW), Err(StoreError::Format("2".into())));
-        assert!(matches!(
-            image.apply(b"*1\r\n$4\r\nPING\r\n", NOW),
-            Err(StoreError::Foreign(_))
-        ));
+        let applied = image.apply(b"*1\r\n$4\r\nPING\r\n", NOW);
+        assert!(matches!(applied, Err(StoreError::Foreign(_))));
         assert_eq!(image, initialized_image());
     }
 

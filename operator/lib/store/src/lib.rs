@@ -1,4 +1,4 @@
-//! The operator's lease and its key-value state, kept in the named journal `operator`.
+//! Keeps the operator's lease and its key-value state in the named journal `operator`.
 //!
 //! The acting operator is that journal's writer. The writer's lease serves as the operator's lease, and the journal refuses appends from an
 //! older epoch, so no second consensus is needed. Each commit is one Redis transaction, which `redoubt tail` and `redoubt export` can read:

@@ -1,4 +1,4 @@
-//! Decodes RDB files that hold only strings. Pure.
+//! Decodes RDB files that hold only strings. This module is pure.
 //!
 //! The decoder also reads Redis's other string encodings, because a replay can compact this journal like any other.
 

@@ -1,4 +1,4 @@
-//! The lease holder's background work: it renews the lease, appends commits in order, and compacts. All work ends when the lease is lost.
+//! Renews the lease, appends commits in order, and compacts, in the background. All work ends when the lease is lost.
 
 use crate::image::Image;
 use crate::{StoreError, compact};

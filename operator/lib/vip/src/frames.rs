@@ -34,7 +34,7 @@ fn gratuitous_arp(ip: Ipv4Addr, mac: Mac) -> Vec<u8> {
 /// An unsolicited advertisement that overrides what neighbours have cached.
 fn neighbour_advertisement(ip: Ipv6Addr, mac: Mac) -> Vec<u8> {
     let fields: &[&[u8]] = &[
-        &[136, 0, 0, 0],  // type, code and room for the checksum
+        &[136, 0, 0, 0],  // type, code and space for the checksum
         &[0x20, 0, 0, 0], // the override flag
         &ip.octets(),     // target
         &[2, 1],          // one option: the target's link-layer address

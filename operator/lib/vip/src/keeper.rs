@@ -1,4 +1,4 @@
-//! The handle of the keeper: the task that adds, renews and removes all virtual IPs of a host.
+//! Provides the handle of the keeper: the task that adds, renews and removes all virtual IPs of a host.
 
 mod rounds;
 
@@ -95,24 +95,22 @@ impl Metrics {
     pub fn add_to(&self, page: &mut Page) {
         let reports = self.0.borrow();
         let labelled = reports.iter().map(|(ip, report)| {
-            (
-                vec![("name", report.instance.clone()), ("address", ip.to_string())],
-                report,
-            )
+            let labels = vec![("name", report.instance.clone()), ("address", ip.to_string())];
+            (labels, report)
         });
+        let values = |value: fn(&AddressReport) -> bool| {
+            let all = labelled.clone();
+            all.map(move |(labels, report)| (labels, value(report).into()))
+        };
         page.gauges(
             "virtual_ip_held",
             "Whether this host has the address on a working interface",
-            labelled
-                .clone()
-                .map(|(labels, report)| (labels, report.is_held.into())),
+            values(|report| report.is_held),
         );
         page.gauges(
             "virtual_ip_failing",
             "Whether this host can't place, add or announce the address",
-            labelled
-                .clone()
-                .map(|(labels, report)| (labels, report.problem.is_some().into())),
+            values(|report| report.problem.is_some()),
         );
         page.gauges(
             "virtual_ip_verdict",

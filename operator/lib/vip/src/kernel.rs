@@ -64,11 +64,9 @@ impl Kernel {
             ..Network::default()
         };
         let mut messages = self.netlink.address().get().execute();
+        let mark = AddressAttribute::RoutePriority(self.mark.0);
         while let Some(message) = messages.try_next().await.map_err(io_error)? {
-            if message
-                .attributes
-                .contains(&AddressAttribute::RoutePriority(self.mark.0))
-            {
+            if message.attributes.contains(&mark) {
                 network.marked.extend(parse_address(&message));
             } else {
                 network.unmarked.extend(parse_address(&message));
@@ -99,10 +97,8 @@ impl Kernel {
 
     /// Adds an address. If another program has just added the same address, this fails and does not mark it.
     pub(crate) async fn add(&self, link: u32, ip: IpAddr) -> io::Result<()> {
-        self.request(link, ip, LIFETIME_SECONDS)
-            .execute()
-            .await
-            .map_err(io_error)
+        let request = self.request(link, ip, LIFETIME_SECONDS);
+        request.execute().await.map_err(io_error)
     }
 
     pub(crate) async fn renew(&self, link: u32, ip: IpAddr) -> io::Result<()> {
@@ -137,14 +133,8 @@ impl Kernel {
 
     pub(crate) async fn remove(&self, link: u32, ip: IpAddr) -> io::Result<()> {
         let message = self.request(link, ip, LIFETIME_SECONDS).message_mut().clone();
-        match self
-            .netlink
-            .address()
-            .del(message)
-            .execute()
-            .await
-            .map_err(io_error)
-        {
+        let removed = self.netlink.address().del(message).execute().await;
+        match removed.map_err(io_error) {
             // The address has just expired.
             Err(error) if error.raw_os_error() == Some(EADDRNOTAVAIL) => Ok(()),
             removed => removed.inspect(|()| tracing::info!(%ip, "removed the virtual IP")),
@@ -171,20 +161,13 @@ impl Kernel {
 
     /// Announces an address, if its interface is Ethernet.
     pub(crate) fn announce(&mut self, link: u32, ip: IpAddr) -> io::Result<()> {
-        let Some((address, mac)) = self
-            .ethernet
-            .get(&link)
-            .and_then(|link| Some((*link, link.addr()?)))
-        else {
+        let address = self.ethernet.get(&link).copied();
+        let Some((address, mac)) = address.and_then(|address| Some((address, address.addr()?))) else {
             return Ok(());
         };
         let frame = frames::announcement(ip, mac);
-        sendto(
-            self.packet_socket()?.as_raw_fd(),
-            &frame,
-            &address,
-            MsgFlags::empty(),
-        )?;
+        let socket = self.packet_socket()?.as_raw_fd();
+        sendto(socket, &frame, &address, MsgFlags::empty())?;
         Ok(())
     }
 
@@ -210,14 +193,12 @@ impl Kernel {
 
 fn parse_address(message: &AddressMessage) -> Option<InterfaceAddress> {
     // Prefer `Local`. If both attributes exist, `Address` may be the peer's address.
-    let ip = message
-        .attributes
-        .iter()
-        .fold(None, |found, attribute| match attribute {
-            AddressAttribute::Local(ip) => Some(*ip),
-            AddressAttribute::Address(ip) => found.or(Some(*ip)),
-            _ => found,
-        })?;
+    let attributes = message.attributes.iter();
+    let ip = attributes.fold(None, |found, attribute| match attribute {
+        AddressAttribute::Local(ip) => Some(*ip),
+        AddressAttribute::Address(ip) => found.or(Some(*ip)),
+        _ => found,
+    })?;
     let header = &message.header;
     let avoided = AddressHeaderFlags::Tentative | AddressHeaderFlags::Deprecated;
     Some(InterfaceAddress {

@@ -1,4 +1,4 @@
-//! The periods and limits of this crate.
+//! Defines the periods and limits of this crate.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A snapshot of the host's interfaces and addresses, and the choice of an interface for a virtual IP. This module does no I/O.
+//! Holds a snapshot of the host's interfaces and addresses, and chooses the interface for a virtual IP. This module does no I/O.
 
 use std::net::IpAddr;
 
@@ -42,11 +42,8 @@ impl Network {
     /// - The host also has the address without the mark, so the connections continue.
     /// - The link is down. A reset can't reach the clients, and the connections may resume when the link returns.
     pub(crate) fn can_reset(&self, address: &InterfaceAddress) -> bool {
-        !self.has_unmarked(address.ip)
-            && self
-                .links
-                .iter()
-                .any(|link| link.index == address.link && link.is_up)
+        let is_up = |link: &Link| link.index == address.link && link.is_up;
+        !self.has_unmarked(address.ip) && self.links.iter().any(is_up)
     }
 
     /// Returns the index of the interface for a virtual IP, or the reason why no interface fits.
@@ -59,18 +56,15 @@ impl Network {
         if self.has_unmarked(ip) {
             return Err("it is one of the host's own addresses".to_owned());
         }
-        let candidates = self
-            .unmarked
-            .iter()
-            .filter(|unmarked| unmarked.is_preferred)
-            .filter_map(|unmarked| {
-                let link = self.links.iter().find(|link| link.index == unmarked.link)?;
-                let common = common_bits(ip, unmarked.ip)?;
-                let fits = interface.map_or(common >= prefix.min(unmarked.prefix).into(), |name| {
-                    name == link.name
-                });
-                fits.then_some((link, common >= unmarked.prefix.into(), unmarked.prefix))
+        let preferred = self.unmarked.iter().filter(|unmarked| unmarked.is_preferred);
+        let candidates = preferred.filter_map(|unmarked| {
+            let link = self.links.iter().find(|link| link.index == unmarked.link)?;
+            let common = common_bits(ip, unmarked.ip)?;
+            let fits = interface.map_or(common >= prefix.min(unmarked.prefix).into(), |name| {
+                name == link.name
             });
+            fits.then_some((link, common >= unmarked.prefix.into(), unmarked.prefix))
+        });
         // As in routing, the narrowest network that holds the address wins.
         let best = candidates.max_by_key(|&(link, contains_ip, prefix)| (contains_ip, prefix, link.is_up));
         match (best, interface) {

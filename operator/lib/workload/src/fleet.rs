@@ -65,10 +65,8 @@ impl Fleet {
 
     /// The site of that name.
     pub fn site(&self, name: &str) -> Option<Arc<dyn Site>> {
-        self.sites
-            .borrow()
-            .get(name)
-            .map(|polled| Arc::clone(&polled.site))
+        let sites = self.sites.borrow();
+        sites.get(name).map(|polled| Arc::clone(&polled.site))
     }
 
     /// Waits until the first poll of each site has ended.

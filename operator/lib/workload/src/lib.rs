@@ -1,4 +1,4 @@
-//! What the operator asks a *site* to run, and what the site reports. A site is one host with its agent, or one Kubernetes cluster.
+//! Defines what the operator asks a *site* to run, and what the site reports. A site is one host with its agent, or one Kubernetes cluster.
 //!
 //! This crate knows neither how a site runs a workload nor why the operator wants one.
 

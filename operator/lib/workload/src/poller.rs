@@ -82,14 +82,10 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
         if !is_new(&latest.borrow()) {
             self.poll_now.notify_one();
         }
-        let waited = self
-            .pending_since
-            .borrow()
-            .map_or(Duration::ZERO, |requested_at| self.env.now().since(requested_at));
-        if let Ok(Ok(poll)) = self
-            .env
-            .timeout(RESPONSE_WAIT_MAX.saturating_sub(waited), latest.wait_for(is_new))
-            .await
+        let pending_since = *self.pending_since.borrow();
+        let waited = pending_since.map_or(Duration::ZERO, |requested_at| self.env.now().since(requested_at));
+        let time_left = RESPONSE_WAIT_MAX.saturating_sub(waited);
+        if let Ok(Ok(poll)) = self.env.timeout(time_left, latest.wait_for(is_new)).await
             && let Some(poll) = poll.as_ref()
             && (poll.response.is_err() || self.env.now().since(poll.responded_at) < ANSWER_LIFE)
         {

@@ -1,4 +1,4 @@
-//! The contract between the operator and a site.
+//! Defines the contract between the operator and a site.
 
 use crate::Workload;
 use redoubt_env::net::BoxFuture;

@@ -1,4 +1,4 @@
-//! The description of a workload. Agents store it as JSON. In Kubernetes, it is the main part of the custom resource.
+//! Defines the description of a workload. Agents store it as JSON. In Kubernetes, it is the main part of the custom resource.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -71,12 +71,9 @@ impl Server {
     /// When a line is malformed or sets a reserved directive. The message quotes no value, since a value may be secret.
     pub fn check_config(&self) -> Result<(), String> {
         for (number, line) in (1..).zip(&self.config) {
+            let first_word = line.split_whitespace().next().unwrap_or_default();
             // The server ignores a directive's case, and would remove quotes around it.
-            let directive = line
-                .split_whitespace()
-                .next()
-                .unwrap_or_default()
-                .to_ascii_lowercase();
+            let directive = first_word.to_ascii_lowercase();
             if directive.is_empty() || directive.contains(['"', '\'']) || line.contains(char::is_control) {
                 return Err(format!(
                     "config line {number} must be one directive, without control characters"

@@ -1,4 +1,4 @@
-//! Decodes the files in which users ask for workloads: the declaration and the members files. Pure.
+//! Decodes the files in which users ask for workloads: the declaration and the members files. This module is pure.
 
 use redoubt_env::files::trim_boms;
 use serde::de::DeserializeOwned;

@@ -49,10 +49,8 @@ impl World {
         let is_cell = self.record.instance.journal;
         match task {
             Task::CreateJournal => {
-                assert!(
-                    self.units.values().all(|unit| unit.data.is_empty()),
-                    "a new journal empties the servers"
-                );
+                let is_empty = self.units.values().all(|unit| unit.data.is_empty());
+                assert!(is_empty, "a new journal empties the servers");
                 self.journal.get_or_insert_default();
             }
             Task::Deploy { site, workload } | Task::Shrink { site, workload } => {
@@ -72,10 +70,8 @@ impl World {
             }
             Task::Restart { site, container, .. } => {
                 let is_alone = self.record.instance.containers.values().sum::<u32>() == 1;
-                assert!(
-                    is_alone || self.serving().as_ref() != Some(container),
-                    "the master is restarted"
-                );
+                let is_master = self.serving().as_ref() == Some(container);
+                assert!(is_alone || !is_master, "the master is restarted");
                 self.start(container, site);
             }
             Task::Failover { to, .. } | Task::Handover { to, .. } if is_cell => {
@@ -85,45 +81,34 @@ impl World {
             Task::Failover { to, .. } => {
                 let had_data = |name| self.units.get(name).is_some_and(|unit| !unit.data.is_empty());
                 let in_sync_has_data = self.record.in_sync.keys().any(had_data);
-                assert!(
-                    had_data(&to.container) || !in_sync_has_data,
-                    "an empty server is promoted"
-                );
+                let loses_data = in_sync_has_data && !had_data(&to.container);
+                assert!(!loses_data, "an empty server is promoted");
                 self.unit(&to.container).follows = None;
                 return RecordChange::Promoted(to.clone());
             }
             Task::Handover { from, to } => {
-                assert_eq!(
-                    self.units[&from.container].data, self.units[&to.container].data,
-                    "a handover loses writes"
-                );
+                let [old, new] = [from, to].map(|target| &self.units[&target.container].data);
+                assert_eq!(old, new, "a handover loses writes");
                 self.unit(&from.container).follows = Some(to.container.clone());
                 self.unit(&to.container).follows = None;
                 return RecordChange::Promoted(to.clone());
             }
             Task::Follow { replica, master } => {
-                assert_eq!(
-                    self.serving().as_ref(),
-                    Some(&master.container),
-                    "a server follows a false master"
-                );
+                let expected = Some(master.container.clone());
+                assert_eq!(self.serving(), expected, "a server follows a false master");
                 self.unit(&replica.container).follows = Some(master.container.clone());
             }
             Task::Route { master, .. } => self.route = master.clone(),
             Task::ExportJournal => {
                 self.base = self.journal.clone();
-                return RecordChange::Exported(LastBase {
-                    place: String::new(),
-                    end: self.journal_end(),
-                });
+                let (place, end) = (String::new(), self.journal_end());
+                return RecordChange::Exported(LastBase { place, end });
             }
             Task::ExportServer { master } => {
                 self.unit(&master.container).frozen = true;
                 self.base = Some(self.units[&master.container].data.clone());
-                return RecordChange::Exported(LastBase {
-                    place: String::new(),
-                    end: None,
-                });
+                let place = String::new();
+                return RecordChange::Exported(LastBase { place, end: None });
             }
             Task::Thaw { server } => {
                 self.unit(&server.container).frozen = false;
@@ -147,17 +132,10 @@ impl World {
             host => host.to_owned(),
         });
         let names: Vec<_> = names.collect();
-        for (name, unit) in self
-            .units
-            .clone()
-            .iter()
-            .filter(|(name, unit)| unit.site == site && !names.contains(name))
-        {
-            let is_master = self
-                .record
-                .master
-                .as_ref()
-                .is_some_and(|master| master.container == *name);
+        let mut removed = self.units.clone();
+        removed.retain(|name, unit| unit.site == site && !names.contains(name));
+        for (name, unit) in &removed {
+            let is_master = self.record.master_name() == Some(name);
             let saved_data = self.journal.clone().or(self.base.clone()).unwrap_or_default();
             match self.record.is_deleting() {
                 true => assert!(

@@ -141,10 +141,8 @@ impl World {
 
     /// The master that a plain server replicates from.
     fn replication_source(&self, name: &str) -> Option<&SimulatedContainer> {
-        let master = self.units[name]
-            .follows
-            .as_deref()
-            .filter(|master| self.is_connected(master) && self.is_connected(name))?;
+        let master = self.units[name].follows.as_deref();
+        let master = master.filter(|master| self.is_connected(master) && self.is_connected(name))?;
         Some(&self.units[master]).filter(|master| master.follows.is_none())
     }
 
@@ -161,12 +159,8 @@ impl World {
     pub(super) fn step(&mut self) -> Plan {
         self.now += 1;
         let (now, can_write) = (self.now, self.has_quorum && self.journal.is_some());
-        self.writer = self
-            .writer
-            .iter()
-            .chain(self.units.keys())
-            .find(|name| can_write && self.is_connected(name))
-            .cloned();
+        let mut cells = self.writer.iter().chain(self.units.keys());
+        self.writer = cells.find(|name| can_write && self.is_connected(name)).cloned();
         if let Some(name) = self.serving().filter(|name| !self.units[name].frozen) {
             self.journal.as_mut().map(|journal| journal.insert(now));
             self.unit(&name).data.insert(now);
@@ -204,11 +198,8 @@ impl World {
     }
 
     fn observe(&mut self) -> ObservedInstance {
-        let mut containers: Vec<_> = self
-            .units
-            .iter()
-            .map(|(name, unit)| self.observe_container(name, unit))
-            .collect();
+        let observe = |(name, unit): (&String, _)| self.observe_container(name, unit);
+        let mut containers: Vec<_> = self.units.iter().map(observe).collect();
         for container in &mut containers {
             let state = format!(
                 "{:?} {:?} {}",
@@ -235,15 +226,14 @@ impl World {
                 })),
             };
             let unchanged_for = self.unchanged_for(format!("site {site}"), self.is_silent(&site).to_string());
-            sites.insert(
-                site,
-                ObservedSite {
-                    state,
-                    unchanged_for,
-                    load: 0,
-                },
-            );
+            let observed = ObservedSite {
+                state,
+                unchanged_for,
+                load: 0,
+            };
+            sites.insert(site, observed);
         }
+        let connected = self.units.keys().filter(|name| self.is_connected(name));
         let journal = match self.journal_end() {
             _ if !self.record.instance.journal => JournalState::Unused,
             _ if !self.has_quorum => JournalState::Unavailable("no quorum".to_owned()),
@@ -251,12 +241,7 @@ impl World {
                 writer: self.writer.clone(),
                 released_by: self.released_by.clone(),
                 end,
-                reporting_cells: self
-                    .units
-                    .keys()
-                    .filter(|name| self.is_connected(name))
-                    .cloned()
-                    .collect(),
+                reporting_cells: connected.cloned().collect(),
             },
             None => JournalState::Missing,
         };
@@ -284,12 +269,7 @@ impl World {
             is_saving: false,
         });
         let role = match &probe {
-            Some(probe) => probe.role(
-                self.record
-                    .master
-                    .as_ref()
-                    .and_then(|master| master.address.as_deref()),
-            ),
+            Some(probe) => probe.role(self.record.master_address()),
             None if is_cell && !(self.has_quorum && self.journal.is_some()) => {
                 Role::Unready("unknown".to_owned())
             }
@@ -301,10 +281,9 @@ impl World {
             name: name.to_owned(),
             incarnation: unit.start_number.to_string(),
             address: Some(name.to_owned()),
-            status: if unit.state == ProcessState::Ended {
-                Status::Ended("killed".to_owned())
-            } else {
-                Status::Running
+            status: match unit.state {
+                ProcessState::Ended => Status::Ended("killed".to_owned()),
+                _ => Status::Running,
             },
             outdated: unit.kind != self.workloads[&unit.site].kind,
             has_data: false,

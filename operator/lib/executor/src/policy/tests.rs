@@ -48,10 +48,8 @@ fn each_weight_has_its_time_limit_and_pauses() {
     for (command, limit, expected) in rows {
         assert_eq!(policy.time_limit(&command), ms(limit), "{command:?}");
         let pauses = (1..100).map_while(|tries| policy.pause(&command, tries, ms(limit)));
-        assert_eq!(
-            pauses.map(|pause| pause.as_millis()).collect::<Vec<_>>(),
-            expected
-        );
+        let pauses: Vec<_> = pauses.map(|pause| pause.as_millis()).collect();
+        assert_eq!(pauses, expected);
     }
 }
 

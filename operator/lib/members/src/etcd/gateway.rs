@@ -1,4 +1,4 @@
-//! A client of etcd's JSON gateway. The gateway writes 64-bit numbers as strings, and omits fields that are zero.
+//! Calls etcd's JSON gateway. The gateway writes 64-bit numbers as strings, and omits fields that are zero.
 
 use crate::file::TlsFiles;
 use redoubt_env::Env;
@@ -102,11 +102,8 @@ impl Gateway {
         method: &str,
         body: Value,
     ) -> Result<T, Failure> {
-        let json = self
-            .call(Weight::Low, url, method, body)
-            .await?
-            .map_err(Failure::Transient)?;
-        serde_json::from_value(json).map_err(|error| {
+        let response = self.call(Weight::Low, url, method, body).await?;
+        serde_json::from_value(response.map_err(Failure::Transient)?).map_err(|error| {
             Failure::Transient(format!("{url} does not answer like etcd 3.4 or later: {error}"))
         })
     }
@@ -127,10 +124,9 @@ impl Gateway {
         body: Value,
     ) -> Result<Result<Value, String>, Failure> {
         let to_transient = |error: reqwest::Error| Failure::Transient(root_cause(&error));
-        let (_, client) = self
-            .client
-            .as_ref()
-            .ok_or_else(|| Failure::Refused("the client is not configured".to_owned()))?;
+        let Some((_, client)) = &self.client else {
+            return Err(Failure::Refused("the client is not configured".to_owned()));
+        };
         let attempt = || async {
             let request = client.post(format!("{url}/v3/{method}")).body(body.to_string());
             let (mut response, mut bytes) = (request.send().await.map_err(to_transient)?, Vec::new());
@@ -148,12 +144,8 @@ impl Gateway {
                     .map_or_else(|| status.to_string(), str::to_owned)),
             })
         };
-        self.executor
-            .run(
-                Command::new(weight, url, format!("call {method}")).once(),
-                attempt,
-            )
-            .await
+        let command = Command::new(weight, url, format!("call {method}")).once();
+        self.executor.run(command, attempt).await
     }
 }
 

@@ -20,17 +20,13 @@ fn parse(text: &str) -> Result<MembersFile, String> {
 #[test]
 fn a_bom_and_any_line_ending_are_accepted() {
     let file = parse(FILE).unwrap();
-    assert_eq!(
-        (file.hung_after, file.replace_after.as_secs()),
-        (HUNG_AFTER, 3600)
-    );
+    assert_eq!(file.hung_after, HUNG_AFTER);
+    assert_eq!(file.replace_after.as_secs(), 3600);
     assert_eq!(Vec::from_iter(file.members[0].settings.values()), ["8MiB", "9"]);
     assert_eq!(file.members[1].address, "[fd77::2]:7100");
     assert_eq!(parse(&FILE.replace('\n', "\r")).as_ref(), Ok(&file));
-    assert_eq!(
-        parse(&format!("\u{feff}{}", FILE.replace('\n', "\r\n"))),
-        Ok(file)
-    );
+    let windows = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
+    assert_eq!(parse(&windows), Ok(file));
 }
 
 #[test]
@@ -38,10 +34,8 @@ fn a_truncated_file_with_a_count_is_always_refused() {
     for end in 0..FILE.len() {
         assert!(parse(&FILE[..end]).is_err(), "{}", &FILE[..end]);
     }
-    assert_eq!(
-        salvage_addresses(&FILE.as_bytes()[..FILE.len() - 2]),
-        ["10.0.0.1:7100"]
-    );
+    let truncated = &FILE.as_bytes()[..FILE.len() - 2];
+    assert_eq!(salvage_addresses(truncated), ["10.0.0.1:7100"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The rules for a service without a quorum. Such a service is either new or down.
+//! Holds the rules for a service without a quorum. Such a service is either new or down.
 
 use super::{Planner, host_step, plan_step, process_step};
 use crate::file::ListedMember;
@@ -25,10 +25,8 @@ impl Planner<'_> {
             addresses: members().map(|response| response.address.clone()).collect(),
             cluster: Some(members().find_map(|response| response.cluster.clone())?),
         };
-        Some(self.without_lease(plan_step(
-            request,
-            format!("the bootstrap has not reached {}", skipped.address),
-        )))
+        let why = format!("the bootstrap has not reached {}", skipped.address);
+        Some(self.without_lease(plan_step(request, why)))
     }
 
     pub(super) fn plan_without_quorum(&self) -> Plan {
@@ -49,74 +47,53 @@ impl Planner<'_> {
             return Some("the cluster has a quorum, but its leader does not answer this operator".to_owned());
         }
         if observed.report.clusters().next().is_some() {
-            let symptoms = self
-                .file
-                .members
-                .iter()
-                .map(|listed| format!("{}: {}", listed.name, observed.failure_reason(&listed.address)));
-            return Some(format!(
-                "the cluster has no quorum ({})",
-                symptoms.collect::<Vec<_>>().join("; ")
-            ));
+            let symptom = |listed: &ListedMember| {
+                format!("{}: {}", listed.name, observed.failure_reason(&listed.address))
+            };
+            let symptoms = Vec::from_iter(self.listed().map(symptom)).join("; ");
+            return Some(format!("the cluster has no quorum ({symptoms})"));
         }
         if let Some((host, _)) = observed.hosts.iter().find(|(_, is_responding)| !**is_responding) {
             return Some(format!(
                 "no cluster answers, but {host} is silent and may have data"
             ));
         }
-        let mut unmanaged = self.file.members.iter().filter(|listed| listed.host.is_none());
+        let mut unmanaged = self.listed().filter(|listed| listed.host.is_none());
         let silent = unmanaged.find(|listed| observed.response_from(&listed.address).is_none())?;
-        Some(format!(
-            "{} has no host and may have data: {}",
-            silent.name,
-            observed.failure_reason(&silent.address)
-        ))
+        let why = observed.failure_reason(&silent.address);
+        Some(format!("{} has no host and may have data: {why}", silent.name))
     }
 
     /// Whether the process may hold data of a cluster. A journal node formats its directory when it starts, so even an empty node has
     /// files. Only the node's response shows that it is empty.
     fn may_have_data(&self, process: &Process) -> bool {
-        let response = self
-            .observed
-            .response_from(&process.address)
-            .filter(|_| process.is_running());
+        let response = self.observed.response_from(&process.address);
+        let response = response.filter(|_| process.is_running());
         process.container.has_data && response.is_none_or(|response| response.cluster.is_some())
     }
 
     fn wait_for_data(&self) -> Option<Plan> {
-        let process = self
-            .observed
-            .processes
-            .iter()
-            .find(|process| self.may_have_data(process))?;
-        Some(Plan::Wait(format!(
-            "{process} may have data: {}",
-            self.observed.failure_reason(&process.address)
-        )))
+        let process = self.processes().find(|process| self.may_have_data(process))?;
+        let why = self.observed.failure_reason(&process.address);
+        Some(Plan::Wait(format!("{process} may have data: {why}")))
     }
 
     fn create_journal(&self) -> Plan {
-        let members = || self.file.members.iter();
-        members()
+        self.listed()
             .find_map(|listed| self.prepare_node(listed))
             .or_else(|| self.wait_for_data())
-            .or_else(|| members().find_map(|listed| self.wait_for_node(listed)))
+            .or_else(|| self.listed().find_map(|listed| self.wait_for_node(listed)))
             .unwrap_or_else(|| {
-                let addresses = members().map(|listed| listed.address.clone()).collect();
-                plan_step(
-                    Request::Bootstrap {
-                        addresses,
-                        cluster: None,
-                    },
-                    NEW_CLUSTER_REASON,
-                )
+                let addresses = self.listed().map(|listed| listed.address.clone()).collect();
+                let cluster = None;
+                plan_step(Request::Bootstrap { addresses, cluster }, NEW_CLUSTER_REASON)
             })
     }
 
     /// Starts or updates a listed node before the bootstrap. This is harmless even if a cluster exists, because an empty node only waits.
     fn prepare_node(&self, listed: &ListedMember) -> Option<Plan> {
         let host = listed.host.as_ref()?;
-        let processes = || self.observed.processes.iter();
+        let processes = || self.processes();
         // If a node still runs at this address under a former name, use that node for now, since discarding it needs the lease.
         if processes().any(|process| process.obstructs(listed) && !process.has_host_and_name_of(listed)) {
             return None;
@@ -156,33 +133,26 @@ impl Planner<'_> {
                 }
                 // Seal the member before discarding it. Otherwise its agent could still start it, and the discard would then destroy a
                 // running cluster.
-                host_step(
-                    HostAction::Seal,
-                    &process.host,
-                    flags::sealed_workload(&process.workload),
-                    "it has no data, and must not start with its former settings",
-                )
+                let sealed = flags::sealed_workload(&process.workload);
+                let why = "it has no data, and must not start with its former settings";
+                host_step(HostAction::Seal, &process.host, sealed, why)
             }
             (Some(process), _) => Plan::Wait(format!(
                 "{process} is not ready: {}",
                 self.observed.failure_reason(&process.address)
             )),
-            (None, Some(host)) => host_step(
-                HostAction::Found,
-                host,
-                flags::founding_workload(first, self.nonce),
-                NEW_CLUSTER_REASON,
-            ),
+            (None, Some(host)) => {
+                let workload = flags::founding_workload(first, self.nonce);
+                host_step(HostAction::Found, host, workload, NEW_CLUSTER_REASON)
+            }
             (None, None) => Plan::Wait(format!("{} has no host", first.name)),
         }
     }
 
     /// Returns a plan to wait if a new journal node is not yet ready to become a member.
     pub(super) fn wait_for_node(&self, listed: &ListedMember) -> Option<Plan> {
-        let is_starting = self
-            .observed
-            .process(listed)
-            .is_some_and(|p| p.removing || !p.is_running() || !p.container.has_data);
+        let process = self.observed.process(listed);
+        let is_starting = process.is_some_and(|p| p.removing || !p.is_running() || !p.container.has_data);
         let why = match self.observed.response_from(&listed.address) {
             None => self.observed.failure_reason(&listed.address),
             Some(_) if is_starting => "its host has yet to confirm that it runs",

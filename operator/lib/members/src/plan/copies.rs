@@ -1,4 +1,4 @@
-//! The rules for a journal node whose copy of a named journal has failed. Only a restart opens such a copy again.
+//! Holds the rules for a journal node whose copy of a named journal has failed. Only a restart opens such a copy again.
 
 use super::processes::restart;
 use super::{Planner, plan_step};
@@ -21,10 +21,8 @@ impl Planner<'_> {
         // Consider only nodes that no journal needs. A journal does not need a node if the journal has applied the last membership change,
         // or if its copy on that node is already closed.
         let unneeded_nodes = roster.voters().filter(|node| {
-            roster
-                .lagging_journals
-                .keys()
-                .all(|name| node.failed_copies.contains_key(name))
+            let mut lagging = roster.lagging_journals.keys();
+            lagging.all(|name| node.failed_copies.contains_key(name))
         });
         let failed_copies = unneeded_nodes.filter_map(|node| {
             let (journal, problem) = node.failed_copies.first_key_value()?;
@@ -34,11 +32,8 @@ impl Planner<'_> {
         });
         let failed_copies: Vec<_> = failed_copies.collect();
         self.restart_least_recent(roster, &failed_copies).or_else(|| {
-            self.first_not_postponed(
-                failed_copies
-                    .iter()
-                    .filter_map(|failed| self.update_or_remove(roster, failed)),
-            )
+            let failed = failed_copies.iter();
+            self.first_not_postponed(failed.filter_map(|failed| self.update_or_remove(roster, failed)))
         })
     }
 
@@ -57,12 +52,13 @@ impl Planner<'_> {
         }
         // If the restart is long overdue, the failed journal may be the journal that stores the lease. In that case no operator can hold
         // the lease, so the step must not need it.
-        Some(
-            match outage.is_restart_due(self.file.hung_after.saturating_mul(2)) {
-                true => self.without_lease(restart(process, why)),
-                false => restart(process, why),
-            },
-        )
+        let is_long_overdue = outage.is_restart_due(self.file.hung_after.saturating_mul(2));
+        let plan = restart(process, why);
+        Some(if is_long_overdue {
+            self.without_lease(plan)
+        } else {
+            plan
+        })
     }
 
     /// Updates the node's settings, or removes the node if the file no longer lists it. This is the last resort when a restart has not

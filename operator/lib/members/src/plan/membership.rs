@@ -1,4 +1,4 @@
-//! The rules for a service with a quorum.
+//! Holds the rules for a service with a quorum.
 
 use super::processes::{configure, seal};
 use super::{Planner, host_step, plan_step};
@@ -43,10 +43,8 @@ impl Planner<'_> {
         let (listed, dropped): (Vec<_>, Vec<_>) = roster
             .voters()
             .partition(|voter| self.file.entry(voter).is_some());
-        let (kept, voter_count) = (
-            listed.into_iter().filter(|voter| is_counted(voter)).count(),
-            roster.voters().count(),
-        );
+        let kept = listed.into_iter().filter(|voter| is_counted(voter)).count();
+        let voter_count = roster.voters().count();
         let dropped: Vec<_> = dropped.iter().map(|voter| voter.peer.to_string()).collect();
         (2 * kept < voter_count && !dropped.is_empty()).then(|| {
             Plan::Refuse(format!(
@@ -104,26 +102,15 @@ impl Planner<'_> {
                 listed.name
             )));
         }
-        let (host, workload) = (
-            self.observed.reachable_host(listed)?,
-            flags::joining_workload(listed, roster),
-        );
+        let host = self.observed.reachable_host(listed)?;
+        let workload = flags::joining_workload(listed, roster);
         match self.observed.process(listed) {
             Some(process) if process.has_ended() && !flags::is_sealed(&process.workload) => {
                 configure(process, workload)
             }
-            None if !self
-                .observed
-                .processes
-                .iter()
-                .any(|process| process.obstructs(listed)) =>
-            {
-                Some(host_step(
-                    HostAction::Start,
-                    host,
-                    workload,
-                    "it is a learner that has never run",
-                ))
+            None if !self.processes().any(|process| process.obstructs(listed)) => {
+                let why = "it is a learner that has never run";
+                Some(host_step(HostAction::Start, host, workload, why))
             }
             _ => None,
         }
@@ -153,9 +140,7 @@ impl Planner<'_> {
 
     fn add_missing(&self, roster: &Roster) -> Option<Plan> {
         let missing = self
-            .file
-            .members
-            .iter()
+            .listed()
             .filter(|listed| !roster.members.iter().any(|member| listed.describes(member)));
         let (free, obstructed): (Vec<_>, Vec<_>) =
             missing.partition(|listed| self.blocking_member(roster, listed).is_none());
@@ -169,12 +154,8 @@ impl Planner<'_> {
 
     /// Returns the member that must be removed before `listed` can be added.
     fn blocking_member<'r>(&self, roster: &'r Roster, listed: &ListedMember) -> Option<&'r Member> {
-        let leaving = || {
-            roster
-                .members
-                .iter()
-                .filter(|member| self.file.entry(member).is_none())
-        };
+        let is_unlisted = |member: &&Member| self.file.entry(member).is_none();
+        let leaving = || roster.members.iter().filter(is_unlisted);
         let obstructs = |member: &&Member| {
             listed.uses_address(&member.peer.address)
                 || self
@@ -213,12 +194,8 @@ impl Planner<'_> {
                 None,
             ),
             (Service::Journal, Some(host)) if observed.process(listed).is_none() => {
-                return host_step(
-                    HostAction::Start,
-                    host,
-                    flags::workload(observed.service, listed),
-                    why,
-                );
+                let workload = flags::workload(observed.service, listed);
+                return host_step(HostAction::Start, host, workload, why);
             }
             (Service::Journal, _) => (
                 self.wait_for_node(listed),
@@ -250,16 +227,11 @@ impl Planner<'_> {
     }
 
     fn wait_for_member(&self, member: &Member) -> Plan {
-        let host_wait = self
-            .file
-            .entry(member)
-            .and_then(|listed| self.wait_for_host(listed));
-        let peer = &member.peer;
+        let (peer, listed) = (&member.peer, self.file.entry(member));
+        let host_wait = listed.and_then(|listed| self.wait_for_host(listed));
         host_wait.unwrap_or_else(|| {
-            Plan::Wait(format!(
-                "{peer} is not well: {}",
-                self.observed.failure_reason(&peer.address)
-            ))
+            let why = self.observed.failure_reason(&peer.address);
+            Plan::Wait(format!("{peer} is not well: {why}"))
         })
     }
 
@@ -276,7 +248,7 @@ impl Planner<'_> {
 
     /// Waits until the hosts run the members.
     fn wait_for_hosts(&self) -> Option<Plan> {
-        self.file.members.iter().find_map(|listed| {
+        self.listed().find_map(|listed| {
             let host = listed
                 .host
                 .as_ref()
@@ -291,17 +263,8 @@ impl Planner<'_> {
 
     /// Waits until the hosts run no process that is not a member.
     fn wait_for_strays(&self, roster: &Roster) -> Option<Plan> {
-        let is_member = |process| {
-            roster
-                .members
-                .iter()
-                .any(|member| self.observed.may_run(process, member))
-        };
-        let stray = self
-            .observed
-            .processes
-            .iter()
-            .find(|process| !is_member(process))?;
+        let is_stray = |process: &&Process| !self.observed.may_run_any(process, roster);
+        let stray = self.processes().find(is_stray)?;
         Some(Plan::Wait(match self.discard(roster, stray) {
             _ if stray.removing => format!("{stray} is being discarded"),
             Some(_) => format!("{stray} is no member, but its host has failed to discard it"),

@@ -1,4 +1,4 @@
-//! The rules that act on processes and don't change the membership.
+//! Holds the rules that act on processes and don't change the membership.
 
 use super::{Planner, host_step, process_step};
 use crate::file::ListedMember;
@@ -48,11 +48,9 @@ impl Planner<'_> {
     /// Gives new settings to a process that does not work, since its old settings may be the cause. This does not wait for the normal
     /// rollout.
     pub(super) fn correct_settings(&self) -> Option<Plan> {
-        self.first_not_postponed(self.file.members.iter().filter_map(|listed| {
-            let process = self
-                .observed
-                .process(listed)
-                .filter(|p| flags::is_sealed(&p.workload))?;
+        self.first_not_postponed(self.listed().filter_map(|listed| {
+            let process = self.observed.process(listed);
+            let process = process.filter(|process| flags::is_sealed(&process.workload))?;
             (process.has_ended() || self.needs_more_than_a_restart(process))
                 .then(|| self.update(listed, process))?
         }))
@@ -62,21 +60,19 @@ impl Planner<'_> {
         let outage = |process: &Process| self.memory.down_outages.get(&process.address);
         // If another member already has the new settings and is down, the new settings may be the cause.
         let is_down_with_new_settings = |listed: &ListedMember| {
-            let other = self
-                .observed
-                .process(listed)
-                .filter(|_| !process.matches_entry(listed));
+            let other = self.observed.process(listed);
+            let other = other.filter(|_| !process.matches_entry(listed));
             other.is_some_and(|other| outage(other).is_some() && self.update(listed, other).is_none())
         };
         let report = &self.observed.report;
         outage(process).is_some_and(|outage| outage.has_outlasted_restart(self.file.hung_after))
             && (report.roster.is_some()
-                || !(report.has_quorum() || self.file.members.iter().any(is_down_with_new_settings)))
+                || !(report.has_quorum() || self.listed().any(is_down_with_new_settings)))
     }
 
     /// Updates one member. A member whose update has begun comes first, so bad settings never reach a second member.
     pub(super) fn roll_out_settings(&self) -> Option<Plan> {
-        let members = self.file.members.iter();
+        let members = self.listed();
         let mut hosted: Vec<_> = members
             .filter_map(|listed| Some((listed, self.observed.process(listed)?)))
             .collect();
@@ -93,19 +89,15 @@ impl Planner<'_> {
     }
 
     pub(super) fn discard_leftover(&self, roster: &Roster) -> Option<Plan> {
-        self.first_not_postponed(
-            self.remaining_processes()
-                .filter_map(|process| self.discard(roster, process)),
-        )
+        let processes = self.remaining_processes();
+        self.first_not_postponed(processes.filter_map(|process| self.discard(roster, process)))
     }
 
     pub(super) fn discard(&self, roster: &Roster, process: &Process) -> Option<Plan> {
         // If no member of the roster runs on our hosts, the file may name a foreign cluster while our own cluster is down. So the data of a
         // silent process is then kept.
-        let is_own_cluster = roster
-            .members
-            .iter()
-            .any(|member| self.observed.process_of(member).is_some());
+        let mut members = roster.members.iter();
+        let is_own_cluster = members.any(|member| self.observed.process_of(member).is_some());
         let is_safe = is_own_cluster
             || !process.container.has_data
             || self.observed.response_from(&process.address).is_some();
@@ -116,48 +108,31 @@ impl Planner<'_> {
     /// Whether the process is not a member, and can't become one.
     fn is_leftover(&self, roster: &Roster, process: &Process) -> bool {
         let is_candidate = self.observed.service == Service::Journal
-            && self
-                .file
-                .members
-                .iter()
-                .any(|listed| process.matches_entry(listed))
+            && self.listed().any(|listed| process.matches_entry(listed))
             && match self.observed.response_from(&process.address) {
                 Some(response) => response.known_members.is_empty(),
                 None => !self.is_overdue(&process.address),
             };
-        !is_candidate
-            && !roster
-                .members
-                .iter()
-                .any(|member| self.observed.may_run(process, member))
+        !is_candidate && !self.observed.may_run_any(process, roster)
     }
 
     fn remaining_processes(&self) -> impl Iterator<Item = &Process> {
-        self.observed.processes.iter().filter(|process| !process.removing)
+        self.processes().filter(|process| !process.removing)
     }
 }
 
 pub(super) fn seal(process: &Process) -> Option<Plan> {
     let why = "it has data now, and must never start without it";
     (process.container.has_data && !flags::is_sealed(&process.workload)).then(|| {
-        host_step(
-            HostAction::Seal,
-            &process.host,
-            flags::sealed_workload(&process.workload),
-            why,
-        )
+        let sealed = flags::sealed_workload(&process.workload);
+        host_step(HostAction::Seal, &process.host, sealed, why)
     })
 }
 
 pub(super) fn configure(process: &Process, wanted: Workload) -> Option<Plan> {
-    (process.workload != wanted && !process.removing).then(|| {
-        host_step(
-            HostAction::Configure,
-            &process.host,
-            wanted,
-            "its settings differ from the file",
-        )
-    })
+    let why = "its settings differ from the file";
+    (process.workload != wanted && !process.removing)
+        .then(|| host_step(HostAction::Configure, &process.host, wanted, why))
 }
 
 pub(super) fn restart(process: &Process, why: &str) -> Plan {

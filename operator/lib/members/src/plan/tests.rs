@@ -1,4 +1,4 @@
-//! Tests of the planner against a simulated journal and a simulated etcd.
+//! Tests the planner against a simulated journal and a simulated etcd.
 
 mod fault;
 mod properties;

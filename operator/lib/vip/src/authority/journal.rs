@@ -34,13 +34,8 @@ impl WriterWatch {
 
     pub(super) fn votes(&mut self, now: BootTime) -> Vec<Vote> {
         let order = |writer: &Writer| (writer.epoch, writer.released);
-        for response in self
-            .polls
-            .responses
-            .borrow()
-            .iter()
-            .flat_map(|ballot| &ballot.response)
-        {
+        let responses = &self.polls.responses;
+        for response in responses.borrow().iter().flat_map(|latest| &latest.response) {
             if order(&response.writer) > self.newest.get(&response.cluster).map_or((None, false), order) {
                 self.newest.insert(response.cluster, response.writer.clone());
             }

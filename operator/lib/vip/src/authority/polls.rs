@@ -48,12 +48,12 @@ impl<A: Send + Sync + 'static> Polls<A> {
             response: None,
         };
         let (sender, responses) = watch::channel(voters.iter().map(abstention).collect());
-        let tasks = voters.iter().enumerate().map(|(voter_index, voter)| {
+        let tasks = voters.iter().enumerate().map(|(index, voter)| {
             env.spawn(poll(
                 env.clone(),
                 probe.clone(),
                 voter.clone(),
-                voter_index,
+                index,
                 sender.clone(),
             ))
         });
@@ -78,10 +78,10 @@ async fn poll<P: Probe>(
     env: Env,
     mut probe: P,
     voter: String,
-    voter_index: usize,
+    index: usize,
     responses: watch::Sender<Vec<VoterResponse<P::Response>>>,
 ) {
-    let shift = POLL_EVERY * voter_index as u32 / responses.borrow().len() as u32;
+    let shift = POLL_EVERY * index as u32 / responses.borrow().len() as u32;
     let (mut connection, mut was_silent) = (None, false);
     loop {
         let requested_at = env.now();
@@ -99,10 +99,8 @@ async fn poll<P: Probe>(
         was_silent = outcome.is_err();
         if let Ok(response) = outcome {
             responses.send_modify(|responses| {
-                (
-                    responses[voter_index].requested_at,
-                    responses[voter_index].response,
-                ) = (requested_at, response)
+                let latest = &mut responses[index];
+                (latest.requested_at, latest.response) = (requested_at, response);
             });
         }
         // Polls are aligned to fixed times on the clock, so the polls of all instances share their wake-ups.

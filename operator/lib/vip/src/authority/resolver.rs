@@ -67,14 +67,10 @@ mod tests {
             ("it hangs", "b", hangs(), hangs()),
         ];
         let mut resolver = Resolver::default();
-        for (situation, name, lookup_result, expected) in rows {
-            let lookup =
-                lookup_result.map_or(pending().boxed(), |lookup_result| ready(lookup_result).boxed());
-            assert_eq!(
-                resolver.resolve(name, lookup).now_or_never(),
-                expected,
-                "{situation}"
-            );
+        for (situation, name, result, expected) in rows {
+            let lookup = result.map_or(pending().boxed(), |result| ready(result).boxed());
+            let found = resolver.resolve(name, lookup).now_or_never();
+            assert_eq!(found, expected, "{situation}");
         }
     }
 }

@@ -40,13 +40,8 @@ impl StoreWatch {
         let probe = NodeProbe(JournalName::parse(JOURNAL).expect("a valid name"));
         let polls = Polls::start(env, nodes, &probe);
         let (sender, snapshot) = watch::channel(Snapshot::default());
-        let reading = follow(
-            env.clone(),
-            probe,
-            host.to_owned(),
-            polls.responses.clone(),
-            sender,
-        );
+        let responses = polls.responses.clone();
+        let reading = follow(env.clone(), probe, host.to_owned(), responses, sender);
         StoreWatch {
             polls,
             snapshot,
@@ -69,15 +64,11 @@ impl Snapshot {
 
     /// The vote of a node that reports `tail`.
     fn vote(&self, key: &str, tail: Tail, now: BootTime) -> Vote {
+        let is_overdue = |since| now.since(since) >= UNREAD_MAX;
         match &self.keys {
             Some(keys) if !keys.contains(key) => Vote::Elsewhere,
             Some(_) if self.covers(tail) => Vote::Here,
-            _ if self
-                .behind_since
-                .is_some_and(|since| now.since(since) >= UNREAD_MAX) =>
-            {
-                Vote::Silent
-            }
+            _ if self.behind_since.is_some_and(is_overdue) => Vote::Silent,
             // The store has an unread change. Most changes concern other keys, so abstain, which keeps an address that is already here.
             // Abstaining never adds an address: a host that returns from a partition must read the change first.
             _ => Vote::Abstain,
@@ -128,10 +119,8 @@ async fn follow(
             .collect();
         reader.take_if(|(nodes, _)| *nodes != responsive_nodes);
         let (_, reader) = reader.get_or_insert_with(|| {
-            (
-                responsive_nodes.clone(),
-                Reader::new(&env, &probe.client(&env, responsive_nodes)),
-            )
+            let client = probe.client(&env, responsive_nodes.clone());
+            (responsive_nodes, Reader::new(&env, &client))
         });
         match reader.read(UNREAD_MAX).await {
             Ok(entries) => snapshot.send_modify(|snapshot| snapshot.update(entries, &host, unread)),

@@ -92,11 +92,8 @@ fn after_a_handover_the_address_stays_unannounced_until_the_overlap_ends() {
         MasterQuery::Sentinel("cache".into()),
         MasterQuery::Store("cache".into()),
     ] {
-        assert_eq!(
-            overlap_end(&plain, None, MasterLocation::Elsewhere, at(0)),
-            None,
-            "{plain:?}"
-        );
+        let end = overlap_end(&plain, None, MasterLocation::Elsewhere, at(0));
+        assert_eq!(end, None, "{plain:?}");
     }
     let cell = MasterQuery::Writer(JournalName::parse("orders").unwrap());
     for &(name, rounds) in rows {

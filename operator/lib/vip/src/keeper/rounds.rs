@@ -1,5 +1,5 @@
-//! The keeper's loop. Each round reads the interfaces, and then adds, renews or removes each virtual IP. A round uses the latest votes on
-//! the master's location, and never waits for a voter.
+//! Runs the keeper's loop. Each round reads the interfaces, and then adds, renews or removes each virtual IP. A round uses the latest votes
+//! on the master's location, and never waits for a voter.
 
 use super::{Settings, VirtualIp};
 use crate::authority::Watches;
@@ -143,21 +143,15 @@ impl KeeperLoop {
     ) -> (AddressReport, Option<u32>) {
         let (ip, now, network) = (vip.ip, self.env.now(), &self.network);
         let link = network.link_for(ip, vip.prefix, self.settings.interface.as_deref());
-        let is_present = network
-            .marked
-            .iter()
-            .any(|found| found.ip == ip && link == Ok(found.link));
+        let mut marked = network.marked.iter();
+        let is_present = marked.any(|found| found.ip == ip && link == Ok(found.link));
         let master_location = self.watches.master_location(&vip.authority, network, now);
         // While the master is elsewhere, forget the last announcement: another host may have announced the address since.
         let announced_at = last
             .and_then(|last| last.announced_at)
             .filter(|_| master_location != MasterLocation::Elsewhere);
-        let overlap_end = overlap_end(
-            &vip.authority.question,
-            last.and_then(|last| last.overlap_end),
-            master_location,
-            now,
-        );
+        let previous_end = last.and_then(|last| last.overlap_end);
+        let overlap_end = overlap_end(&vip.authority.question, previous_end, master_location, now);
         let state = AddressState {
             master_location,
             has_link: link.is_ok(),

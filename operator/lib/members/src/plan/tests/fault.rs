@@ -1,4 +1,4 @@
-//! The faults of the simulation.
+//! Injects faults into the simulation.
 
 use super::simulation::Simulation;
 

@@ -1,4 +1,4 @@
-//! Random histories of edits, faults, stale observations and interrupted steps.
+//! Tests the planner with random histories of edits, faults, stale observations and interrupted steps.
 
 use super::fault::Fault;
 use super::simulation::{HOSTS, Simulation, file};
@@ -33,23 +33,9 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     use Fault::*;
-    let faults = vec![
-        Kill,
-        Hang,
-        Lag,
-        Wipe,
-        Corrupt,
-        Reinstall,
-        SilenceAgent,
-        CutOff,
-        ReadOnly,
-        FailCopy('x'),
-        Heal,
-        Heal,
-        Heal,
-        Heal,
-        Heal,
-    ];
+    let mut faults = vec![Kill, Hang, Lag, Wipe, Corrupt, Reinstall, SilenceAgent];
+    faults.extend([CutOff, ReadOnly, FailCopy('x')]);
+    faults.extend([Heal; 5]);
     prop_oneof![
         4 => (0..5usize, "([a-f][1-6]'?)?").prop_map(|(index, word)| Event::Edit(index, word)),
         1 => (0..3u8).prop_map(Event::Setting),
@@ -119,12 +105,8 @@ fn converge(mut simulation: Simulation) {
     }
     let (mut steps, mut plan) = simulation.run(REPAIR_SECONDS_MAX);
     if let Plan::Refuse(why) = &plan {
-        let voters: Vec<_> = simulation
-            .members
-            .iter()
-            .filter(|(_, votes)| *votes)
-            .map(|(peer, _)| peer)
-            .collect();
+        let voters = simulation.members.iter().filter(|(_, votes)| *votes);
+        let voters: Vec<_> = voters.map(|(peer, _)| peer).collect();
         let listed = &simulation.file.members;
         let kept = voters.iter().filter(|peer| {
             listed
@@ -142,23 +124,14 @@ fn converge(mut simulation: Simulation) {
         simulation.file = file(simulation.service, &words.join(" "), "").unwrap();
         (steps, plan) = simulation.run(REPAIR_SECONDS_MAX);
     }
-    assert_eq!(
-        plan,
-        Plan::Settled,
-        "after {:?}",
-        Vec::from_iter(steps.iter().map(Step::to_string))
-    );
+    let steps = Vec::from_iter(steps.iter().map(Step::to_string));
+    assert_eq!(plan, Plan::Settled, "after {steps:?}");
     let listed = &simulation.file.members;
-    assert_eq!(
-        (simulation.members.len(), simulation.servers.len()),
-        (listed.len(), listed.len())
-    );
+    assert_eq!(simulation.members.len(), listed.len());
+    assert_eq!(simulation.servers.len(), listed.len());
     for listed in listed {
-        let (peer, votes) = simulation
-            .members
-            .iter()
-            .find(|(peer, _)| peer.address == listed.address)
-            .unwrap();
+        let mut members = simulation.members.iter();
+        let (peer, votes) = members.find(|(peer, _)| peer.address == listed.address).unwrap();
         assert!(votes);
         assert_eq!(
             simulation.working_server(peer.id).unwrap().running,

@@ -1,4 +1,4 @@
-//! A table of situations. Each row lists all expected steps, and the plan that remains after them.
+//! Tests the planner with a table of situations. Each row lists all expected steps, and the plan that remains after them.
 
 use super::fault::Fault::{self, *};
 use super::simulation::{FAILS_TO_START, NEVER_RESPONDS, Simulation, file};
@@ -172,11 +172,9 @@ fn each_situation_gets_the_expected_steps() {
             });
             let steps: Vec<_> = steps.iter().map(|step| abbreviate(&step.to_string())).collect();
             let expected: Vec<_> = expected.split(", ").map(|step| expand(service, step)).collect();
-            if steps.join(", ") != expected.join(", ") || !format!("{plan:?}").contains(end) {
-                mismatches.push(format!(
-                    "{service:?}: {situation}: {}; then {plan:?}",
-                    steps.join(", ")
-                ));
+            let steps = steps.join(", ");
+            if steps != expected.join(", ") || !format!("{plan:?}").contains(end) {
+                mismatches.push(format!("{service:?}: {situation}: {steps}; then {plan:?}"));
             }
         }
     }
@@ -192,10 +190,8 @@ fn a_failed_copy_is_left_to_the_acting_operator_at_first() {
         Plan::Take { step, .. } => Some(step.needs_lease()),
         _ => None,
     });
-    assert_eq!(
-        Vec::from_iter(needs_lease),
-        [[None; 5], [Some(true); 5], [Some(false); 5]].concat()
-    );
+    let expected = [[None; 5], [Some(true); 5], [Some(false); 5]].concat();
+    assert_eq!(Vec::from_iter(needs_lease), expected);
 }
 
 fn arrange(simulation: &mut Simulation, precondition: &Precondition) {

@@ -126,17 +126,12 @@ impl Simulation {
         for index in 0..self.servers.len() {
             let is_responding = self.is_responding(&self.servers[index]);
             let server = &mut self.servers[index];
-            let Some(disk) = server
-                .disk
-                .as_mut()
-                .filter(|disk| is_responding && disk.cluster.is_some())
-            else {
+            let disk = server.disk.as_mut();
+            let Some(disk) = disk.filter(|disk| is_responding && disk.cluster.is_some()) else {
                 continue;
             };
-            match (
-                self.members.iter_mut().find(|(peer, _)| peer.id == disk.id),
-                self.service,
-            ) {
+            let member = self.members.iter_mut().find(|(peer, _)| peer.id == disk.id);
+            match (member, self.service) {
                 (Some(_), Service::Journal) => disk.known_members = ids.clone(),
                 (Some((peer, _)), Service::Etcd) => peer.name = Some(server.workload.name.clone()),
                 (None, Service::Etcd) => server.running = None,
@@ -150,10 +145,8 @@ impl Simulation {
         let voters = self.voters();
         let stopped = match &*step.request {
             Request::Change(change) => {
-                assert!(
-                    self.has_quorum(&self.voters_after(change)),
-                    "{step} costs the quorum"
-                );
+                let keeps_quorum = self.has_quorum(&self.voters_after(change));
+                assert!(keeps_quorum, "{step} costs the quorum");
                 let Change::Remove(peer) = change else { return };
                 self.working_server(peer.id)
             }
@@ -164,14 +157,10 @@ impl Simulation {
             } => self.find(host, workload).map(|index| &self.servers[index]),
             _ => None,
         };
-        let id = stopped
-            .and_then(|server| server.disk.as_ref())
-            .map(|disk| disk.id);
+        let id = stopped.and_then(|server| Some(server.disk.as_ref()?.id));
         if id.is_some_and(|id| voters.contains(&id) && self.working_server(id).is_some()) {
-            assert!(
-                voters.iter().all(|id| self.working_server(*id).is_some()),
-                "{step} while a voter is down"
-            );
+            let all_work = voters.iter().all(|id| self.working_server(*id).is_some());
+            assert!(all_work, "{step} while a voter is down");
             assert_eq!(self.catch_up_seconds, 0, "{step} while named journals are behind");
         }
     }
@@ -202,10 +191,8 @@ impl Simulation {
         match (verb, self.find(host, workload)) {
             (HostAction::Discard, Some(index)) => {
                 let id = self.servers.remove(index).disk.map(|disk| disk.id);
-                assert!(
-                    self.members.iter().all(|(peer, _)| Some(peer.id) != id),
-                    "a member's data is discarded"
-                );
+                let is_member = self.members.iter().any(|(peer, _)| Some(peer.id) == id);
+                assert!(!is_member, "a member's data is discarded");
             }
             (HostAction::Restart { .. }, Some(index)) => {
                 self.servers[index].running = None;
@@ -238,11 +225,8 @@ impl Simulation {
             Kind::Etcd(etcd) => &etcd.settings,
             other => panic!("{other:?} is no member"),
         };
-        let is_taken = self
-            .servers
-            .iter()
-            .flat_map(|other| &other.running)
-            .any(|other| self.address(other) == address);
+        let mut running = self.servers.iter().flat_map(|other| &other.running);
+        let is_taken = running.any(|other| self.address(other) == address);
         if server.running.is_some()
             || is_taken
             || settings["x"] == FAILS_TO_START
@@ -255,11 +239,8 @@ impl Simulation {
             let (id, cluster) = match self.service {
                 Service::Journal => (id, None),
                 Service::Etcd if settings["initial-cluster-state"] == "new" => {
-                    self.create(vec![Peer {
-                        id,
-                        name: Some(workload.name.clone()),
-                        address,
-                    }]);
+                    let name = Some(workload.name.clone());
+                    self.create(vec![Peer { id, name, address }]);
                     (id, Some(self.cluster))
                 }
                 Service::Etcd => match self.id_for_empty_etcd(&address, &settings["initial-cluster"]) {
@@ -280,10 +261,8 @@ impl Simulation {
     }
 
     fn id_for_empty_etcd(&self, address: &str, initial_cluster: &str) -> Option<u64> {
-        let urls: BTreeSet<_> = initial_cluster
-            .split(',')
-            .map(|pair| pair.split_once('=').unwrap().1)
-            .collect();
+        let pairs = initial_cluster.split(',');
+        let urls: BTreeSet<_> = pairs.map(|pair| pair.split_once('=').unwrap().1).collect();
         let peers = || self.members.iter().map(|(peer, _)| peer);
         if urls != peers().map(|peer| peer.address.as_str()).collect()
             || peers().all(|peer| self.working_server(peer.id).is_none())
@@ -327,11 +306,8 @@ impl Simulation {
             self.create(peers.clone());
         }
         let (voters, cluster) = (self.voters(), self.cluster);
-        for peer in peers
-            .iter()
-            .filter(|peer| voters.contains(&peer.id))
-            .take(requests)
-        {
+        let founders = peers.iter().filter(|peer| voters.contains(&peer.id));
+        for peer in founders.take(requests) {
             let disk = self.disk(peer.id).unwrap();
             (disk.cluster, disk.known_members) = (Some(cluster), voters.clone());
         }
@@ -375,10 +351,8 @@ impl Simulation {
     /// Whether a majority of the voters still have their disks, and at least one of those disks has a cluster id.
     pub(super) fn can_recover(&self) -> bool {
         let voters = self.voters();
-        let intact = || {
-            self.disks()
-                .filter(|disk| !disk.is_corrupt && voters.contains(&disk.id))
-        };
+        let is_intact = |disk: &&Disk| !disk.is_corrupt && voters.contains(&disk.id);
+        let intact = || self.disks().filter(is_intact);
         2 * intact().count() > voters.len() && intact().any(|disk| disk.cluster.is_some())
     }
 
@@ -394,11 +368,8 @@ impl Simulation {
     }
 
     fn voters(&self) -> Vec<u64> {
-        self.members
-            .iter()
-            .filter(|(_, votes)| *votes)
-            .map(|(peer, _)| peer.id)
-            .collect()
+        let voters = self.members.iter().filter(|(_, votes)| *votes);
+        voters.map(|(peer, _)| peer.id).collect()
     }
 
     fn voters_after(&self, change: &Change) -> Vec<u64> {
@@ -434,9 +405,7 @@ impl Simulation {
     }
 
     fn disk(&mut self, id: u64) -> Option<&mut Disk> {
-        self.servers
-            .iter_mut()
-            .flat_map(|server| &mut server.disk)
-            .find(|disk| disk.id == id)
+        let mut disks = self.servers.iter_mut().flat_map(|server| &mut server.disk);
+        disks.find(|disk| disk.id == id)
     }
 }

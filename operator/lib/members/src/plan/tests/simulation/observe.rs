@@ -14,6 +14,7 @@ impl Simulation {
         let is_responding = |host: &String| !self.silent.contains(host) && !self.cut_off.contains(host);
         let process = |server: &Server| {
             let (address, client) = flags::addresses(self.service, &server.workload).unwrap();
+            let running = server.running.as_ref();
             Process {
                 host: server.host.clone(),
                 address: address.clone(),
@@ -24,14 +25,8 @@ impl Simulation {
                     name: server.host.clone(),
                     incarnation: server.incarnation.to_string(),
                     address: None,
-                    status: server
-                        .running
-                        .as_ref()
-                        .map_or(Status::Ended("it exited".to_owned()), |_| Status::Running),
-                    outdated: server
-                        .running
-                        .as_ref()
-                        .is_some_and(|running| *running != server.workload),
+                    status: running.map_or(Status::Ended("it exited".to_owned()), |_| Status::Running),
+                    outdated: running.is_some_and(|running| *running != server.workload),
                     has_data: server.disk.is_some(),
                     address_problem: None,
                     leaves_addresses: false,
@@ -40,15 +35,11 @@ impl Simulation {
             }
         };
         let hosts = (1..=HOSTS).map(|n| format!("h{n}"));
+        let servers = self.servers.iter().filter(|server| is_responding(&server.host));
         Observation {
             service: self.service,
             hosts: hosts.map(|host| (host.clone(), is_responding(&host))).collect(),
-            processes: self
-                .servers
-                .iter()
-                .filter(|server| is_responding(&server.host))
-                .map(process)
-                .collect(),
+            processes: servers.map(process).collect(),
             has_instances: self.has_instances,
             report: ServiceReport::default(),
         }
@@ -60,10 +51,8 @@ impl Simulation {
         let is_reached =
             |server: &&Server| self.is_responding(server) && !self.firewalled.contains(&server.host);
         for server in self.servers.iter().filter(is_reached) {
-            let (disk, address) = (
-                server.disk.as_ref().unwrap(),
-                self.address(server.running.as_ref().unwrap()),
-            );
+            let disk = server.disk.as_ref().unwrap();
+            let address = self.address(server.running.as_ref().unwrap());
             let response = MemberResponse {
                 id: disk.id,
                 address: address.clone(),
@@ -74,10 +63,8 @@ impl Simulation {
                 Some(cluster) if cluster == self.cluster => has_quorum && self.voters().contains(&disk.id),
                 other => other.is_some_and(|cluster| self.roster(cluster, &self.lost_members).is_some()),
             };
-            observed
-                .report
-                .quorums
-                .extend(response.cluster.clone().filter(|_| is_confirmed));
+            let confirmed = response.cluster.clone().filter(|_| is_confirmed);
+            observed.report.quorums.extend(confirmed);
             observed.report.responses.insert(address, response);
         }
         observed.report.roster = self
@@ -123,13 +110,10 @@ impl Simulation {
         let members: Vec<_> = members.iter().map(member).collect();
         let lagging_journal =
             (self.catch_up_seconds > 0).then(|| ("z".to_owned(), "a named journal is behind".to_owned()));
+        let failed_copies = members.iter().flat_map(|member| member.failed_copies.clone());
         Some(Roster {
             cluster: cluster.to_string(),
-            lagging_journals: members
-                .iter()
-                .flat_map(|member| member.failed_copies.clone())
-                .chain(lagging_journal)
-                .collect(),
+            lagging_journals: failed_copies.chain(lagging_journal).collect(),
             members,
         })
     }

@@ -231,7 +231,8 @@ fn a_removal_outdates_earlier_tokens() {
         ("carts", 2, 6, true),
     ];
     for (name, epoch, task, is_accepted) in rows {
-        let outcome = removals.check(name, Token { epoch, task });
-        assert_eq!(outcome.is_ok(), is_accepted, "{name} {epoch} {task}");
+        let token = Token { epoch, task };
+        let outcome = removals.check(name, token);
+        assert_eq!(outcome.is_ok(), is_accepted, "{name} {token:?}");
     }
 }

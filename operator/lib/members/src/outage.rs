@@ -17,8 +17,8 @@ pub(crate) struct Outages(BTreeMap<String, Outage>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outage {
     duration: Duration,
-    /// The part of `duration` during which the other members had a quorum. Only this time counts towards a replacement, so the last member to
-    /// start after a long power cut is not replaced.
+    /// The part of `duration` during which the other members had a quorum. Only this time counts towards a replacement, so the last member
+    /// to start after a long power cut is not replaced.
     pub(crate) duration_with_quorum: Duration,
     /// The value of `duration` at the latest restart.
     pub(crate) restarted_at: Option<Duration>,
@@ -99,8 +99,8 @@ impl Outages {
         has_restart
     }
 
-    /// Extends or starts the outages in `confirmed`, which maps addresses to hosts. Any other outage pauses if `may_continue` returns true, and
-    /// ends otherwise.
+    /// Extends or starts the outages in `confirmed`, which maps addresses to hosts. Any other outage pauses if `may_continue` returns true,
+    /// and ends otherwise.
     fn update(
         &mut self,
         observed: &Observation,

@@ -93,8 +93,8 @@ pub(crate) fn count_votes(votes: &[Vote]) -> MasterLocation {
     }
 }
 
-/// Returns when the overlap with the address's next holder ends. `previous_end` is this function's result in the previous round. An overlap is
-/// cancelled only if the master returns to this host.
+/// Returns when the overlap with the address's next holder ends. `previous_end` is this function's result in the previous round. An overlap
+/// is cancelled only if the master returns to this host.
 pub(crate) fn overlap_end(
     question: &MasterQuery,
     previous_end: Option<BootTime>,

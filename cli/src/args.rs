@@ -320,10 +320,23 @@ pub(crate) struct Merge {
 impl Merge {
     /// Whether any flag is set that applies only to a server that is in use.
     pub(crate) fn has_any_flag(&self) -> bool {
-        let tls_files = [&self.into_ca, &self.into_cert, &self.into_key];
-        let has_path =
-            self.password_file.is_some() || self.dir.is_some() || tls_files.iter().any(|f| f.is_some());
-        self.keep || self.replace || !self.only_db.is_empty() || !self.only_prefix.is_empty() || has_path
+        let Merge {
+            keep,
+            replace,
+            only_db,
+            only_prefix,
+            password_file,
+            into_ca,
+            into_cert,
+            into_key,
+            dir,
+        } = self;
+        let files = [password_file, into_ca, into_cert, into_key, dir];
+        *keep
+            || *replace
+            || !only_db.is_empty()
+            || !only_prefix.is_empty()
+            || files.into_iter().any(Option::is_some)
     }
 }
 

@@ -192,7 +192,6 @@ impl ClusterService {
         let confirmed = self.copy.env().timeout(CONFIRM_WITHIN, self.copy.confirm()).await;
         let confirmed = confirmed.is_ok_and(|confirmed| confirmed.is_ok());
         let members = self.copy.members().into_iter();
-        let health = self.copy.standings().into_iter();
         Ok(Response::new(v1::StatusResponse {
             identity: Some(self.identity()),
             role: self.copy.role().to_owned(),
@@ -202,7 +201,12 @@ impl ClusterService {
             replicas: self.replica_reports.recent_reports(self.copy.env()),
             disk: Some(self.disk_status()),
             fold: (self.copy.role() == "leader").then(|| self.compaction_status()),
-            standings: health.map(encode_member_health).collect(),
+            standings: self
+                .copy
+                .standings()
+                .into_iter()
+                .map(encode_member_health)
+                .collect(),
             // Cells report only to the leader, so any reports on another node are outdated.
             cells: match self.copy.role() {
                 "leader" => self.cells.all(self.copy.env().now()),

@@ -103,7 +103,7 @@ help:
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
 	@echo 'make hosts  $(HOSTS_ROUNDS) rounds of host faults, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)'
 	@echo 'make bench  compare with a stock Redis and with twemproxy: 5 minutes (ARGS="--proxy NAME=HOST:PORT" adds another proxy)'
-	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections: 20 minutes, and some 30 GB of disk in TMPDIR'
+	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections'
 	@echo 'make bench-append  compare the journal with a bare quorum append'
 	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,200)'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'

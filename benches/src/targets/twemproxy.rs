@@ -31,6 +31,9 @@ impl Twemproxy {
         let child = Command::new("nutcracker")
             .arg("-c")
             .arg(&config)
+            // Debian's build logs to a folder that exists only if its package is installed.
+            .arg("-o")
+            .arg(dir.path().join("log"))
             .args(["-a", "127.0.0.1", "-s", &stats.to_string()])
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -1,4 +1,4 @@
-//! Compiles the .proto files, without a protoc on the machine.
+//! Compiles the .proto files. The machine does not need `protoc` for this.
 #![allow(
     clippy::disallowed_methods,
     reason = "a build script has no environment but the machine"

@@ -1,7 +1,8 @@
-//! Compares the journal's appends with a bare quorum append. Each system runs as three processes.
+//! Compares the journal's appends with a "bare" system, which only appends each entry to the files of a quorum. Each system runs as three
+//! processes.
 //!
-//! The driver keeps the same number of identical entries in flight to either system. The systems take turns, so that a period in which the
-//! machine is slow affects both. The table shows the median round.
+//! The driver sends identical entries to both systems, and keeps the same number of entries in flight for each. The systems take turns, so
+//! that a temporary slowdown of the machine affects both. The table shows the median round.
 
 pub(crate) mod bare;
 
@@ -31,7 +32,7 @@ pub(crate) struct Bare {
 }
 
 impl Bare {
-    /// Starts the three nodes, on ports of the block that begins at `base`.
+    /// Starts the three nodes. Their port numbers are at fixed distances above the port number `base`.
     pub(crate) async fn start(base: u16) -> Bare {
         let program = std::env::current_exe().expect("this program's path");
         let dir = tempfile::tempdir().expect("a directory");

@@ -1,7 +1,7 @@
-//! Measures how bases are made and used, with a dataset of one gigabyte:
+//! Measures how bases (snapshots of the dataset) are made and used. The dataset has one gigabyte. The benchmark measures:
 //!
 //! - The duration of a compaction, and its effect on clients.
-//! - The sync of a new replica and of a returning replica, compared with Redis' own replication.
+//! - The time that a new replica and a reconnected replica need to sync, compared with Redis' own replication.
 //! - The outage after the master is killed.
 
 use crate::load::{ClientSet, Load, Run, Target, Test, Timing, fill, ms};
@@ -83,7 +83,8 @@ pub(crate) async fn run() -> Result<(), String> {
     Ok(())
 }
 
-/// Runs the same load before and during a compaction. Returns both runs, the compaction's seconds and the replay's peak memory.
+/// Runs the same load before and during a compaction. Returns both runs, the duration of the compaction in seconds, and the peak memory of
+/// the `replay-1` process.
 async fn measure_compaction(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u64), String> {
     let load = Load::new(Test::Mix, 16, BYTES).at_rate(RATE);
     let client_set = ClientSet::connect(target.address, load.clients).await;
@@ -95,7 +96,7 @@ async fn measure_compaction(cluster: &DevCluster, target: Target) -> Result<(Run
         let took = begun.elapsed().as_secs_f64();
         ensure(code == 0, format!("{out}{err}")).map(|()| took)
     };
-    // A compaction of this size is known to take at least this long.
+    // A compaction of this dataset takes at least 15 seconds, so the whole measurement happens during the compaction.
     let during = Timing::without_warm_up(Duration::from_secs(15));
     let client_set = ClientSet::connect(target.address, load.clients).await;
     let (took, compacting) = tokio::join!(compact, client_set.run(load, target, during, &[]));
@@ -159,7 +160,8 @@ pub(crate) async fn follow(replica: &Server, master: u16) {
     replicaof.exec_async(&mut conn).await.expect("REPLICAOF");
 }
 
-/// Disconnects the replica, writes, and reconnects it. Returns the bytes that it missed and the seconds that it took to catch up.
+/// Disconnects the replica, writes to the master, and reconnects the replica. Returns the number of bytes that the replica missed, and the
+/// seconds that it needed to catch up.
 async fn measure_catch_up(
     replica: &Server,
     master: u16,

@@ -1,4 +1,5 @@
-//! Measures latency, and the memory of the proxy and its server, with many clients. Half are idle, and half send occasional requests.
+//! Measures the latency of requests and the memory use of the proxy and its server while many clients are connected. Half of the clients
+//! are idle, and half send occasional requests.
 
 use crate::cpu::{format_times, processes_of};
 use crate::load::{ClientSet, Load, Run, Target, Test, Timing, fill, ms};
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 /// The default number of clients. Half of them are idle.
 pub(crate) const CLIENTS: usize = 10_000;
-/// Operations per second of the active half. With 5,000 active clients, each sends one per second.
+/// The total number of operations per second that the active clients send. With 5,000 active clients, each sends one per second.
 const RATE: u32 = 5_000;
 /// How long the active clients run.
 const TIMING: Timing = Timing {
@@ -19,7 +20,7 @@ const TIMING: Timing = Timing {
 };
 const KEYS: u64 = 100_000;
 const BYTES: usize = 100;
-/// The most files that a process opens besides its clients' connections. This is enough for a proxy with eight threads.
+/// The maximum number of files that a process opens besides its clients' connections. This is enough for a proxy with eight threads.
 const OTHER_FILES: usize = 200;
 
 /// Runs the benchmark and prints the table.
@@ -58,7 +59,8 @@ pub(crate) async fn run(clients: usize) -> Result<(), String> {
     ensure(wrong.is_empty(), wrong.join("\n"))
 }
 
-/// Returns the run, and the memory of proxy and master at three moments: without clients, with idle clients, and at the end of the load.
+/// Runs the load. Returns the memory use of the proxy and the master, and the results of the load. The memory is measured three times:
+/// without clients, with idle clients, and at the end of the load.
 async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
     // The server's default `maxclients` of 10,000 is too low for 10,000 dedicated connections plus the proxy's own connections.
     let maxclients = clients + OTHER_FILES;

@@ -22,13 +22,13 @@ pub(crate) fn times(processes: &Processes) -> Times {
         .collect()
 }
 
-/// Returns the CPU seconds of this process' children that have exited.
+/// Returns the total CPU seconds that the exited children of this process have used.
 pub(crate) fn exited_children_seconds() -> f64 {
     time(std::process::id(), 16).expect("this process runs")
 }
 
-/// Returns user plus system time in seconds. `first` is the number of the user time's field in `/proc/PID/stat`, as the man page counts the
-/// fields. The system time is the next field.
+/// Returns user time plus system time, in seconds. Reads the user time from field number `first` of `/proc/PID/stat`, and the system time
+/// from the next field. The fields are numbered from 1, as in the man page.
 fn time(pid: u32, first: usize) -> Option<f64> {
     let ticks = rustix::param::clock_ticks_per_second() as f64;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;

@@ -1,6 +1,7 @@
-//! Compares journals that share three nodes with journals that have three nodes each. Also measures how much one journal disturbs another.
+//! Compares two layouts: all journals share three nodes, or each journal has three nodes of its own. Also measures how much one journal
+//! disturbs another.
 //!
-//! Each row is printed as soon as it is measured. A part that fails or runs out of time or disk space leaves a row that says so.
+//! Each row is printed as soon as it is measured. If a part of the benchmark fails, or runs out of time or disk space, a row reports that.
 
 mod machine;
 mod rig;
@@ -78,7 +79,8 @@ pub(crate) async fn run(args: JournalsArgs) -> Result<(), String> {
     );
     for count in args.journals {
         for layout in [Layout::Shared, Layout::Separate] {
-            // The rig is created outside `attempt`, so a panic does not drop it. Otherwise all its programs would print their logs.
+            // The rig is created outside `attempt`, so a panic does not drop it. If a panic dropped the rig, all the rig's programs would
+            // print their logs.
             let mut rig = Rig::new(layout);
             let part = format!("{count} journals, {layout}");
             let until = end.min(Instant::now() + budget / 3);
@@ -169,7 +171,8 @@ impl Bench {
         rig.add_journals(2).await;
         rig.add_cells(2).await;
         self.measure_beside(rig, "idle", None).await;
-        // The unlimited flood comes last, because the nodes are still merging its editlogs when it has ended.
+        // The flood without a quota comes last. The nodes keep merging its editlogs after it has ended, which would disturb a later
+        // measurement.
         rig.limit_rate(1, Some(FLOOD_QUOTA_MIB << 20)).await;
         let name = format!("64 KiB values, quota of {FLOOD_QUOTA_MIB} MiB/s");
         self.measure_beside(rig, &name, Some(FLOOD)).await;

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 const CONNECT_AT_ONCE: usize = 100;
 /// How long all clients may take to connect, or to stop.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long clients continue after the measurement, so that it ends under load.
+/// How long the clients keep sending after the measurement ends, so that the system is under full load until then.
 const OVERTIME: Duration = Duration::from_millis(50);
 /// The significant digits of a recorded latency.
 const DIGITS: u8 = 3;
@@ -41,7 +41,7 @@ pub(crate) enum Test {
 }
 
 impl Test {
-    /// Picks the next operation by a random number. Returns whether it is a write, and a key below `keys`.
+    /// Picks the next operation from `random`. Returns whether the operation is a write, and its key, which is below `keys`.
     fn draw(self, random: u64, keys: u64) -> (bool, u64) {
         let (selector, key) = (random >> 40, random % keys);
         let writes = selector % 10 < WRITES_OF_TEN;
@@ -63,7 +63,7 @@ pub(crate) struct Load {
     pub(crate) pipeline: usize,
     /// The size of a value.
     pub(crate) bytes: usize,
-    /// Operations per second, of all clients together. Without a rate, each client sends again as soon as it has its replies.
+    /// The total number of operations per second that the clients send. With `None`, each client sends again as soon as it has its replies.
     pub(crate) rate: Option<u32>,
 }
 
@@ -159,7 +159,7 @@ pub(crate) struct Run {
     pub(crate) first_wrong: Option<String>,
     /// The CPU time of each process, in microseconds per operation.
     pub(crate) cpu: Times,
-    /// Each thread's usage per operation, the busiest first.
+    /// The resources that each thread used per operation. The busiest thread comes first.
     pub(crate) threads: Vec<ThreadUse>,
 }
 

@@ -77,7 +77,7 @@ async fn seconds_to_open(client: &Client, endpoint: &str, tail: u64, began: Inst
     }
 }
 
-/// Reads the journal from its beginning, as a follower far behind does.
+/// Reads the journal from its beginning, like a follower that is far behind.
 async fn read_all(client: &Client, tail: u64) {
     let mut tailer = client.tail(Offset::ZERO, false);
     let mut at = 0;

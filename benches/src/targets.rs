@@ -1,7 +1,7 @@
 //! Measures, in one run, the figures that Redoubt has goals for.
 //!
-//! Each part starts its own systems and prints its own tables. The last table compares the figures with their goals. A missed goal is not
-//! an error, but a wrong reply is.
+//! The benchmark has several parts. Each part starts its own systems and prints its own tables. The last table compares the figures with
+//! their goals. The run does not fail if a figure misses its goal. It does fail if a system gives a wrong reply.
 
 mod goals;
 mod latency;
@@ -26,7 +26,7 @@ use systems::{GENERATOR, Kind, System};
 const WARM_UP: Duration = Duration::from_millis(150);
 /// Size of a value, except in the part `large`.
 const SMALL_BYTES: usize = 100;
-/// Operations per second of the loads with a fixed rate. Every system can sustain it.
+/// The number of operations per second in a load with a fixed rate. Every system can sustain this rate.
 const RATE: u32 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -106,7 +106,7 @@ impl TargetsArgs {
         }
     }
 
-    /// Returns the loads of a part that the options select.
+    /// Returns the loads of `part`, without those that the command-line options exclude.
     fn loads(&self, part: Part) -> Vec<Load> {
         let (tests, clients, pipelines): (&[Test], &[usize], &[usize]) = match part {
             Part::Throughput | Part::RedisBenchmark => (&[Test::Get, Test::Set], &[50, 1000], &[1, 16]),

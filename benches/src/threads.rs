@@ -26,7 +26,8 @@ impl Threads {
         Threads(all.collect())
     }
 
-    /// Returns each thread's usage per operation since `before`, the busiest first. A thread that has ended meanwhile is missing.
+    /// Returns each thread's usage per operation since `before`, with the busiest thread first. The result omits threads that have ended
+    /// meanwhile.
     pub(crate) fn per_operation(self, before: &Threads, operations: u64) -> Vec<ThreadUse> {
         let share = |(id, now): (u32, ThreadUse)| {
             let (cpu_us, switches) = before.0.get(&id).map_or((0.0, 0.0), |t| (t.cpu_us, t.switches));
@@ -42,7 +43,7 @@ impl Threads {
     }
 }
 
-/// Sums a figure over all processes whose name begins with `prefix`.
+/// Sums one measurement, which `figure` selects, over the threads of all processes whose name begins with `prefix`.
 pub(crate) fn sum(threads: &[ThreadUse], prefix: &str, figure: fn(&ThreadUse) -> f64) -> f64 {
     let selected = threads.iter().filter(|t| t.process.starts_with(prefix));
     selected.map(figure).sum()

@@ -1,4 +1,4 @@
-//! `redoubt adopt`: starts a journal from a running server.
+//! Implements `redoubt adopt`, which starts a journal with the dataset of a running Redis server.
 
 use crate::args::Running;
 use crate::failure::Failure;
@@ -13,10 +13,10 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Makes the server's dataset the start of the journal, and waits until a proxy serves.
+/// Makes the server's dataset the start of the journal, and waits until a proxy accepts clients for that server.
 ///
 /// # Errors
-/// When the adoption fails or is interrupted. The server then serves as before.
+/// When the adoption fails or is interrupted. The server then keeps serving its clients as before.
 pub(crate) async fn run(
     env: &Env,
     client: &Client,

@@ -27,7 +27,7 @@ async fn open(
     found.await.map_err(to_failure)
 }
 
-/// Classifies an error. A store that failed may answer later; all other errors are final.
+/// Classifies an error. An error of the object store is temporary, because the store may answer later. All other errors are final.
 fn to_failure(error: ArchiveError) -> Failure {
     match error {
         ArchiveError::Store { .. } => Failure::unavailable(error.to_string()),

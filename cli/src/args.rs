@@ -278,7 +278,7 @@ impl To {
 /// A server that a dataset is restored into.
 #[derive(Clone, Debug)]
 pub(crate) enum Destination {
-    /// The `host:port` of an empty server, which becomes equal to the journal.
+    /// The `host:port` of an empty server. The restore gives it exactly the dataset that the journal had at the chosen moment.
     Empty(String),
     /// A server that is in use.
     InUse(Endpoint),

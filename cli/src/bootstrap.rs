@@ -14,8 +14,8 @@ pub(crate) enum Error {
     Final(Failure),
 }
 
-/// Forms one cluster from all of the client's endpoints. It is safe to run again, even after a crash midway: it keeps and completes an
-/// existing cluster.
+/// Forms one cluster from all of the client's endpoints. It is safe to call this function again, even after a crash during an earlier call.
+/// If the cluster already exists, the function keeps that cluster and completes its setup.
 pub(crate) async fn bootstrap(client: &Client, deadline: Duration) -> Result<ClusterId, Error> {
     client.bootstrap(deadline).await.map_err(|e| match e {
         ClientError::Unavailable(why) => Error::Unavailable(Failure::unavailable(format!(

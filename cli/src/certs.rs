@@ -126,7 +126,7 @@ fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
             write(&dir.join(CA), &new.cert)?;
             (new, true)
         }
-        // Never replace the CA while one of its two files exists. That would invalidate all certificates that it has signed.
+        // Never replace the CA while one of its two files exists. A new CA would invalidate all certificates that the old CA has signed.
         (Err(error), _) => return Err(Failure::at("read", &dir.join(CA))(error)),
         (_, Err(error)) => return Err(Failure::at("read", &dir.join(CA_KEY))(error)),
     };
@@ -153,8 +153,8 @@ fn sign(
     write(&subject_dir.join(CERT), &signed.cert)
 }
 
-/// Checks that the certificate may be written to the directory that has the subject's name. It may replace only a certificate of the same
-/// role, as a renewal does.
+/// Checks that the subject's certificate may be written to the directory that has the subject's name. If that directory already holds a
+/// certificate, both certificates must have the same role, as in a renewal.
 fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failure> {
     let Subject { name, role, .. } = subject;
     if Path::new(name).file_name() != Some(name.as_ref()) {

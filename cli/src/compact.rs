@@ -15,7 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Requests a compaction, and waits at most `timeout` for the new base.
 ///
 /// # Errors
-/// When there is nothing to compact, no replay compacts in time, or the compaction fails. The base and all editlogs are then unchanged.
+/// When there is nothing to compact, when no replay process finishes the compaction in time, or when the compaction fails. The base and all
+/// editlogs are then unchanged.
 pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result<(), Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing is folded: {e}"));
     let before = client.describe(REQUEST_TIMEOUT).await;

@@ -1,7 +1,8 @@
 //! `redoubt dev`: runs a whole cluster on one machine.
 //!
 //! [`up`] prepares a directory. [`supervisor`] runs the components that [`layout`] lists, and [`core`] makes the supervisor's decisions.
-//! [`control`] carries requests from other processes, and [`orphans`] stops the processes that a killed supervisor left behind.
+//! [`control`] carries requests from other processes to the supervisor. If a supervisor was killed, [`orphans`] stops its leftover
+//! processes.
 
 mod children;
 mod cluster;
@@ -61,7 +62,8 @@ fn resolve_paths(dir: &Path) -> Result<Paths, Failure> {
     Ok(Paths::new(dir))
 }
 
-/// Runs `dev down`. Returns once the supervisor has exited or, without a supervisor, once its leftover processes have exited.
+/// Runs `dev down`, and returns once the supervisor has exited. If no supervisor runs, this function stops the leftover processes of an
+/// earlier supervisor, and returns once they have exited.
 ///
 /// # Errors
 /// When a process can't be stopped.

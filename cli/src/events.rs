@@ -12,7 +12,7 @@ use redoubt_security::{Caller, ClusterTls, Role};
 use serde::Serialize;
 use std::time::Duration;
 
-/// The pause before another node is asked after a failure.
+/// After a request to a node fails, the command waits this long before it asks another node.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// An event in the form of `--output json`, which prints one object per line.
@@ -93,11 +93,11 @@ fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String
 }
 
 /// Prints the latest events and admin actions in order of time. With `follow`, it then prints new ones as they happen. JSON output includes
-/// the actions only with `admin`, because their objects lack fields that scripts expect.
+/// the actions only if `admin` is set, because an action's JSON object lacks fields that scripts expect.
 ///
 /// # Errors
-/// When no node answers. With `follow`, that is an error only before the first event. With `admin`, also when the certificate lacks the
-/// admin role.
+/// When no node answers. If `follow` is set and an event has already arrived, the command retries instead. If `admin` is set, a certificate
+/// without the admin role is also an error.
 pub(crate) async fn run(
     env: &Env,
     tls: &ClusterTls,
@@ -126,8 +126,8 @@ pub(crate) async fn run(
     printed
 }
 
-/// Returns `false` if the certificate lacks the admin role. The command then does not request the actions, because each node would log a
-/// warning.
+/// Returns `false` if the certificate lacks the admin role. The command then does not request the admin actions, because each node would
+/// log a warning about the forbidden request.
 fn may_be_admin(env: &Env, tls: &ClusterTls, client: &Client) -> bool {
     tls.cluster_cert.as_ref().is_none_or(|path| {
         let caller = small_files::read(env.files().as_ref(), path).and_then(|pem| Caller::of_pem(&pem));

@@ -15,10 +15,11 @@ const CELL_DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 /// The pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Hands over to the cell `to`, or to the cell nearest to the tail, and waits until it serves.
+/// Hands the writer's role over to the cell `to`, and waits until the new writer serves. If `to` is `None`, the cell that is nearest to the
+/// journal's tail takes over.
 ///
 /// # Errors
-/// When no cell can take over, or the chosen cell does not.
+/// When no cell can take over, or when the chosen cell fails to take over.
 pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<(), Failure> {
     let before = client.describe(REQUEST_TIMEOUT).await;
     let before = before

@@ -26,7 +26,7 @@ pub(crate) struct Failure {
     message: String,
 }
 
-/// Returns only the cause of a failed request, for use after a sentence that already reports the failure.
+/// Returns only the cause of a failed request. The caller puts the cause after its own sentence, which says what failed.
 pub(crate) fn cause_of(error: &ClientError) -> String {
     match error {
         ClientError::Unavailable(cause) => cause.clone(),
@@ -75,7 +75,7 @@ impl Failure {
         Failure::failed(format!("can't {action}: {error}"))
     }
 
-    /// Returns the function that converts the error of an operation on `path`, for `map_err`.
+    /// Returns a closure for `map_err`. The closure converts an I/O error to a failure with the message "can't VERB PATH: ERROR".
     pub(crate) fn at(verb: &str, path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| Failure::io(format_args!("{verb} {}", path.display()), &error)
     }

@@ -45,11 +45,11 @@ pub(crate) async fn run(env: &Env, command: JournalCommand) -> Result<(), Failur
 
 /// Returns the journal `default` on the nodes of `journal`, for commands that act on the nodes as a whole.
 ///
-/// A cell's configuration file may name the cell's journal and that journal's cluster id. This function checks that id, so it still
-/// prevents a command from reaching the wrong nodes.
+/// A cell's configuration file may name the cell's journal and that journal's cluster id. This function checks that the nodes have a
+/// journal with that id. So the id still prevents a command from reaching the wrong nodes, although the command uses `default`.
 ///
 /// # Errors
-/// When the nodes carry no journal with that cluster id.
+/// When the nodes have no journal with that cluster id.
 pub(crate) async fn default_journal_of(env: &Env, journal: Journal) -> Result<Journal, Failure> {
     if journal.journal.is_default() {
         return Ok(journal);
@@ -77,10 +77,10 @@ fn cluster_of(journal: &ListedJournal) -> Option<ClusterId> {
     journal.described()?.cluster
 }
 
-/// Creates one journal and waits until it serves. Returns whether it existed, and its cluster id.
+/// Creates one journal and waits until it serves. Returns whether the journal already existed, and its cluster id.
 ///
 /// # Errors
-/// When the nodes refuse, or it does not serve by `until`.
+/// When the nodes refuse, or the journal does not serve by `until`.
 pub(crate) async fn create(
     env: &Env,
     nodes: &Client,
@@ -97,7 +97,7 @@ pub(crate) async fn create(
     loop {
         match journal.describe(time_left()).await {
             Ok(described) => return Ok((existed, described.cluster)),
-            // The nodes have not made their copies yet.
+            // The nodes have not created their copies of the new journal yet.
             Err(ClientError::Refused {
                 reason: Reason::UnknownJournal,
                 ..
@@ -154,7 +154,8 @@ async fn create_all(
 async fn set_quota(nodes: &Client, name: &JournalName, limits: Limits) -> Result<(), Failure> {
     let journal = find(nodes, name).await?;
     let quota = limits.applied_to(journal.quota);
-    // Send only a real change, because after the first change of the catalog, older node versions can no longer run.
+    // Send the quota only if it differs. Setting a quota changes the catalog of journals, and once the catalog has been changed, older
+    // versions of the node can no longer run.
     if quota != journal.quota {
         let set = nodes.set_quota(name, quota, REQUEST_TIMEOUT).await;
         set.map_err(|e| catalog_change_failure(&format!("change the quota of journal {name}"), &e))?;

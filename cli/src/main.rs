@@ -4,9 +4,9 @@
 //! |---|---|
 //! | 0 | Success |
 //! | 1 | The command was refused or failed |
-//! | 2 | The command line is invalid, or `verify` could not check |
-//! | 3 | No answer in time: no quorum, nothing listens, or not healthy in time |
-//! | 130 | Ctrl-C aborted the command. `dev up` needs a second Ctrl-C for that |
+//! | 2 | The command line is invalid, or `verify` could not run its check |
+//! | 3 | No answer in time: there is no quorum, nothing listens, or the cluster did not become healthy |
+//! | 130 | Ctrl-C aborted the command. `dev up` aborts only at the second Ctrl-C |
 
 mod adopt;
 mod archive;
@@ -54,7 +54,7 @@ async fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
-    // Each command reports its own errors, so the libraries log only on request.
+    // Each command reports its own errors, so the libraries log only if `REDOUBT_LOG` is set.
     let filter = EnvFilter::try_from_env("REDOUBT_LOG").unwrap_or_else(|_| EnvFilter::new("off"));
     tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -22,9 +22,9 @@ const STEP_INTERVAL: Duration = Duration::from_millis(300);
 /// Runs the subcommand.
 ///
 /// # Errors
-/// When the change is refused or not complete in time. After a timeout, the same command continues it.
+/// When the change is refused or not complete in time. After a timeout, running the same command again continues the change.
 pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Failure> {
-    // Membership is changed in `default`, and all named journals then adopt the same members.
+    // The command changes the members of the journal `default`. All named journals then adopt the same members.
     let journal = command.journal_mut();
     *journal = crate::journal::default_journal_of(env, journal.clone()).await?;
     match command {
@@ -146,7 +146,7 @@ enum MembershipRequest {
     Replace(String, Member),
 }
 
-/// Repeats the request until the leader has completed the change. `error_prefix` begins the error message.
+/// Repeats the request until the leader has completed the change. The error message starts with `error_prefix`.
 async fn drive_change(
     env: &Env,
     client: &Client,

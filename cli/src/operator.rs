@@ -10,7 +10,8 @@ use std::os::unix::process::CommandExt;
 
 const PROGRAM: &str = "redoubt-operator";
 
-/// Returns the other arguments if the command is `operator`. Global flags may precede it: `--config FILE operator plan`.
+/// If the command is `operator`, returns all arguments except that word. Global flags may precede the command, as in `--config FILE
+/// operator plan`.
 pub(crate) fn arguments(mut words: Vec<OsString>) -> Option<Vec<OsString>> {
     let mut at = 0;
     while words.get(at)? != "operator" {
@@ -30,7 +31,8 @@ fn takes_value(flag: &str) -> bool {
     flag == "config" || Args::command().get_arguments().any(is_value_flag)
 }
 
-/// Replaces this process with the operator that is beside this program, or else on the PATH. Returns only if that fails.
+/// Replaces this process with `redoubt-operator`. Looks for the operator first in this program's directory, and then on the PATH. Returns
+/// only if the operator can't be executed.
 pub(crate) fn execute(arguments: &[OsString]) -> Failure {
     let sibling = std::env::current_exe()
         .map(|exe| exe.with_file_name(PROGRAM))

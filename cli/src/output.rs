@@ -1,4 +1,4 @@
-//! Writes to stdout and stderr, as text or JSON. The line feed is the only control character that is printed as it is.
+//! Writes to stdout and stderr, as text or JSON. All control characters except the line feed are escaped.
 
 use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
@@ -52,7 +52,7 @@ pub(crate) fn borderless_table() -> Table {
     table
 }
 
-/// Prints a long command's progress to stderr. Messages that differ only in their numbers appear at most once a second.
+/// Prints the progress of a long-running command to stderr. Messages that differ only in their numbers appear at most once a second.
 pub(crate) struct ProgressPrinter {
     env: Env,
     last: Mutex<Option<(String, BootTime)>>,

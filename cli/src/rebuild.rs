@@ -47,7 +47,8 @@ pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment)
                 Ok(())
             }
             Err(RebuildError::Moment(e)) => Err(moment_failure(&e)),
-            // The hint applies only to a restore. A rebuild to the tail is meant for a new server.
+            // The hint in this message applies only when the user restores an earlier moment. A rebuild up to the tail is meant for a new
+            // server, not for one that is in use.
             Err(e @ RebuildError::Unfit { .. }) if moment != Moment::Tail => Err(Failure::failed(format!(
                 "{e}. To restore into a server that is in use, through its proxy, say --into redis://HOST:PORT"
             ))),
@@ -66,7 +67,7 @@ async fn role(env: &Env, server: &str) -> Option<Role> {
 
 /// Makes the server a master again if it was one. Returns a sentence about its state.
 async fn detach_server(env: &Env, into: &str, was_master: bool) -> String {
-    // If the server was already a replica, the rebuild has refused it, so it must stay unchanged.
+    // If the server was a replica before the rebuild began, the rebuild has refused to use it. Such a server must stay unchanged.
     if !was_master || role(env, into).await == Some(Role::Master) {
         return format!("interrupted; {into} may hold a part of the journal, and is NOT equal to it");
     }

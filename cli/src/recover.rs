@@ -20,7 +20,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-/// A member that does not accept a connection within this time counts as lost. The time covers TCP's second and third attempts.
+/// A member that does not accept a connection within this time counts as lost. The time is long enough for TCP's second and third attempts
+/// to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The command's output. Offsets are in bytes.
@@ -31,7 +32,7 @@ struct RecoveryReport {
     furthest: Option<String>,
     /// The new cluster's id, or null if none was made.
     new_cluster: Option<String>,
-    /// The named journals. The other fields are about `default`.
+    /// The named journals. The other fields describe the journal `default`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     journals: Vec<NamedJournal>,
 }
@@ -51,12 +52,12 @@ struct DirectoryView {
     /// The journal's tail if the whole log is applied.
     tail: u64,
     txid: u64,
-    /// When the newest bytes were captured, UTC.
+    /// The time, in UTC, at which the journal's newest bytes were captured from the master.
     captured: Option<String>,
     /// The writes in the minute before `captured`.
     last_minute: LastMinute,
     members: Vec<Member>,
-    /// The journal's base, if this directory lacks it.
+    /// The name of the journal's base, if this directory lacks that base.
     lacks_base: Option<String>,
     damage: Vec<String>,
 }
@@ -106,10 +107,10 @@ impl DirectoryView {
     }
 }
 
-/// Prints what the directories hold, and on request makes a new cluster from the first.
+/// Prints what the directories hold. With `--force-new-cluster`, also makes a new cluster from the first directory.
 ///
 /// # Errors
-/// When a directory can't be read, or the first must not become a cluster. Nothing is changed in those cases.
+/// When a directory can't be read, or when a check refuses to make a cluster from the first directory. Nothing is changed in those cases.
 pub(crate) async fn run(env: &Env, args: Recover) -> Result<(), Failure> {
     let mut survivors = Vec::new();
     for dir in &args.dirs {
@@ -152,7 +153,7 @@ pub(crate) async fn run(env: &Env, args: Recover) -> Result<(), Failure> {
     }
 }
 
-/// Makes each journal of the first directory a cluster of its own. All checks come before the first write.
+/// Makes a separate new cluster for each journal in the first directory. Runs all checks before it writes anything.
 async fn force_new_cluster(
     env: &Env,
     args: &Recover,
@@ -248,7 +249,7 @@ fn read_node_directory(env: &Env, dir: &Path) -> Result<Survivor, Failure> {
 
 fn read(env: &Env, dir: &Path) -> Result<Survivor, SurvivorError> {
     let bar = progress_bar("reading");
-    // A listing error is reported by the read below.
+    // If the directory can't be listed, `Survivor::of` below reports the error.
     let total_bytes = Salvage::bytes_in(env, dir).unwrap_or_default();
     let mut bytes = 0;
     let found = Survivor::of(env, dir, &mut |more| {
@@ -274,14 +275,14 @@ fn directory_failure(dir: &Path, error: &SurvivorError) -> Failure {
 /// Fails if any member answers, because that member is not lost and may have more data. Otherwise returns a sentence for each member that
 /// may still be running.
 ///
-/// A member counts as lost only if nothing accepts a connection at its address. A process that accepts the connection may be the member,
-/// even if it does not answer: it may be repairing its log, or require a certificate.
+/// A member counts as lost only if nothing accepts a connection at its address. A process that accepts the connection but does not answer
+/// may still be the member. For example, the member may be repairing its log, or it may require a certificate.
 async fn refuse_if_member_answers(
     env: &Env,
     survivor: &Survivor,
     named: &[NamedJournal],
 ) -> Result<Vec<String>, Failure> {
-    // A named journal may still have members that `default` has removed.
+    // A node that was removed from the journal `default` may still be a member of a named journal.
     let mut members: Vec<_> = survivor.members.iter().collect();
     let copies = named.iter().filter_map(NamedJournal::survivor);
     for member in copies.flat_map(|copy| &copy.members) {
@@ -359,7 +360,7 @@ fn refuse_damaged(dir: &Path, survivor: &Survivor) -> Result<(), Failure> {
     )))
 }
 
-/// Refuses a recovery that would lose more than necessary.
+/// Refuses a recovery that would lose more data than necessary.
 fn refuse_loss(
     view: &RecoveryReport,
     best: usize,

@@ -37,8 +37,8 @@ pub(crate) async fn to_file(
 /// Writes the dataset of `moment` into a server that is in use, with ordinary client commands.
 ///
 /// # Errors
-/// When the journal has no such moment, the server holds keys that the flags don't allow, or a write fails. The command can then be
-/// repeated.
+/// When the journal has no such moment, the server holds keys that the flags don't allow, or a write fails. After such an error, the user
+/// can run `redoubt restore` again.
 pub(crate) async fn into_live_server(
     env: &Env,
     client: &Client,
@@ -133,7 +133,7 @@ fn failure(error: RestoreError) -> Failure {
     }
 }
 
-/// Exports the tail to `path`.
+/// Exports the journal's current dataset to `path`.
 pub(crate) async fn export(
     env: &Env,
     client: &Client,

@@ -28,7 +28,7 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Reads at most the last `bytes` of `path`.
+/// Reads the last `bytes` bytes of `path`, or the whole file if it is shorter.
 pub(crate) fn read_end(files: &dyn Files, path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
     let file = files.open(path, Mode::Read)?;
     let mut content = vec![0; bytes];

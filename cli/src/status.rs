@@ -84,8 +84,8 @@ fn note_wiped(responses: &[NodeResponse]) {
     }
 }
 
-/// Fails if the named journal does not exist. This takes a separate request, because a node reports its status even for a journal that it
-/// lacks.
+/// Fails if the named journal does not exist. This check needs a separate request, because a node answers a status request even if the node
+/// does not have that journal.
 async fn refuse_unknown(client: &Client) -> Result<(), Failure> {
     if client.journal().is_default() {
         return Ok(());

@@ -25,7 +25,8 @@ pub(crate) struct Span {
     pub(crate) until: Option<WallTime>,
 }
 
-/// Prints a span of the journal. It starts by default at the journal's beginning, or with `follow` at its tail.
+/// Prints a span of the journal. If `span` names no start, the output starts at the journal's beginning. With `follow`, it starts at the
+/// journal's tail instead.
 ///
 /// # Errors
 /// When no quorum confirms the tail, the span starts outside the journal, or the journal can't be read.
@@ -98,7 +99,8 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
     }
 }
 
-/// Returns the offset at which the search for `since` starts: the offset of the last base captured before `since`, or else `beginning`.
+/// Returns the offset at which the search for the time `since` starts. This is the offset of the last base (RDB snapshot) that was captured
+/// before that time. If there is no such base, returns `beginning`.
 async fn search_start(client: &Client, since: WallTime, beginning: Offset) -> Result<Offset, Failure> {
     let bases = client.bases().await;
     let (bases, _) =
@@ -109,8 +111,8 @@ async fn search_start(client: &Client, since: WallTime, beginning: Offset) -> Re
     Ok(bases.map(|base| base.at()).max().unwrap_or(beginning))
 }
 
-/// Returns the offset from which to read: `from` minus the maximum size of an entry. The entry that contains `from` then arrives whole,
-/// which is necessary to find where its commands begin.
+/// Returns the offset at which reading starts, which is `from` minus the maximum size of an entry. The entry that contains `from` then
+/// arrives whole. The printer needs the whole entry to find where each command begins.
 fn read_from(from: Offset, beginning: Offset) -> Offset {
     let step = ENTRY_PAYLOAD_BYTES_ACCEPTED as u64;
     beginning.max(Offset::new(from.get().saturating_sub(step)))

@@ -8,7 +8,8 @@ const CALENDAR_CYCLE_MS: u64 = 146_097 * 86_400_000;
 
 /// Formats a time as `2026-11-24T10:32:10.123Z`.
 pub(crate) fn format(at: WallTime) -> String {
-    // humantime fails after the year 9999, so format a time in the first cycle and then correct the year.
+    // humantime fails after the year 9999. So move the time into the first 400 years after 1970, format it, and then add the removed years
+    // back.
     let (cycles, ms) = (at.ms() / CALENDAR_CYCLE_MS, at.ms() % CALENDAR_CYCLE_MS);
     let text = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string();
     let (year, rest) = text.split_at(4);
@@ -27,7 +28,7 @@ pub(crate) fn format_as_suffix(at: Option<WallTime>) -> String {
 pub(crate) fn parse(text: &str) -> Result<WallTime, String> {
     let wrong = || format!("{text:?} is no time in UTC; write 2026-11-24T10:32:10Z");
     let read = || {
-        // humantime also accepts a leap second, `+00:00`, and stray characters after the seconds.
+        // Reject three forms that humantime would accept: a leap second, `+00:00`, and stray characters after the seconds.
         let seconds = text.strip_suffix('Z')?.get("2026-11-24T10:32:".len()..)?;
         if seconds.starts_with("60") || !seconds.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
             return None;

@@ -1,10 +1,10 @@
-//! Admission decides which entries of the log join the journal.
+//! Admission decides which entries of the Raft log become part of the journal.
 //!
 //! It applies entries in log order, and derives the position, epoch, session and lineage from the log alone. So all nodes that have applied
 //! the same log reach the same decisions.
 //!
-//! It must not know sockets, files, clocks or the leader. Only the decision to grant a lease needs a clock. [`lease`] makes that decision,
-//! and the state machine then checks that no renewal was applied after the decision.
+//! These decisions must not depend on sockets, files, clocks or on which node leads. Only the decision to grant a lease needs a clock.
+//! [`lease`] makes that decision, and the state machine then checks that no renewal was applied after the decision.
 
 mod command;
 mod events;

@@ -5,14 +5,14 @@
 //!
 //! No reader waits for memory, so a stalled reader cannot delay another reader. The budget reacts in three steps instead:
 //!
-//! | in use | what happens |
+//! | budget in use | what happens |
 //! |---|---|
-//! | half | readers of the log read less ahead |
+//! | half | readers of the log read fewer bytes in advance |
 //! | three quarters | the connection with the oldest buffered bytes is closed |
 //! | all | new calls and reads are refused until the closed connections have ended |
 //!
-//! If open calls take half of the budget, the second step closes the connection with the most calls instead. A healthy reader's bytes leave
-//! at once, so they are never the oldest. This module knows no socket and no clock.
+//! A healthy reader receives its bytes at once, so its bytes are never the oldest. If open calls use more than half of the budget, the
+//! second step closes the connection with the most calls instead. This module does no I/O and reads no clock.
 
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ struct Ledger {
     limit: usize,
     /// All charges, including those of closed connections that have not ended yet.
     used: usize,
-    /// The charges of open connections, and the part of them that is for calls.
+    /// The total charge of all open connections. `open_call_bytes` is the part of this total that is charged for calls.
     open_bytes: usize,
     open_call_bytes: usize,
     open: BTreeMap<u64, Balance>,
@@ -112,7 +112,7 @@ impl Budget {
 }
 
 impl Account {
-    /// Whether readers should read less ahead.
+    /// Whether more than half of the node's budget is in use. Readers should then read fewer bytes in advance.
     pub(crate) fn is_half_used(&self) -> bool {
         let ledger = self.budget.ledger();
         ledger.used > ledger.limit / 2

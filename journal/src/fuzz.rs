@@ -1,7 +1,7 @@
 //! Defines the fuzz target for the decoders of commands and checkpoints (`tests/fuzz/`).
 //!
-//! It shares the name `values` and its corpus with a target of the storage, which makes the seeds. Decoders ignore checksums during
-//! fuzzing.
+//! The storage crate also has a fuzz target named `values`. Both targets use the same corpus, and the storage crate generates its seeds.
+//! Decoders ignore checksums during fuzzing.
 
 use crate::admission::Command;
 use crate::raft::fuzz_checkpoint;

@@ -1,11 +1,12 @@
 //! This module hosts the journals of one process. The [`catalog`] lists them.
 //!
-//! Each journal has a [`CopyHandle`], which requests look up, and a task that opens, repairs and closes this node's copy (`lifecycle`).
-//! `copies` starts and ends those tasks according to the catalog, and `heartbeats` sends the heartbeats of their Raft groups. The leader of
-//! the journal `default` also gives new journals their first voters (`poll_copies`), and keeps the voters of all journals the same
-//! (`sync_members`).
+//! Each journal has a [`CopyHandle`], which requests look up. Each journal also has a task that opens, repairs and closes this node's copy
+//! (`lifecycle`). The module `copies` starts and ends those tasks according to the catalog, and `heartbeats` sends the heartbeats of the
+//! journals' Raft groups. The leader of the journal `default` also gives new journals their first voters (`poll_copies`), and makes sure
+//! that all journals have the same voters (`sync_members`).
 //!
-//! An existing named journal serves without `default`. Only creation, deletion, quotas and membership changes need `default`.
+//! A *named* journal is any journal other than `default`. An existing named journal keeps serving while `default` is unavailable. Only
+//! creation, deletion, quotas and membership changes need `default`.
 
 pub mod catalog;
 pub(crate) mod copies;
@@ -107,7 +108,7 @@ impl Host {
     fn add(&self, handle: &Arc<CopyHandle>) {
         let mut handles = self.handles();
         handles.by_number.insert(handle.number, handle.clone());
-        // If two journals have the same name, the one with the lower number was deleted.
+        // If two journals have the same name, the one with the lower number is a deleted journal. So the name refers to the higher number.
         let newest = handles.by_name.entry(handle.name.to_string()).or_default();
         *newest = handle.number.max(*newest);
     }

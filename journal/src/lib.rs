@@ -1,18 +1,18 @@
 //! This crate is one node of the journal. A node is a process, and holds one copy of each journal.
 //!
-//! The modules are listed in the order of the data's path.
+//! The modules are listed in the order in which data passes through them.
 
 // An append arrives at the port, and is routed to its journal's copy.
 pub mod server;
 
 pub mod host;
 
-// Raft replicates it, and the storage writes it to a majority of the disks.
+// Raft replicates the append, and the storage writes it to a majority of the disks.
 pub mod raft;
 
 pub use redoubt_journal_storage::{self as storage, workers};
 
-// It joins the journal in log order.
+// Appends are added to the journal in the order of the Raft log.
 pub mod admission;
 
 // Readers follow the journal, within a memory budget.
@@ -23,7 +23,8 @@ pub mod tail;
 pub mod base;
 pub mod space;
 
-// Damage is found, and repaired from peers. If a majority is lost, a surviving directory starts a new cluster.
+// A node finds damage, and repairs it with data from its peers. If a majority of the nodes is lost, a new cluster can start from a
+// surviving data directory.
 pub mod verify;
 
 pub mod recover;

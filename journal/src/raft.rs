@@ -1,10 +1,10 @@
 //! This module runs consensus for one copy of a journal ([`JournalCopy`], in `copy`). `log_store` connects openraft to the editlogs, and
-//! `state_machine` connects it to admission. `transport/` carries requests between nodes, `election/` sends heartbeats and chooses the
-//! leader, and `members/` changes the membership and tracks addresses.
+//! `state_machine` connects openraft to admission. `transport/` carries requests between nodes, `election/` sends heartbeats and chooses
+//! the leader, and `members/` changes the membership and tracks addresses.
 //!
-//! openraft decides the log, [`crate::admission`] decides admission, and [`crate::storage`] owns the disk. This module guarantees that a
-//! proposal is applied on this node before its result is returned. It also reports a position as confirmed only after a quorum has
-//! responded. Raft's terms and indexes do not leave this module.
+//! openraft decides which records the log holds. [`crate::admission`] decides whether the journal accepts a request, and [`crate::storage`]
+//! owns the disk. This module guarantees that a proposal is applied on this node before the proposal's result is returned. The module also
+//! reports a position as confirmed only after a quorum has responded. No other module sees Raft's terms and indexes.
 
 pub(crate) mod checkpoint;
 pub(crate) mod config;

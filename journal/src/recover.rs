@@ -59,13 +59,14 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use write_rate::RecentPositions;
 
-/// Bytes of records that are read at once.
+/// The number of bytes of records to read in one call.
 const READ_BYTES: u64 = 4 * 1024 * 1024;
 /// The distance between the terms of an old cluster and of the new cluster. No series of elections raises the term that much.
 const TERM_GAP: u64 = 1 << 32;
 
-/// The end of a log. If two logs belong to one cluster, the log with the greater end has every committed record that the other has. This
-/// holds because the leader of its last term had all earlier commits, and a leader writes one record per index.
+/// The end of a log. If two logs belong to one cluster, the log with the greater end has every committed record that the other log has.
+/// There are two reasons: the leader that wrote the greater end had all records committed in earlier terms, and a leader writes only one
+/// record per index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Term of the last record.
@@ -83,7 +84,8 @@ pub struct Survivor {
     pub node: NodeId,
     /// Its cluster.
     pub cluster: ClusterId,
-    /// The cluster with which its log began. It differs from `cluster` after a recovery, and is `None` if nothing was ever written.
+    /// The cluster in which the node's log was started. This differs from `cluster` after a recovery, and is `None` if nothing was ever
+    /// written.
     pub began_as: Option<ClusterId>,
     /// Its log's last record.
     pub end: LogEnd,
@@ -128,7 +130,7 @@ pub enum SurvivorError {
 }
 
 impl Survivor {
-    /// Reads all of `dir`, and changes nothing. `progress` gets the byte counts as they are read. Blocks.
+    /// Reads all of `dir`, and changes nothing. Calls `progress` with byte counts while it reads. This call blocks.
     ///
     /// # Errors
     /// When `dir` is not the directory of a cluster's node, is in use, or can't be read.
@@ -234,7 +236,7 @@ impl Survivor {
         run_storage_operation(|done| storage.save_identity(identity, done))?;
 
         let highest = found.vote.map_or(0, |vote| vote.term).max(self.end.term);
-        // The random part separates the terms even if two directories of one cluster are both recovered by mistake.
+        // An operator may recover two directories of one cluster by mistake. The random part gives the two new clusters different terms.
         let term = highest + TERM_GAP + u64::from(env.random_nonzero() as u32);
         let vote = Vote {
             term,

@@ -1,30 +1,33 @@
 //! Fills the gaps that corruption has left in a node's log with records from its peers.
 //!
-//! During the repair the node neither votes nor acknowledges, so no election or commit counts the records that it has lost. It only serves
-//! the records that it can still read. Nodes that are corrupt in different places can thus repair each other without a leader.
+//! During the repair the node neither votes nor acknowledges appends, so no election or commit relies on the records that the node has
+//! lost. The node only sends its readable records to peers that ask for them. Nodes that are corrupt in different places can thus repair
+//! each other without a leader.
 //!
-//! **Which records are accepted.** Only one record can ever be committed at an index. A term and an index also identify one record,
-//! committed or not, since a leader writes one record per index. So a peer's record is accepted in two cases:
+//! **Which records are accepted.** Only one record can ever be committed at an index. A term and an index together also identify one
+//! record, committed or not, since a leader writes one record per index. So a peer's record is accepted in two cases:
 //!
 //! - The peer knows that the record is committed.
 //! - The records before and after the gap have the same term, and the peer's record has that term too.
 //!
-//! The peer must also have the same record before the gap, which proves that all earlier records match. If that record differs, the lost
-//! data included a truncation, and the gap is extended back to where both logs agree.
+//! The record just before the gap must also be the same in both logs, which proves that all earlier records match. If that record differs,
+//! the lost data included a truncation of this node's log. The repair then moves the start of the gap back to where both logs agree.
 //!
-//! The peer's record may have a later term than this node's record after the gap. If the peer's record is committed, it proves that the
-//! lost records were truncated. An uncommitted record proves nothing, because an isolated leader has records that no other node will ever
-//! have.
+//! The peer's record may have a later term than this node's record after the gap. If the peer's record is committed, this node's lost
+//! records from that index on must have been truncated. An uncommitted record proves nothing, because an isolated leader has records that
+//! no other node will ever have.
 //!
-//! **Open-ended gaps.** Sometimes nothing after the gap shows how many records are missing. A majority may have depended on them, and a
-//! leader may still count this node as having them. So the node asks a leader for the end of its log, and the leader responds once all of
-//! that log is committed. The node then fetches up to that end, or as much as the gap can have held.
+//! **Open-ended gaps.** Sometimes nothing after the gap shows how many records are missing. This node may have been part of the majority
+//! that committed those records, and a leader may still believe that this node has them. So the node asks a leader where the leader's log
+//! ends. The leader responds once its log is committed up to that end. The node then fetches records up to that end, but no more than could
+//! have fitted in the gap.
 //!
-//! **Which nodes are asked.** The node asks the members in its own log, its initial members, the nodes of `--peers`, and all members that
-//! any of them knows. A wrong address costs only a request, since every request names the node id that it is for.
+//! **Which nodes are asked.** The node asks the members that its own log lists, the cluster's initial members, and the nodes of `--peers`.
+//! It also asks every member that one of those nodes knows. A wrong address only wastes a request, since every fetch names the id of the
+//! node that should receive it.
 //!
-//! The reasoning follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18). The log's marks (records that note what was
-//! durable) take the place of that paper's identifiers.
+//! The reasoning follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18). That paper stores a separate identifier for each
+//! entry. This log uses marks instead, which are records that note how much of the log was durable.
 
 pub(crate) mod go_offline;
 mod service;
@@ -60,7 +63,7 @@ use tonic::Response;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// The number of attempts between two log messages.
 const LOG_EVERY_ATTEMPTS: u32 = 100;
-/// The number of attempts between two rounds of asking all known nodes for the members.
+/// The node asks all known nodes for the list of members at this interval, counted in repair attempts.
 const DISCOVER_EVERY_ATTEMPTS: u32 = 10;
 /// The number of log entries that are searched at once for a membership.
 const SEARCH_BATCH_ENTRIES: u64 = 4096;
@@ -124,7 +127,7 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// Opens the directory for repair. Returns `None` if the node belongs to no cluster, so that no peer can have the lost records.
+    /// Opens the directory for repair. Returns `None` if the node belongs to no cluster, because then no peer can have the lost records.
     ///
     /// # Errors
     /// When the directory can't be read, or the data around the damage doesn't show what is missing.
@@ -268,8 +271,11 @@ impl Repair {
         Err(why.join("; "))
     }
 
-    /// Returns the end that the leader's log had at the request, once a quorum has committed all of it. The commit at the time of the
-    /// request would not be enough: this node may have acknowledged a record that the leader commits later, counting that acknowledgement.
+    /// Asks the leader where its log ends. The leader notes its log's end when the request arrives, and responds once a quorum has
+    /// committed the log up to that end.
+    ///
+    /// The leader's commit index at the time of the request would not be enough. This node may have acknowledged a record and then lost it,
+    /// and the leader may use that acknowledgement to commit the record later.
     async fn committed_log_end(&self, others: &KnownPeers) -> Result<u64, String> {
         let mut why = Vec::new();
         for (id, peer) in others {
@@ -292,7 +298,7 @@ impl Repair {
         Err(format!("no leader says where the log ends: {}", why.join("; ")))
     }
 
-    /// Fetches all records that are still wanted from one peer.
+    /// Asks one peer for all records of the gap that are still missing.
     async fn fetch(&self, id: u64, peer: &Peer, fetch: &mut GapFetch) -> Result<(), String> {
         loop {
             let request = v1::RaftFetchRequest {
@@ -324,15 +330,15 @@ const LOST_BYTES_MAX: u64 = EDITLOG_BYTES_MAX as u64 + PAYLOAD_BYTES_MAX as u64;
 /// The progress of fetching one gap's records.
 struct GapFetch {
     gap: Gap,
-    /// The end of the leader's log. It limits a gap whose own end is unknown.
+    /// The end of the leader's log. If the end of the gap is unknown, the fetch stops here.
     log_end: u64,
     records: Vec<LogRecord>,
     /// The total payload size of `records`.
     bytes: u64,
-    /// The number of leading records that are proven to be the missing ones.
+    /// How many records at the start of `records` are proven to be the missing ones.
     proven: usize,
-    /// The lowest index at which a peer has a record of a later term than the record after the gap. If the peer's record is committed, this
-    /// node's records from that index on were truncated.
+    /// The lowest index at which the peer's record has a later term than this node's record after the gap. If the peer's record is
+    /// committed, this node's records from that index on were truncated.
     later_term_at: Option<u64>,
 }
 
@@ -369,8 +375,8 @@ impl GapFetch {
         self.records.last().map(|r| r.id).or(self.gap.before())
     }
 
-    /// Prepares to ask another peer. Drops everything that the last peer did not prove, including any truncation that its records
-    /// suggested.
+    /// Prepares to ask another peer. Drops the fetched records that are not yet proven to be the missing ones. Also forgets any truncation
+    /// that the last peer's records suggested.
     fn reset_for_next_peer(&mut self, gap: &Gap) {
         if self.proven == 0 {
             *self = GapFetch::new(*gap, self.log_end);
@@ -438,7 +444,8 @@ impl GapFetch {
                 _ => Ok(FetchProgress::Incomplete),
             };
         }
-        // This check applies even if no record is missing. The commit then proves the preceding record, or the truncation.
+        // This check applies even if no record is missing. In that case the peer's commit index must still prove that the record before the
+        // gap is right, or that the log was truncated.
         let needed = end.max(self.later_term_at.map_or(0, |index| index + 1));
         if !by_term && response.committed_end < needed {
             return Err(format!(

@@ -51,10 +51,11 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a node until `stop` resolves or the node can't continue. Dropping the future stops the node as a crash would.
 ///
-/// Both futures are boxed. Otherwise each program that polls this one would compile the whole node again.
+/// This function boxes both `stop` and the returned future. Otherwise each program that polls the returned future would compile the whole
+/// node again.
 ///
 /// # Errors
-/// When the node can't start, or must end. A failed disk is final for the process.
+/// When the node can't start, or must end. After a disk failure, the node can't continue in this process.
 pub fn run(
     env: Env,
     config: NodeConfig,
@@ -129,14 +130,15 @@ async fn run_until(
     default.take_output().unwrap_or(Ok(())).and(served)
 }
 
-/// Runs all tasks of the process except the copy of `default`.
+/// Runs all tasks of the process, except the task that runs this node's copy of the journal `default`.
 async fn serve(host: &Arc<Host>, copies: &mut CopyTasks) -> Result<(), NodeError> {
     let mut states = host.default.state.subscribe();
     // After the first attempt to open `default`, the directory is known to belong to this node, and no other process holds it.
     host.default.wait_for_first_open().await;
     copies.find_copies();
     if host.named().is_empty() {
-        // Don't listen yet. Peers would wait on a connection that is not served, instead of trying another node.
+        // Don't listen until `default` has finished opening. Otherwise peers would connect and wait for an answer, instead of trying
+        // another node.
         while matches!(
             *states.borrow_and_update(),
             CopyState::Opening | CopyState::WaitingForSpace

@@ -1,10 +1,11 @@
 //! Streams the journal to readers, from any node.
 //!
-//! A reader gets only admitted records of whole transactions, in order and as they are stored. Each record's checksum is verified as it is
-//! read. The reader also gets each change of lineage at its offset. If a record is damaged here, the read is refused and the reader tries
-//! another node.
+//! A reader gets only the records that the journal has admitted, and only those of complete transactions. It gets them in order and in
+//! their stored form. Each record's checksum is verified when the record is read. The reader also gets each change of lineage (a new
+//! replid), at the offset where the change happened. If a record is damaged on this node, the read is refused and the reader tries another
+//! node.
 //!
-//! This module knows no socket: it yields events.
+//! This module does no network I/O. It only yields events.
 
 use crate::admission::{AppendEntry, Command, IndexEntry, Seek};
 use crate::budget::{Account, BufferCharge};
@@ -15,11 +16,11 @@ use redoubt_types::{BootTime, Chain, Lineage, LineageStep, Offset};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The bytes of records that are read at a time.
+/// The number of bytes of records that one read fetches.
 const READ_BYTES: usize = 1024 * 1024;
 /// The number of index entries that are read at a time.
 const READ_ENTRIES: usize = 1024;
-/// The factor by which reads shrink while the readers' memory budget is nearly used up.
+/// Reads become smaller by this factor while more than half of the readers' memory budget is in use.
 const TIGHT_DIVISOR: usize = 16;
 
 /// An event for a reader.
@@ -27,7 +28,7 @@ const TIGHT_DIVISOR: usize = 16;
 pub enum TailEvent {
     /// An admitted entry.
     Entry(IndexEntry, AppendEntry),
-    /// A new replid. It follows all entries before its offset.
+    /// A new replid. This event comes after all entries that lie before the offset of the change.
     Lineage(LineageStep),
     /// All entries up to this tail have been sent.
     Mark(Offset, Chain),
@@ -35,7 +36,7 @@ pub enum TailEvent {
     End,
 }
 
-/// The reason why a tail can't begin or continue.
+/// The reason why a reader's stream can't begin or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum TailError {
     /// No quorum confirmed that the offset exists.
@@ -54,7 +55,7 @@ pub enum TailError {
     BeforeBeginning {
         /// The offset that the reader asked for or has reached.
         from: Offset,
-        /// Where the log begins here.
+        /// The offset at which this node's log begins.
         beginning: Offset,
     },
     /// A record can't be read here.
@@ -164,7 +165,7 @@ impl Cursor {
             if let Some((index, entry)) = self.ready.pop_front() {
                 self.at = entry.end();
                 if self.ready.is_empty() {
-                    // An idle tail keeps no memory.
+                    // Free the buffer, so that an idle reader holds no memory.
                     (self.ready, self.read_ahead) = (VecDeque::new(), None);
                 }
                 return Ok(TailEvent::Entry(index, entry));
@@ -208,15 +209,15 @@ impl Cursor {
 
     /// Reads more entries. Returns `false` if there are none.
     async fn fill(&mut self) -> Result<bool, TailError> {
-        // The reader may have waited at the start of an empty journal. If `redoubt adopt` has filled the journal since, it now begins at a
-        // later offset.
+        // The reader may have waited at the start of an empty journal. If `redoubt adopt` has filled the journal in the meantime, the
+        // journal now begins at a later offset.
         let (beginning, _) = self.copy.state().admission.begins();
         if self.at < beginning {
             let from = self.at;
             return Err(TailError::BeforeBeginning { from, beginning });
         }
         let read = self.read_next_entries().await;
-        // A reader may be so slow that the log is trimmed past it.
+        // A reader may be so slow that the records it needs next have been trimmed from the log.
         let beginning = self.copy.state().beginning();
         match read {
             Err(TailError::Damaged {

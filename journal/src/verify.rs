@@ -1,7 +1,7 @@
 //! Checks a node's data. This module checks a stopped node's directory without changing it, and [`live`] checks a running node.
 //!
-//! The check verifies every checksum of every file. It also replays the committed records through admission, which verifies each entry's
-//! checksum and the stream's chain.
+//! The check verifies every checksum of every file. It also replays the committed records through admission, the state machine that accepts
+//! or refuses each command. Admission verifies each entry's checksum, and the chain of checksums that links the entries of the stream.
 
 mod copies;
 mod live;
@@ -50,10 +50,10 @@ pub struct Progress {
     pub replayed: u64,
 }
 
-/// Checks the directory `dir`. Blocks, and locks the directory meanwhile.
+/// Checks the directory `dir`. The call blocks, and the directory stays locked until the call returns.
 ///
 /// # Errors
-/// When the directory can't be checked ([`is_damage`] is then false), or has damage that no start can repair.
+/// When the directory can't be checked ([`is_damage`] is then false), or has damage that the node can't repair when it starts.
 pub fn directory(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) -> Result<Report, OpenError> {
     // Ignore an error here, because the scan reports it.
     let of = Salvage::bytes_in(env, dir).unwrap_or_default();

@@ -227,7 +227,8 @@ async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
     );
     assert_eq!(describe(&client, &trio.nodes[leader]).await.base, None);
     client.commit_base(&good, None, DEADLINE).await.unwrap();
-    // Two concurrent compactions both began without a base. The second commits too late.
+    // This imitates two concurrent compactions that both began when the journal had no base. The first has just committed its base, so the
+    // commit of the second is refused.
     let other = (leader + 1) % 3;
     put(&client, &trio.nodes[other], &leader_only, &newer)
         .await
@@ -311,7 +312,7 @@ async fn nodes_repair_a_base_whose_copies_are_all_damaged() {
     for _ in 0..4 {
         assert_eq!(read(&client, &good).await.unwrap(), bytes);
     }
-    // The periodic scrub finds the damage that no reader has met.
+    // The periodic scrub finds the damage in the chunks that no reader has read.
     for i in 0..trio.nodes.len() {
         for attempt in 0.. {
             if std::fs::read(rdb_file(&trio, i)).unwrap() == bytes {
@@ -562,7 +563,7 @@ async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
     for i in (0..3).filter(|i| *i != stopped_node) {
         wait_for_trim(&client, &trio.nodes[i]).await;
         trio.nodes[i].stop().await;
-        // Both holders lose the base.
+        // Each of the two nodes that hold the base loses it.
         std::fs::remove_dir_all(trio.dirs[i].path().join("bases")).unwrap();
         trio.start_again(i).await;
     }

@@ -37,7 +37,7 @@ pub async fn member(client: &mut ClusterClient<Channel>) -> v1::Member {
     }
 }
 
-/// Returns the request that makes `members` the cluster `cluster_id`.
+/// Returns the request that bootstraps the cluster `cluster_id` with `members`.
 pub fn first_membership(cluster_id: &str, mut members: Vec<v1::Member>) -> v1::BootstrapRequest {
     members.sort_by_key(|m| m.node_id);
     v1::BootstrapRequest {
@@ -277,7 +277,7 @@ pub async fn send_one(node: &RunningNode, request: v1::AppendRequest) -> Result<
     outcome(&send(node, vec![request]).await[0])
 }
 
-/// Returns the end of an admitted entry and whether it was a duplicate, or the reason of a refusal.
+/// If the entry was admitted, returns its end offset and whether it was a duplicate. If the entry was refused, returns the reason.
 pub fn outcome(response: &v1::AppendResponse) -> Result<(u64, bool), v1::Reason> {
     use v1::append_response::Outcome;
     match response.outcome.as_ref().unwrap() {

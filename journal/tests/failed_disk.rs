@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Asserts that the journal holds the bytes that the writer sent. Only an unacknowledged end may be missing.
+/// Asserts that the journal holds the bytes that the writer sent. Bytes may be missing at the end, but only if they were never
+/// acknowledged.
 async fn assert_journal_matches(addresses: &[String], written: &Written) {
     let (_, grant) = within("a writer's return", acquire(addresses, 2)).await.unwrap();
     let tail = grant.position.unwrap().tail as usize;
@@ -28,8 +29,8 @@ async fn a_failed_write_or_sync_ends_the_node() {
     for (call, fault, verb) in [(Call::Sync, Fault::Io, "sync"), (Call::Write, Fault::Io, "write")] {
         let files = SimFiles::new(1);
         let mut node = SimNode::new("n1", files.clone());
-        // One editlog holds the whole test. The node then prepares no spare editlog meanwhile, so the fault hits a write or sync of the
-        // log.
+        // Make the editlog large enough for all writes of this test. The node then prepares no spare editlog during the test, so the fault
+        // hits a write or sync of the log itself.
         node.storage.segment_bytes = Options::default().segment_bytes;
         node.boot();
         let addresses = [node.address.clone()];

@@ -1,4 +1,4 @@
-//! All tests of this folder form one binary, because each further binary would be linked separately.
+//! All tests in this folder form one binary, because each additional binary would add a link step to the build.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

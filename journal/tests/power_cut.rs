@@ -5,7 +5,7 @@ use crate::cluster::writer::{Written, acquire, bootstrap, load, read_journal, wi
 use redoubt_env::sim_files::SimFiles;
 use std::time::Duration;
 
-/// The number of rounds. Each has a load, a power cut and a restart.
+/// The number of rounds. Each round appends data, cuts the power and restarts the nodes.
 const ROUNDS: u64 = 5;
 
 /// Runs the rounds. Returns the number of acknowledged bytes, or an error if any were lost.

@@ -167,8 +167,8 @@ async fn a_lineage_step_must_start_at_the_tail_and_reaches_readers() {
     assert_eq!(start.lineage.len(), 2);
 }
 
-/// The leader believes that it still leads, but its voters have voted in a later term. Its tail could be older than what another leader has
-/// acknowledged since.
+/// The leader believes that it still leads, but the other two nodes have voted in a later term. Another leader may have acknowledged newer
+/// data since then. So the old leader's tail may be stale, and the old leader must not confirm a read.
 #[tokio::test]
 async fn h08_a_leader_confirms_no_read_after_votes_in_a_later_term() {
     use redoubt_proto::v1::raft_client::RaftClient;
@@ -243,8 +243,8 @@ async fn h08_a_leader_confirms_no_read_after_votes_in_a_later_term() {
     trio.stop_all().await;
 }
 
-/// When the caller abandons a bootstrap: before it begins, while the seed (the first membership) is written, or this many polls after the
-/// seed is durable.
+/// The moment at which the caller abandons a bootstrap. The bootstrap first writes the seed, which is the cluster's first membership. The
+/// caller leaves before the bootstrap begins, or while the seed is being written, or a given number of polls after the seed is durable.
 #[derive(Clone, Copy, Debug)]
 enum AbandonPoint {
     Before,
@@ -263,8 +263,8 @@ impl AbandonPoint {
     }
 }
 
-/// The caller may abandon a bootstrap at any moment. A repeated bootstrap succeeds only if Raft runs. If Raft is only half started, the
-/// node stops instead, and works after a restart.
+/// The caller may abandon a bootstrap at any moment, and then repeat it. The repeated bootstrap succeeds only if it leaves Raft running. If
+/// the abandoned bootstrap left Raft half started, the node stops instead, and works after a restart.
 #[tokio::test]
 async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
     let env = Env::real();

@@ -1,4 +1,5 @@
-//! A leader sends entries in frames (without HTTP/2). It uses gRPC for a follower that does not accept frames.
+//! Tests that a leader sends entries in Redoubt's own frames, without HTTP/2. The leader uses gRPC for a follower that does not accept
+//! these frames.
 
 use crate::cluster::{REPLID, Trio, append, bytes, outcome, send, tail};
 use redoubt_env::Env;
@@ -12,15 +13,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const VALUE_BYTES: usize = 50_000;
 const ENTRIES: usize = 40;
-/// Probes and the first request of a stream use gRPC. That phase has ended once a follower has received this many entries, one at a time.
+/// The number of entries that the test first sends one at a time. The leader uses gRPC for probes and for the first request of a stream.
+/// Once a follower has received these entries, that gRPC phase is over.
 const FIRST_ENTRIES: usize = 4;
 
 /// The faults and counters of the node-to-node connections that begin with the frame greeting.
 #[derive(Default)]
 struct Frames {
-    /// Corrupts the greeting. The follower then sees a bad HTTP/2 preface, as an earlier version does.
+    /// Whether to corrupt the greeting. The follower then sees a bad HTTP/2 preface, just as an older version of the node does when it gets
+    /// the greeting.
     corrupts_greeting: bool,
-    /// Set to break a connection in the middle of its next large write.
+    /// If this flag is set, a connection breaks in the middle of its next large write.
     cuts_next: AtomicBool,
     sent_bytes: AtomicUsize,
 }

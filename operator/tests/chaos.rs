@@ -1,7 +1,7 @@
 //! Causes random faults in two data centres. `OPERATOR_ROUNDS` sets the number of rounds, and `OPERATOR_SEED` selects the faults.
 //!
-//! A round causes one or two faults while clients write through the virtual IPs. The test then does only the work of an administrator and
-//! an init system: it repairs the network, boots hosts, and starts agents and operators. The operator and the agents must do the rest.
+//! A round causes one or two faults while clients write through the virtual IPs. The test then does only what an administrator and an init
+//! system would do: it repairs the network, boots hosts, and starts agents and operators. The operator and the agents must do the rest.
 
 mod address;
 mod declared;
@@ -38,7 +38,8 @@ async fn the_declared_state_returns_after_random_faults_and_no_write_is_lost() {
         println!("round {round}: {faults:?} with {roles:?}");
         load.progress().await;
         let began = SystemTime::now();
-        // Some faults are shorter than any lease, and some last longer than the operator's lease.
+        // The faults last between 0.5 and 4.5 seconds. So some end before any lease can expire, and others last longer than the operator's
+        // lease.
         let fault_timer = tokio::time::sleep(Duration::from_millis(500 + random.below(4000)));
         for &fault in &faults {
             deployment.cause(fault).await;

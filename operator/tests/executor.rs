@@ -1,5 +1,5 @@
-//! Tests the executor with real sockets and processes. The tests assert the order of events, and only print the delays. The table-driven
-//! tests of its decisions are in the executor's crate.
+//! Tests the executor with real sockets and processes. The tests assert the order of events. They print the delays, but do not assert them.
+//! The executor's own crate has the table-driven tests of the executor's decisions.
 
 mod alarms;
 mod fake_host;
@@ -17,7 +17,7 @@ fn start(flags: &ExecutorFlags) -> Executor {
     Executor::new(&Env::real(), flags).unwrap()
 }
 
-/// Returns flags whose timeouts are so long that no try times out during a test.
+/// Returns flags whose timeouts are so long that no attempt to run a command times out during a test.
 fn flags_without_timeouts() -> ExecutorFlags {
     ExecutorFlags {
         command_timeout: Duration::from_secs(3600),

@@ -46,7 +46,7 @@ pub(crate) fn run_guide(path: &str) {
         .arg(r#"source "$REPOSITORY/tests/system/manual/shell.sh""#)
         // `shell.sh` looks for `cluster.sh` and `scripts/` in the directory of `$0`.
         .arg(root().join("tests/guides/shell"))
-        // No setting or credential of the caller reaches the page's commands.
+        // Clear the environment, so that the page's commands can't see the caller's settings or credentials.
         .env_clear()
         .env("PATH", env::var_os("PATH").unwrap())
         .env("REPOSITORY", repository)

@@ -35,8 +35,8 @@ use tokio::process::{Child, Command};
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 
-/// Runs the calling test again in a private network, with a bridge for the Pods. The inner run gets the scratch directory, the outer
-/// `None`.
+/// Runs the calling test a second time, inside a private network with a bridge for the Pods. In that second run, this function returns the
+/// scratch directory. In the first run, it returns `None`.
 async fn enter_network() -> Option<PathBuf> {
     let dir = crate::lab::isolated()?;
     std::os::unix::fs::symlink(format!("{REPOSITORY}/packaging"), dir.join("packaging")).unwrap();

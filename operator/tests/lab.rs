@@ -35,8 +35,8 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How long a test waits for a condition. `eventually` waits six times as long. That total must stay below the test runner's limit of ten
-/// minutes, because a test that the runner kills prints no logs.
+/// The timeout that a test passes when it waits for a condition. `eventually` multiplies this timeout by six. The result must stay below
+/// the test runner's limit of ten minutes, because a test that the runner kills prints no logs.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The running lab. Its processes end with the test.

@@ -67,7 +67,7 @@ async fn two_operators_bootstrap_one_journal_and_a_third_finishes_it() {
     let voters = service::voters(Service::Journal, &third.endpoints()).await;
     assert_eq!(voters, founders);
 
-    // Cut the file short. One readable address is enough to find all members.
+    // Truncate the members file. One readable address is enough to find all members.
     lab.write("members.toml", &text[..text.len() / 2]);
     eventually("all endpoints", WAIT_TIMEOUT, || async {
         let mut fourth = fresh();
@@ -92,7 +92,7 @@ async fn the_operator_corrects_restarts_and_replaces_journal_nodes() {
     })
     .await;
 
-    // The first version of the file gives j3 an address that its host does not have.
+    // In the first version of the file that the operator reads, j3 has an address that does not belong to j3's host.
     let wrong = text.replace(&A3.address(7100), &CLIENT.address(7100));
     lab.write("members.toml", &wrong);
     lab.start_operator("op-1", CLIENT, &[]);
@@ -244,8 +244,8 @@ async fn plan_until(quorum: &mut Quorum, mut condition: impl FnMut(&Plan) -> boo
     }
 }
 
-/// Takes a step, and returns false if it was skipped. A step has one try, so after a timeout the caller must plan again, as an operator
-/// does.
+/// Takes a step, and returns false if it was skipped. A step is tried only once, so after a timeout the caller must plan again, as an
+/// operator does.
 async fn take_step(quorum: &mut Quorum, step: &Step, token: Token) -> bool {
     let result = quorum.perform(step, token).await;
     println!("{step}: {result:?}");

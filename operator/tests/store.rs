@@ -200,7 +200,7 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
     let nodes = NodeSet::start(&format!("{FLAGS} --named-editlog-bytes 64KiB --merge-bytes 0")).await;
     let _lease = acquire(&nodes.client("default"), LONG).await;
     first_base(&nodes).await;
-    // The test sends renewals in the holder's name, so that the renewals of hours happen within seconds.
+    // The test sends renewals on behalf of the holder. In a few seconds, it sends as many renewals as the holder would send in hours.
     let (journal, writer) = (nodes.client(JOURNAL), describe(&nodes).await.writer);
     let (mut size, mut trims, began) = (0, 0, Instant::now());
     while trims < 2 {
@@ -214,7 +214,8 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
         let now = listed.copy.unwrap().disk_bytes;
         trims += u32::from(now < size);
         size = now;
-        // Nodes rarely check a journal that has only renewals. A change of its quota triggers a check at once.
+        // If a journal receives only renewals, the nodes rarely check whether they can trim it. Changing the journal's quota triggers that
+        // check at once.
         let rate = (1 << 30) + began.elapsed().as_secs();
         nodes.set_quota(JOURNAL, None, Some(rate)).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -318,7 +319,7 @@ async fn a_recreated_journal_starts_empty_under_a_higher_epoch() {
     timeout(SOON, old.lost()).await.unwrap();
     assert!(new.epoch() > old.epoch());
     new.commit(vec![set("new", "1")]).await.unwrap();
-    // While a node does not respond, a client of the old journal never gets a final refusal. The reader must find the new journal anyway.
+    // As long as one node is down, a client of the old journal never gets a final refusal. The reader must find the new journal anyway.
     eventually("three copies", SOON, || nodes.all_copies_vote()).await;
     nodes.kill(2).await;
     assert_eq!(*reader.read(SOON).await.unwrap(), entries(&[("new", "1")]));

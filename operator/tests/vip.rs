@@ -17,7 +17,7 @@ const IPS: [&str; 2] = ["10.77.0.100", "fd77::100"];
 const ADDRESSES: [&str; 2] = ["10.77.0.100:6379", "[fd77::100]:6379"];
 /// The journal nodes run in the west.
 const ENDPOINTS: &str = "10.77.0.21:7100,10.77.0.22:7100,10.77.0.23:7100";
-/// The kernel removes an address that has not been renewed for this long.
+/// A time that is longer than the lifetime of an address. The kernel removes an address that has not been renewed for this long.
 const LONGER_THAN_A_LIFETIME: Duration = Duration::from_millis(3500);
 
 /// The flag that makes both addresses follow `master`.
@@ -25,8 +25,8 @@ fn virtual_ip_flag(master: &str) -> String {
     format!("--virtual-ip={master}=10.77.0.100/24,{master}=fd77::100/64")
 }
 
-/// Raises the scheduling priority of this test, and of the agents and voters that it starts afterwards. If other tests stalled them for a
-/// second, a host would lose its address.
+/// Raises the scheduling priority of this test, and of the agents and voters that the test starts afterwards. If other tests stalled these
+/// processes for one second, a host would lose its address.
 fn raise_priority() {
     const NICE: i32 = -10;
     rustix::process::setpriority_process(None, NICE).unwrap();
@@ -115,7 +115,7 @@ async fn wait_for_announcement(host: Host) {
     .await;
 }
 
-/// Records every change of the addresses on a host that holds the virtual IPs, however brief the change is.
+/// Runs on a host that holds the virtual IPs, and records every change of the host's addresses, even a brief change.
 struct Monitor(Process);
 
 impl Monitor {

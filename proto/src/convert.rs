@@ -101,7 +101,7 @@ pub fn lineage_to(lineage: &Lineage) -> Vec<v1::LineageStep> {
 /// Decodes a lineage.
 ///
 /// # Errors
-/// [`InvalidField`] when it is empty, goes backwards, or holds a malformed replid.
+/// [`InvalidField`] when the list is empty, its steps are out of order, or a replid is malformed.
 pub fn lineage_from(steps: &[v1::LineageStep]) -> Result<Lineage, InvalidField> {
     let steps = steps
         .iter()

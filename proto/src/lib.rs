@@ -16,9 +16,10 @@ pub mod v1 {
 /// The descriptors of all messages and services, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("redoubt");
 
-/// The [`v1::ReplicaReport::state`] of a running server that is being adopted. Nothing is durable until the journal has its dataset.
+/// The [`v1::ReplicaReport::state`] of a running server that is being adopted. None of the server's data is durable until the journal has
+/// stored the server's dataset.
 pub const ADOPTING: &str = "adopting";
-/// The state of an adopted server once the journal has its dataset, until a proxy serves.
+/// The state of an adopted server after the journal has stored the server's dataset. The state lasts until a proxy serves clients.
 pub const ADOPTED: &str = "adopted";
 
 /// The prefix of the `user-agent` that an administrator's command sends. A node's audit log records even the reads of such a caller,

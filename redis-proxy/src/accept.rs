@@ -1,12 +1,13 @@
 //! Accepts RESP clients, and passes each to the task that serves it.
 //!
-//! During a session, clients are served up to a limit. A client that connects between two sessions waits without a reply, up to the release
-//! deadline. A client gets only bytes that the session's hold has released, except for the refusal of the connection itself. This module
-//! must not know the journal.
+//! During a session, the proxy serves a limited number of clients. A client that connects between two sessions gets no reply while it
+//! waits, and waits at most until the release deadline. A client receives only bytes that the session has released. The one exception is
+//! the error that refuses the connection itself. This module must not access the journal.
 //!
-//! A client connects at one of the [`listeners`], where `proxy_protocol` reads a load balancer's header. `thread_choice` gives the client a
-//! thread, and [`client_limit`] a slot. `route` then passes it, as an `incoming` client, to [`crate::forward`] or to the cell that serves.
-//! `thread_state` holds what the clients of one thread share, and `client_count` counts the clients of a session.
+//! A client connects at one of the [`listeners`], where `proxy_protocol` reads a load balancer's header. `thread_choice` assigns the client
+//! to a thread, and [`client_limit`] gives the client a slot. The module `incoming` represents such a new client. `route` then passes the
+//! client to [`crate::forward`], or to the cell that currently serves clients. `thread_state` holds what the clients of one thread share,
+//! and `client_count` counts the clients of a session.
 
 pub(crate) mod client_count;
 pub mod client_limit;
@@ -40,8 +41,8 @@ use tokio::sync::{Semaphore, watch};
 /// Accepts as many clients as `client_limit` allows, and serves each under the session in `serving`. Dropping the future drops every
 /// connection.
 ///
-/// Once `draining` is true, it accepts no more clients. Connected clients get the replies to their commands so far, and are closed. The
-/// future is then ready.
+/// Once `draining` is true, this function accepts no more clients. Each connected client gets the replies to the commands that it has
+/// already sent, and then its connection is closed. The function returns when all connections are closed.
 pub async fn serve(
     mut listener: Box<dyn Listener>,
     (serving, writer_location): (
@@ -82,7 +83,7 @@ pub async fn serve(
     let mut stops = pin!(drain_requested(&threads[0]));
     loop {
         tokio::select! {
-            // Remove finished clients first, so that they don't count against the next one.
+            // Remove finished clients first, so that they don't count towards the limit when the next client connects.
             biased;
             Some(_) = clients.next() => {}
             () = &mut stops => break,
@@ -105,7 +106,7 @@ pub async fn serve(
             }
         }
     }
-    // The operating system now refuses new clients, and they go elsewhere.
+    // Close the listener, so that the operating system refuses new clients and they connect elsewhere.
     drop(listener);
     client_limit.wait_until_empty().await;
 }

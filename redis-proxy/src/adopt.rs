@@ -1,15 +1,20 @@
 //! Adoption copies a running server into a new journal, while the server keeps serving.
 //!
-//! The dataset at one offset becomes the journal's first base, and the stream from that offset follows. Adoption uses two connections, so
-//! that neither delays the other. One carries only the RDB ([`snapshot`]). The other carries the stream, which waits on disk ([`spool`])
-//! during the transfer of the base and then goes to the journal ([`follow`]). Clients have no guarantee meanwhile: they write directly to
-//! the server, and a proxy serves no client until the journal holds all the data (H22).
+//! The dataset at one offset becomes the journal's first base. The replication stream from that offset is appended after it. Adoption uses
+//! two connections, so that neither transfer delays the other. One carries only the RDB ([`snapshot`]). The other carries the stream, which
+//! waits on disk ([`spool`]) during the transfer of the base and then goes to the journal ([`follow`]). During adoption, clients write
+//! directly to the server, so Redoubt guarantees nothing for their writes. A proxy serves no client until the journal holds all the data
+//! (H22).
 //!
-//! The adopter holds the writer's epoch and renews its lease. It releases the lease once the journal has caught up. A proxy then acquires
-//! the next epoch and finds the server's replid at the end of the lineage, as it would after its own restart. The journal has no session
-//! record yet. So every proxy knows that the server has writes that exist nowhere else, and a proxy that can't continue with that server
-//! changes no server at all. If no proxy comes, the adopter acquires an epoch again, so that the journal never falls behind the server's
-//! backlog.
+//! The *adopter*, which is the process that runs this module, is the journal's writer and renews the lease. It releases the lease once the
+//! journal has caught up. A proxy then acquires the next epoch. The proxy finds the server's replid at the end of the lineage (the
+//! journal's list of replids), just as it would after a restart of the proxy.
+//!
+//! At that point the journal has no session record, because no proxy has served yet. From the missing record, every proxy can tell that the
+//! adopted server has writes that exist nowhere else. So if a proxy can't continue with that server, it leaves all servers unchanged.
+//!
+//! If no proxy takes the lease, the adopter acquires an epoch again and appends the new writes. The journal thus never lags by more than
+//! the server's replication backlog holds.
 
 mod follow;
 pub(crate) mod snapshot;
@@ -38,11 +43,12 @@ use std::time::Duration;
 
 /// How long the journal may take to respond.
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
-/// How long committing the base may take. The commit involves every node.
+/// How long the commit of the base may take. The commit involves every node.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
-/// How long to wait for another holder's lease to expire. That holder is a dead proxy or a killed adoption.
+/// How long to wait for another holder's lease to expire. That holder is a proxy that has died, or an earlier adopter that was killed.
 const CLAIM_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a proxy has to claim the released lease before the adopter takes it again. A waiting proxy checks every 3 s.
+/// After the adopter releases the lease, it waits this long for a proxy to claim the lease. Then the adopter takes the lease again. A
+/// waiting proxy checks every 3 s.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(10);
 /// The time between two checks for a successor.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
@@ -212,7 +218,8 @@ async fn adopt_unboxed(
     Ok(adopted)
 }
 
-/// Whether this run resumes an adoption of the server (true) or begins one. The journal must have no session.
+/// Returns `true` if this run resumes an earlier adoption of the server, and `false` if it begins a new adoption. The journal must have no
+/// session record.
 fn resumes_adoption(server_state: &ServerState, lineage: &Lineage, tail: Offset) -> Result<bool, AdoptError> {
     match lineage.last().replid == server_state.replication.replid {
         true => Ok(true),
@@ -242,7 +249,7 @@ impl Adopter<'_> {
         change(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Becomes the writer. Waits for an abandoned lease to expire first.
+    /// Becomes the writer. If an earlier holder has not released its lease, first waits for that lease to expire.
     async fn acquire_lease(&self) -> Result<(Grant, LeaseKeeper), AdoptError> {
         let name = format!("adopting {}", self.adoption.upstream);
         let until = self.env.now().plus(CLAIM_DEADLINE);
@@ -278,8 +285,8 @@ impl Adopter<'_> {
         Follower::attach(self.env, target, db, &self.fresh_file_path("stream")?).await
     }
 
-    /// Returns the path of a working file, after removing any file that a killed adoption left there. Each journal has its own names, since
-    /// adoptions may share a directory.
+    /// Returns the path of a working file. First removes any file that a killed adopter left at that path. The file name contains the
+    /// journal's id, because adoptions for several journals may share a directory.
     fn fresh_file_path(&self, suffix: &str) -> Result<PathBuf, AdoptError> {
         let name = format!("redoubt-adopt.{}.{suffix}", self.cluster);
         let path = self.adoption.dir.join(name);
@@ -299,13 +306,13 @@ impl Adopter<'_> {
         let request_snapshot = || Snapshot::request(self.env, &self.adoption.upstream, info.run_id);
         let mut snapshot = request_snapshot().await?;
         if snapshot.at == Offset::ZERO {
-            // The server never had a replica, so it only now begins to count its offset. In a journal, offset 0 means that nothing was
-            // written.
+            // The server never had a replica, so it has not counted its offset until now. In a journal, offset 0 means that nothing was
+            // written, so the base can't be at offset 0. Advance the offset with a write that changes no data, and request a new snapshot.
             server.write_no_op().await.map_err(server_error)?;
             snapshot = request_snapshot().await?;
         }
         let (replid, at) = (snapshot.replid, snapshot.at);
-        // Attach before the RDB arrives, so that no write is missed however long the transfer takes.
+        // Start to receive the stream before the RDB arrives. Then no write is missed, even if the RDB takes a long time.
         let mut follower = self.attach(replid, at, Db::default()).await?;
         let base = follower.spool_until(self.commit_base(snapshot, grant)).await??;
         self.status(|status| status.has_base = true);
@@ -406,7 +413,8 @@ impl Adopter<'_> {
         None
     }
 
-    /// Returns the proxy that has served, if any. The journal had no session before, so any session belongs to this server.
+    /// Returns the proxy that has begun to serve, if there is one. The journal had no session record before the adoption, so any session
+    /// must be a session with the adopted server.
     async fn serving_proxy(&self) -> Option<Adopted> {
         let journal = self.client.describe(JOURNAL_DEADLINE).await.ok()?;
         let session = journal.writer.session?;

@@ -1,10 +1,10 @@
-//! Appends captured entries to the journal, and applies its responses to the session.
+//! Appends captured entries to the journal, and applies the journal's responses to the session.
 //!
-//! A response commits bytes or ends the session. A new commit also renews the lease, but a duplicate does not. The [`Appender`] guarantees
-//! order and exactly-once delivery. This module knows no connection to the server.
+//! Each response either commits bytes or ends the session. A new commit also renews the lease, but a response to a duplicate append does
+//! not. The [`Appender`] guarantees order and exactly-once delivery. This module does not communicate with the Redis server.
 //!
-//! [`lease`] computes the lease's validity and [`renewal`] renews it. [`quorum_reads`] asks a quorum when the session does not trust its
-//! lease.
+//! [`lease`] computes how long the lease is valid, and [`renewal`] renews the lease. [`quorum_reads`] asks a quorum when the session does
+//! not trust its lease.
 
 pub(crate) mod lapse;
 pub mod lease;

@@ -1,10 +1,11 @@
 //! Reads the master's stream, as a replica would.
 //!
-//! A cut link resumes at the very next byte, with the same process and replid. If that is impossible, the session ends. Capture never
-//! acknowledges uncommitted bytes to the master (H12), and it passes all bytes on unchanged. Clients are held back while capture is down or
-//! too far ahead of the journal.
+//! If the link to the master is cut, capture reconnects and resumes at the very next byte. The server must still be the same process, with
+//! the same replid. If capture can't resume in this way, the session ends. Capture never acknowledges uncommitted bytes to the master
+//! (H12), and it passes all bytes on unchanged. Clients are held back while capture is down or too far ahead of the journal.
 //!
-//! In data-path order the parts are [`link`], [`overlap`], [`buffer`], and the loop here, which moves bytes to [`append`](crate::append).
+//! The bytes pass through [`link`], [`overlap`] and [`buffer`], in that order. The loop in this file then moves them to
+//! [`append`](crate::append).
 
 pub mod acks;
 pub mod buffer;
@@ -30,15 +31,17 @@ use std::time::Duration;
 
 /// The pause between two attempts to attach.
 const ATTACH_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long the server's address may refuse connections before the server counts as gone. A relay in front of the server may be restarting.
+/// How long the server's address may refuse connections before the server counts as gone. One refusal is not enough, because a relay in
+/// front of the server may be restarting.
 const GONE_AFTER: Duration = Duration::from_millis(200);
 /// The silence after which a link counts as dead. A master sends a PING every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long an ending session waits to commit its last captured bytes. No client gets a reply for them. But the server may still have them
-/// when it rejoins, and committing them saves it a full sync.
+/// How long an ending session waits to commit its last captured bytes. No client gets a reply for those bytes. But the server may still
+/// have them when it rejoins. If the journal has them too, the server needs no full sync.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 
-/// The shortest time between two ACKs. Each ACK wakes the master, and no client waits for one.
+/// The shortest time between two ACKs. ACKs are limited because each one wakes the master. The delay is harmless, because no client waits
+/// for an ACK.
 const ACK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Where the stream comes from.
@@ -54,8 +57,9 @@ pub struct Capture {
     env: Env,
     session: Arc<Session>,
     terms: CaptureTerms,
-    /// Marks the current link and the previous link as the proxy's own connections. Both are needed: the server may still list a broken
-    /// link, and may list the new link before it is registered. This field is declared before the link, so that it is dropped first.
+    /// Marks the current link and the previous link as the proxy's own connections. Both are needed: the server's client list may still
+    /// show the broken link, and may show the new link before the proxy has registered it. This field is declared before `source`, so that
+    /// it is dropped before the link.
     registered: [Option<Registered>; 2],
     source: Source,
     buffer: DoubleBuffer,
@@ -66,10 +70,10 @@ pub struct Capture {
 /// The settings of capture.
 #[derive(Clone, Copy, Debug)]
 pub struct CaptureTerms {
-    /// The port that the server shows for this capture.
+    /// The port that capture announces to the server. The server shows this port in its list of replicas.
     pub listening_port: u16,
-    /// How long a server may be unreachable before the session ends. Replies are not held longer than this either, and another cell may
-    /// want the lease.
+    /// How long a server may be unreachable before the session ends. A longer wait is useless, because the proxy holds replies for at most
+    /// this long. Also, another cell may be waiting for the lease.
     pub unreachable_max: Duration,
 }
 
@@ -111,8 +115,8 @@ impl Capture {
         }
     }
 
-    /// Moves bytes from the master to `append` until the session ends. The session also ends when `stop` is ready. Afterwards this function
-    /// tries briefly to commit the captured bytes. Returns why the session ended.
+    /// Moves bytes from the master to `append` until the session ends. The future `stop` also ends the session when it completes.
+    /// Afterwards, this function tries briefly to commit the captured bytes. Returns why the session ended.
     pub async fn run(mut self, mut append: Append, stop: impl Future<Output = ()>) -> EndReason {
         let reason = self.run_until_end(&mut append, stop).await;
         let (is_shutdown, is_epoch_lost) = match reason {
@@ -121,7 +125,7 @@ impl Capture {
             _ => (false, false),
         };
         if !is_shutdown {
-            // No held reply may leave from here on.
+            // From now on, no held reply may be sent to a client.
             self.session.end(reason.clone());
         }
         let env = self.env.clone();
@@ -231,7 +235,8 @@ impl Capture {
     /// Checks the link for silence and sends an ACK. It runs soon after a commit, and otherwise once a second. Without ACKs the master
     /// drops the link, and refuses writes if `min-replicas-to-write` is set (H12).
     async fn check_link_and_ack(&mut self, has_committed: bool) {
-        // A server that runs a long script also sends nothing, not even its PING. But it still replies to barriers, with an error.
+        // A server that runs a long script sends nothing on the link, not even its PING, so the link looks dead. But such a server still
+        // replies to barriers, with an error. So the code below requests a barrier, and that error restarts the measurement of the silence.
         let counts_from = if planted::on("h11_a_busy_server_is_silent") {
             self.last_received_at
         } else {
@@ -270,7 +275,7 @@ impl Capture {
     /// Reads the bytes that the server has already sent, and waits until all whole transactions are committed.
     async fn drain(&mut self, append: &mut Append) {
         loop {
-            // Let the runtime poll the network, so that a pending read means that no bytes have arrived.
+            // Let the runtime poll the network first. Then a read that is not ready at once really means that no bytes have arrived.
             tokio::task::yield_now().await;
             append.push_from(&mut self.buffer);
             let read = match &mut self.source {
@@ -317,7 +322,7 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
                 return Err(EndReason::ServerChanged(why));
             }
             Err(AttachError::Other(why)) => return Err(EndReason::ServerChanged(why)),
-            // Waiting would not bring back the bytes that the backlog has lost.
+            // The server's replication backlog no longer has the next bytes, and waiting would not bring them back.
             Err(AttachError::NotContinued(why)) if !planted::on("h13_lost_capture_is_waited_for") => {
                 return Err(EndReason::CaptureLost(why));
             }

@@ -25,8 +25,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The upper limit for the default number of threads. This many threads can saturate a master. Their connections to the server also fit
-/// beside the default of --clients-max.
+/// The upper limit for the default number of threads. Eight threads are enough to saturate a master. The threads' own connections to the
+/// server also fit into the gap between the default of --clients-max and the server's `maxclients`.
 const DEFAULT_THREADS_MAX: usize = 8;
 
 /// A RESP endpoint in front of one redis-server: every reply waits until the journal has committed what it
@@ -265,7 +265,8 @@ fn parse_upstream(text: &str) -> Result<String, String> {
     Ok(address)
 }
 
-/// Refuses control characters. Names are printed on terminals, and the journal puts a control character between a cell's name and address.
+/// Refuses a name that contains control characters. Names are printed on terminals. The journal also uses a control character to separate a
+/// cell's name from its address.
 fn parse_name(text: &str) -> Result<String, &'static str> {
     match text.contains(char::is_control) {
         true => Err("a name must not contain control characters"),
@@ -300,18 +301,20 @@ impl Config {
         self.listen != "none"
     }
 
-    /// Whether other hosts can reach `address`. A loopback address counts as reachable only if all journal nodes are on this machine too.
+    /// Whether the other cells can reach `address`. A loopback address counts as reachable only if all journal nodes are on this machine
+    /// too.
     fn is_reachable(&self, address: &str) -> bool {
         let is_local = |address: &str| is_loopback(host_of(address));
         !is_local(address) || self.endpoints.iter().all(|node| is_local(node))
     }
 
-    /// Returns the address to which other cells forward clients. `bound_address` is the address that was bound.
+    /// Returns the address to which other cells forward clients. `bound_address` is the address on which this proxy actually listens.
     pub fn reached_at(&self, bound_address: &str) -> Option<String> {
         let default_address = || {
             let listen = match self.listens_plainly() {
                 true => &self.listen,
-                // Other cells can't forward clients to a TLS port, but they need only its host to find the peer port.
+                // Other cells can't forward clients to the TLS port for clients. They use only the host of this address, together with the
+                // port of --peer-listen.
                 false => self.peer_listen.as_ref().and(self.tls_listen.as_ref())?,
             };
             // Use the port that was bound, because the configured port may be 0. Use the configured host, because it may be a name.
@@ -414,7 +417,7 @@ impl Config {
             .max(1)
     }
 
-    /// Returns the greatest age of a stale read.
+    /// Returns how far out of date the reply to a stale read may be.
     pub fn stale_reads_max(&self) -> Duration {
         Duration::from_millis(self.stale_reads_max_ms)
     }

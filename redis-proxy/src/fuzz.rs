@@ -1,7 +1,7 @@
 //! Feeds arbitrary client bytes to the request path, as a target of `cargo fuzz` (`tests/fuzz/`).
 //!
-//! A separate scanner reads the output as a server would. For every way to split the input, the output must contain exactly the allowed
-//! commands, and no refused command.
+//! A separate scanner reads the output as a server would. However the input is split, the output must contain exactly the allowed commands,
+//! and no refused command.
 
 use crate::forward::dedicated::requests::{ProtocolError, Requests};
 use crate::inspect::pause::PauseRequest;
@@ -26,7 +26,8 @@ pub const TARGETS: [Target; 1] = [Target {
 
 /// The prefix of the markers. A marker is the command that the proxy sends in place of a refused command.
 const PREFIX: &str = "FZ-";
-/// The number of leading input bytes that choose how the rest is split, and how much output is allowed at once.
+/// The number of bytes at the start of the fuzz input that serve as parameters. They choose how the remaining input is split, and how much
+/// output is allowed at once.
 const CUT_BYTES: usize = 4;
 
 /// An input byte that is expanded to many copies of itself.
@@ -181,7 +182,7 @@ fn expected_output(bytes: &[u8]) -> Vec<Vec<u8>> {
             CommandAction::Refuse(code) => marker(code.get()),
         });
     }
-    // A command is refused as soon as its head, or its first piece, has arrived.
+    // The proxy can refuse an incomplete command, as soon as the command's head or the first part of its body has arrived.
     match partial
         .as_ref()
         .map(|incomplete| inspect_command(&incomplete.head, &incomplete.body, false))

@@ -1,19 +1,20 @@
-//! Holds every reply until it may leave.
+//! Holds every reply until it may be sent to its client.
 //!
-//! This module wraps the [`gate`] in a lock. It adds counters of released batches, which clients read without the lock, and the wakers of
-//! waiting clients. A client is woken when its ticket is released or the server becomes busy, and not at every commit. This module must not
-//! know what a reply looks like, or which client it belongs to.
+//! This module wraps the [`gate`] in a lock. It adds counters of released batches, which clients read without the lock. It also keeps the
+//! wakers of waiting clients. A client is woken when its ticket is released or the server becomes busy, and not at every commit. This
+//! module must not depend on the content of a reply, or on which client gets the reply.
 //!
-//! It has three kinds of users:
+//! The module has three kinds of users:
 //!
 //! - Clients take a ticket for each reply ([`Waiter`]). The ticket names the reply's batch.
 //! - The barrier task gives batches their barrier offset ([`Hold::next_batch`], [`Hold::on_barrier_reply`]).
 //! - The task that appends to the journal reports commits and renewals of the lease ([`Hold::on_appended`], [`Hold::on_renewed`]).
 //!
-//! A write's reply also waits until caching clients have its invalidations ([`Cache`]). [`CleanReads`] decides which reads need no commit.
+//! A write's reply also waits until the clients that use client-side caching have received the invalidations for that write ([`Cache`]).
+//! [`CleanReads`] decides which reads need no commit.
 //!
-//! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. The replies that reveal nothing about
-//! the data, according to [`ExpectedReplies`], may then leave.
+//! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. A reply may then be sent without a
+//! barrier if it reveals nothing about the data. [`ExpectedReplies`] identifies such replies.
 
 pub mod clean_reads;
 mod early_release;
@@ -55,18 +56,19 @@ use tokio::sync::{Notify, watch};
 pub enum BusyState {
     /// The server replied a moment ago.
     Free,
-    /// The server answered the proxy's last command of its own with `BUSY`.
+    /// The server answered `BUSY` to the last command that the proxy sent on its own behalf.
     Busy,
     /// The server may have become busy since it was last asked.
     Unasked,
 }
 
-/// The refusal of a server that a script keeps busy.
+/// The `BUSY` error that the server returned because it is running a script.
 #[derive(Clone, Debug)]
 pub struct Busy {
     /// The server's error.
     pub says: Arc<str>,
-    /// When the proxy last asked the server. The server may be free again by now, so this refusal does not apply to later commands.
+    /// When the proxy last asked the server. The server may be free again by now, so this refusal does not apply to commands that arrived
+    /// after this time.
     pub asked_at: BootTime,
 }
 
@@ -85,7 +87,7 @@ struct SharedHold {
     joined: Notify,
     /// A copy of the gate's release point, for the gates of shared connections.
     release_point: watch::Sender<ReleasePoint>,
-    /// When the newest barrier that replies depend on was answered.
+    /// When the server last answered a barrier that client replies depend on.
     barrier_replied_at: watch::Sender<BootTime>,
     /// The server's refusal, if its last reply to the proxy's own commands was `BUSY`.
     busy: watch::Sender<Option<Busy>>,
@@ -95,9 +97,9 @@ struct SharedHold {
     free_at: AtomicU64,
     /// The caching clients, which must get a write's invalidations before its reply leaves.
     caches: Arc<Caches>,
-    /// The number of batches whose round all caching clients have confirmed.
+    /// The number of batches for which all caching clients have confirmed the round of invalidations.
     invalidated_end: AtomicU64,
-    /// The number of clients that have sent a change of the server's functions, and have not got its reply.
+    /// The number of clients that have sent a command that changes the server's functions, and have not yet got the reply.
     function_changes: AtomicU64,
 }
 
@@ -105,12 +107,14 @@ struct HoldState {
     gate: Gate,
     /// The clients that wait for each batch, oldest batch first. A client appears at most once per batch.
     waiting: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
-    /// The clients whose batch is committed and current, but still waits for the caching clients.
+    /// The clients whose batch waits only for the caching clients. Such a batch is committed, and the proxy knows that it was still the
+    /// only writer after the batch's barrier.
     waiting_for_caches: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
 }
 
 impl Hold {
-    /// Creates the hold of a session that begins at the offset `committed`, with a lease until `lease_until` (less its margin).
+    /// Creates the hold of a session that begins at the offset `committed`. `lease_until` is the end of the lease, with the safety margin
+    /// already subtracted.
     pub fn new(committed: Offset, lease_until: BootTime, env: Env) -> Self {
         Hold::before(ReleasePoint::new(committed, lease_until), env)
     }
@@ -185,7 +189,8 @@ impl Hold {
         });
     }
 
-    /// Waits until a quorum round is needed: some replies depend on a barrier that is not known to be current. Cancel-safe.
+    /// Waits until a quorum must confirm the epoch. That is needed when replies depend on a barrier, and the proxy does not know whether it
+    /// was still the only writer after that barrier was answered. Cancel-safe.
     pub async fn wants_round(&self) {
         let release_point = self.release_point();
         let mut barrier_replied_at = self.shared.barrier_replied_at.subscribe();
@@ -195,7 +200,8 @@ impl Hold {
             .await;
     }
 
-    /// Begins a round of invalidations, after a barrier was answered. The barrier's replies wait until all caching clients confirm it.
+    /// Begins a round of invalidations, after a barrier was answered. The replies that depend on the barrier wait until all caching clients
+    /// confirm the round.
     pub fn begin_round(&self) -> Round {
         self.shared.caches.begin_round()
     }
@@ -221,7 +227,7 @@ impl Hold {
         self.shared.function_changes.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Runs the rounds of the caching clients, for as long as it is polled.
+    /// Runs the rounds of invalidations for the caching clients. The rounds continue while the caller polls this future.
     pub async fn run_invalidation_rounds(&self) {
         let (caches, env) = (&self.shared.caches, &self.shared.env);
         let mut confirmed = caches.confirmed_round();
@@ -290,8 +296,8 @@ impl Hold {
     /// Records that the server has answered one of the proxy's own commands. The caller MUST do this before it uses the barrier offset from
     /// that reply. Otherwise a client could get a reply that waited for the barrier, and then be refused because of an older `BUSY`.
     ///
-    /// The proxy can't distinguish a reply from before a script began and a reply from after its end, so both clear the busy state. If the
-    /// script still runs, commands then wait until the server refuses the proxy again.
+    /// The server may have sent the reply before a script began, or after the script ended. The proxy can't distinguish these cases, so it
+    /// clears the busy state in both. If the script still runs, commands then wait until the server refuses the proxy again.
     pub fn server_is_free(&self) {
         let now = self.shared.env.now().since_boot().as_nanos() as u64;
         self.shared.free_at.store(now, Ordering::Relaxed);
@@ -322,14 +328,15 @@ impl Hold {
         }
     }
 
-    /// Returns how many times the server was found free. Read it before sending a command to the server.
+    /// Returns how many times the server was found free. Read this count before sending a command, and pass it to `server_is_busy` if the
+    /// server refuses the command.
     pub fn times_free(&self) -> u64 {
         self.shared.times_free.load(Ordering::Relaxed)
     }
 
-    /// Records that the server refused one of the proxy's own commands with the error `error`, because a script keeps it busy. The command
-    /// was sent at `asked_at`, and `times_free` is the count of that moment. The refusal is ignored if the server was found free since
-    /// then.
+    /// Records that the server refused one of the proxy's own commands with `error`, because a script keeps the server busy. The command
+    /// was sent at `asked_at`, and `times_free` is what `Hold::times_free` returned at that moment. The refusal is ignored if the server
+    /// was found free since then.
     pub fn server_is_busy(&self, error: &str, times_free: u64, asked_at: BootTime) {
         let mut became_busy = false;
         self.shared.busy.send_if_modified(|published| {

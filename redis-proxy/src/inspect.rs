@@ -2,10 +2,10 @@
 //!
 //! A command's *head* (its name and first arguments) is usually enough to decide. If not, the whole command is inspected. A command is
 //! refused if the deciding argument lies beyond the bytes that the proxy buffers. Nothing is guaranteed about what a script or a module
-//! does inside the server. This module must not know a connection: it asks [`protected_connections`] which connections are the proxy's own.
+//! does inside the server. This module must do no I/O. It learns from [`protected_connections`] which connections are the proxy's own.
 //!
-//! The rules are in this file. `kill` and `options` parse the arguments that some rules need, and [`server_bugs`] lists the server versions
-//! that some rules apply to. [`wait`] and [`pause`] implement `WAIT` and `CLIENT PAUSE` in the proxy.
+//! The rules are in this file. `kill` and `options` parse the arguments that some rules need. Some rules apply only to certain server
+//! versions, which [`server_bugs`] lists. [`wait`] and [`pause`] implement `WAIT` and `CLIENT PAUSE` in the proxy.
 //!
 //! `docs/reference/semantics.md` lists the refused commands and the reasons.
 
@@ -32,14 +32,15 @@ use wait::Wait;
 pub enum CommandAction {
     /// Forward it.
     Forward,
-    /// Forward it. The server then reports the commands of all clients on this connection.
+    /// Forward the `MONITOR` command. The server then uses this connection to report the commands of all clients.
     ForwardMonitor,
-    /// Forward it unless its bytes contain `set_repl`. This is for a script that is too long to inspect.
+    /// Forward the command unless its bytes contain `set_repl`. This action is for a script that is too long to be parsed as an argument,
+    /// so the caller must search the raw bytes.
     ForwardUnlessSetRepl(RefusalCode),
     /// Answer it in place of the server.
     Answer(Wait),
-    /// Pause clients in the proxy, if the server would allow this client to do so. If the proxy can't see the server's reply, it refuses
-    /// the command with this code.
+    /// Pause clients in the proxy, if the server would allow this client to run `CLIENT PAUSE`. The proxy learns that from a reply of the
+    /// server. If the proxy can't see that reply, it refuses the command with this code.
     Pause(PauseRequest, RefusalCode),
     /// Refuse it.
     Refuse(RefusalCode),
@@ -50,7 +51,7 @@ pub enum CommandAction {
 pub struct RefusalCode(u8);
 
 impl RefusalCode {
-    /// The deciding argument lies beyond the bytes that the proxy holds of a command.
+    /// The code for a command whose deciding argument lies beyond the bytes that the proxy buffers.
     const UNSEEN: RefusalCode = RefusalCode(RULES.len() as u8);
 
     /// Returns the code as a number below 100.
@@ -93,15 +94,15 @@ enum Check {
     ClientUnblock,
     /// `CLIENT TRACKING` that redirects invalidations to one of the proxy's own connections.
     ClientTracking,
-    /// `ACL` that changes users on whose connections the proxy relies.
+    /// `ACL` that changes a user, if the proxy relies on that user's connections.
     Acl,
-    /// `CLIENT PAUSE` in a form that servers interpret differently. The proxy implements the other forms.
+    /// `CLIENT PAUSE` in a form that different servers interpret in different ways. The proxy implements the other forms.
     ClientPause,
-    /// `HPERSIST`, on a server where a late replay changes its effect.
+    /// `HPERSIST`, on a server version that loses the field if the command is replayed after the field's expiry time.
     Hpersist,
     /// `HGETEX` that removes a field's time to live. Its effect is an `HPERSIST`.
     HgetexPersist,
-    /// `XADD` that detects duplicates.
+    /// `XADD` with `IDMP` or `IDMPAUTO`, the options that detect duplicate entries.
     XaddIdempotent,
     /// `SCRIPT DEBUG SYNC`, which blocks the server while a user steps through a script.
     ScriptDebugSync,
@@ -132,7 +133,7 @@ const LINK: &str =
     "replicas are fed from the journal by redoubt-replay, and `redoubt export` writes an RDB file of it";
 const STOP: &str = "stop the server's cell through its supervisor";
 const SET_REPL: &str = "redis.set_repl keeps effects out of the replication stream, so they could be lost";
-/// The reason for H23: on some versions, a late replay changes an effect's meaning.
+/// The reason that the rules for H23 give. On some server versions, a command has a different result if it is replayed later.
 const LATE: &str = "replayed later, as after a failover, its effect would not be the same";
 
 /// `DEBUG` subcommands that change neither data nor replication.
@@ -156,7 +157,7 @@ const DEBUG_ALLOWED: &[&str] = &[
     "ziplist",
 ];
 
-/// The first rule that matches decides. There must be fewer than 100, because a code has two digits.
+/// The first rule that matches decides. There must be fewer than 100 rules, because a `RefusalCode` has two digits.
 static RULES: &[Rule] = &[
     rule("replicaof", Check::Always, "REPLICAOF", ROLE),
     rule("slaveof", Check::Always, "SLAVEOF", ROLE),
@@ -253,7 +254,7 @@ static RULES: &[Rule] = &[
 pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peers: &Peers) -> CommandAction {
     let name = head.name();
     for (code, rule) in RULES.iter().enumerate() {
-        // This runs for every command, and most names already differ in length.
+        // Compare the lengths first. This loop runs for every command, and most names differ from the rule's name in length.
         if name.len() == rule.command.len() && name.eq_ignore_ascii_case(rule.command.as_bytes()) {
             let code = RefusalCode(code as u8);
             if planted::on("h11_nothing_is_refused") {
@@ -267,7 +268,7 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
             }
             match outcome {
                 CheckOutcome::Passes => {}
-                // The server rejects this command for its number of arguments, and sends its own error.
+                // Forward a command that has the wrong number of arguments. The server rejects it and sends its own error.
                 CheckOutcome::Refused if peers.has_wrong_arity(head) => {}
                 CheckOutcome::Refused => return CommandAction::Refuse(code),
                 CheckOutcome::Unseen if matches!(rule.check, Check::Script | Check::LoadedScript) => {
@@ -305,7 +306,7 @@ pub(crate) fn parse_number<T: FromStr + ToString>(arg: &[u8]) -> Option<T> {
 enum CheckOutcome {
     Passes,
     Refused,
-    /// The outcome depends on arguments that the head does not fully show.
+    /// The outcome depends on arguments that are missing from the head, or that the head contains only in part.
     Unseen,
     Pauses(PauseRequest),
 }
@@ -320,7 +321,7 @@ impl From<bool> for CheckOutcome {
     }
 }
 
-/// Applies one check. `head` shows at most `shown_max` bytes of each argument.
+/// Applies one check. `head` contains at most `shown_max` bytes of each argument.
 fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> CheckOutcome {
     let has_subcommand_in = |words: &[&str]| words.iter().any(|word| head.is(1, word));
     let is_whole = head.args.len() == head.arg_count;
@@ -328,14 +329,14 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
         check,
         Check::Always | Check::Hpersist | Check::HgetexPersist | Check::XaddIdempotent
     );
-    // A subcommand that is not shown could be anything.
+    // If the subcommand is missing from the head, it could be any subcommand.
     if has_subcommands && head.args.len() < head.arg_count.min(2) {
         return CheckOutcome::Unseen;
     }
     match check {
         Check::Always => CheckOutcome::Refused,
         Check::Subcommands(words) => has_subcommand_in(words).into(),
-        // The server itself refuses the command without a subcommand.
+        // If the command has no subcommand, the server itself refuses it.
         Check::SubcommandsExcept(words) => (head.arg_count > 1 && !has_subcommand_in(words)).into(),
         Check::ConfigSet if !head.is(1, "set") => CheckOutcome::Passes,
         Check::ConfigSet => check_parameters(head, peers),
@@ -376,13 +377,13 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
     }
 }
 
-/// Returns those arguments in `positions` that the head shows.
+/// Returns the arguments at `positions`, except those that are missing from the head.
 fn shown_args<'a>(head: &'a RequestHead, positions: &Range<usize>) -> &'a [Bytes] {
     let end = positions.end.min(head.args.len());
     head.args.get(positions.start..end).unwrap_or_default()
 }
 
-/// Judges the arguments in `positions` as scripts, as far as the head shows them.
+/// Searches the scripts at `positions` for `set_repl`. The outcome is `Unseen` if nothing is found but the head lacks a part of a script.
 fn check_scripts(head: &RequestHead, positions: Range<usize>, shown_max: usize) -> CheckOutcome {
     let shown = shown_args(head, &positions);
     if shown.iter().any(|arg| names_set_repl(arg)) {
@@ -394,7 +395,7 @@ fn check_scripts(head: &RequestHead, positions: Range<usize>, shown_max: usize) 
     }
 }
 
-/// Judges the parameters of a `CONFIG SET`, however many there are.
+/// Checks every parameter of a `CONFIG SET`.
 fn check_parameters(head: &RequestHead, peers: &Peers) -> CheckOutcome {
     let mut outcome = CheckOutcome::Passes;
     for at in (2..head.arg_count).step_by(2) {
@@ -411,7 +412,7 @@ fn check_parameters(head: &RequestHead, peers: &Peers) -> CheckOutcome {
 fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
     /// The prefixes of the replication settings, under their new and old names.
     const PREFIXES: &[&str] = &["repl", "slave", "min-replicas", "min-slaves"];
-    /// Only the limits of replicas are protected. Those of other clients may be set.
+    /// This parameter has one limit for each class of clients. Only a change of the limit for replicas is refused.
     const LIMITS: &[u8] = b"client-output-buffer-limit";
     const REPLICA_CLASSES: &[&[u8]] = &[b"replica", b"slave"];
     /// This parameter changes the default user.
@@ -432,7 +433,7 @@ fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
         || (name.eq_ignore_ascii_case(PASSWORD) && peers.guards(DEFAULT_USER.as_bytes()))
 }
 
-/// Judges an `ACL` command that changes all users, or named ones.
+/// Checks an `ACL` command that changes all users (`LOAD`), or the users that it names (`SETUSER`, `DELUSER`).
 fn check_users(head: &RequestHead, peers: &Peers) -> CheckOutcome {
     let names = match () {
         () if head.is(1, "load") => return CheckOutcome::Refused,

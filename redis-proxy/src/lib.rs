@@ -82,14 +82,14 @@ pub enum Error {
     },
 }
 
-/// Runs a proxy until `stop` is ready, and then shuts it down in order. It accepts no new clients, answers and closes the connected ones,
-/// commits the captured bytes, and releases the lease. Dropping the future acts as a crash. The proxy registers its credentials in
-/// `reloads`.
+/// Runs a proxy until `stop` is ready, and then shuts the proxy down in order. During the shutdown, the proxy accepts no new clients,
+/// answers and closes the connected ones, commits the captured bytes, and releases the lease. Dropping the future acts as a crash. The
+/// proxy registers its credentials in `reloads`, so that they can be read again while it runs.
 ///
-/// The future is boxed, or the program that polls it would compile the whole proxy again.
+/// The future is boxed. Otherwise the compiler would compile the whole proxy again in the program that polls the future.
 ///
 /// # Errors
-/// When the proxy can't start: see [`Error`]. It retries every later failure.
+/// When the proxy can't start: see [`Error`]. Once the proxy has started, it retries after every failure.
 pub fn run(
     config: Config,
     env: Env,
@@ -244,7 +244,8 @@ async fn run_until(
             return;
         }
         drain.send_replace(true);
-        // The cell keeps running meanwhile, because the clients' replies still need commits.
+        // The cell keeps running during this wait, because the clients get their last replies only after the journal has committed the
+        // effects.
         if env.timeout(DRAIN_CLIENTS_MAX, &mut clients).await.is_err() {
             tracing::warn!("not all clients got their answers within {DRAIN_CLIENTS_MAX:?}; they are closed");
         }

@@ -1,7 +1,8 @@
 //! A session binds one server process, one replid and one epoch.
 //!
-//! When any of the three changes, the session ends, and its held replies are never released. A broken capture link is not such a change.
-//! The session knows no socket. Clients, the barrier task and capture share the session, and check whether it has ended.
+//! When any of the three changes, the session ends, and its held replies are never released. The capture link, over which the proxy reads
+//! the server's replication stream, may break without ending the session. This module does no I/O. The clients' tasks, the barrier task and
+//! the capture task share the session, and check whether it has ended.
 
 use crate::accept::client_count::ClientCount;
 use crate::forward::backpressure::{Mark as Passed, Pressure};
@@ -16,12 +17,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The proxy's counters and the time at which it sent one of its own commands. Take the mark *before* sending.
+/// A record of the proxy's counters and of the time, taken when the proxy sends one of its own commands. Take the mark *before* sending.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mark {
-    /// How much had been forwarded.
+    /// How many bytes of requests had been forwarded.
     pub(crate) passed: Passed,
-    /// How many times the server had been found free.
+    /// How many times the proxy had found that no script kept the server busy.
     times_free: u64,
     at: BootTime,
 }
@@ -29,9 +30,9 @@ pub(crate) struct Mark {
 /// The latest times at which another cell could have taken over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lapse {
-    /// The lease was not valid.
+    /// The last time at which the lease was not valid.
     pub(crate) at: Option<BootTime>,
-    /// The last time at which the lease was not valid and no majority of the nodes had confirmed this epoch.
+    /// The last time at which the lease was not valid and, in addition, no majority of the nodes had recently confirmed this epoch.
     pub(crate) cut_off_at: Option<BootTime>,
 }
 
@@ -42,7 +43,7 @@ pub enum EndReason {
     Fenced(String),
     /// The server's process, role or replid has changed.
     ServerChanged(String),
-    /// Capture could not resume, because the server's backlog no longer reaches back that far.
+    /// Capture could not resume, because the server's backlog no longer holds the offset at which capture stopped.
     CaptureLost(String),
     /// The stream is malformed, and can't be journalled.
     BadStream(String),
@@ -95,7 +96,8 @@ pub struct Session {
     ended: watch::Sender<Option<EndReason>>,
     counters: Mutex<SessionCounters>,
     server_commands: OnceLock<Arc<ServerCommands>>,
-    /// The last restart of the release deadline, in nanoseconds of the boot-time clock. Time that a reply waited before it does not count.
+    /// When the release deadline was last restarted, in nanoseconds of the boot-time clock. Only the time after this moment counts towards
+    /// a reply's deadline.
     deadline_restarted_at: AtomicU64,
 }
 
@@ -124,7 +126,8 @@ impl OwedBytes {
 }
 
 impl Session {
-    /// Creates a session. Clients stop when more than `uncommitted_max` bytes are written and not committed.
+    /// Creates a session. The proxy stops forwarding clients' requests while more than `uncommitted_max` bytes are written but not
+    /// committed.
     pub fn new(
         epoch: Epoch,
         replid: ReplId,
@@ -153,12 +156,13 @@ impl Session {
         }
     }
 
-    /// Returns the commands whose replies come from the server itself, once they are known.
+    /// Returns the commands whose replies come from the server itself, and not from a script or module. Returns `None` until these commands
+    /// are known.
     pub(crate) fn server_commands(&self) -> Option<&Arc<ServerCommands>> {
         self.server_commands.get()
     }
 
-    /// Sets the server's command table. The table does not change within a session, so the first one stays.
+    /// Sets the server's command table. The table does not change within a session, so later calls have no effect.
     pub(crate) fn set_server_commands(&self, commands: ServerCommands) {
         let _ = self.server_commands.set(Arc::new(commands));
     }
@@ -283,7 +287,7 @@ pub(crate) struct EndGuard {
 }
 
 impl EndGuard {
-    /// Makes the guard leave the session running once `may_end` is true.
+    /// Changes the guard so that dropping it does not end the session if `may_end` is true at that time.
     pub(crate) fn unless(mut self, may_end: watch::Receiver<bool>) -> Self {
         self.may_end = Some(may_end);
         self

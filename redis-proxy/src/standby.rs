@@ -1,6 +1,7 @@
 //! Tracks which cell of a journal serves, and reports this cell's state.
 //!
-//! This knowledge decides only where clients are sent and which cell is asked first. The journal's epochs decide who may write.
+//! The proxy uses this information only to decide where to send clients and which cell to ask first. The journal's epochs decide which cell
+//! may write.
 
 pub(crate) mod health;
 pub(crate) mod holder;
@@ -16,7 +17,7 @@ pub(crate) mod warnings;
 
 use tokio::sync::watch;
 
-/// Why this cell does not serve, as reported by the takeover.
+/// Why this cell does not serve. The code that tries to take over reports this reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StandbyReason {
     /// The reason, as a sentence.

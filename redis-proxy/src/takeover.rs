@@ -1,8 +1,8 @@
-//! Runs the takeover, the one way in which a server becomes the master that serves clients.
+//! Runs the takeover, which is the only way for a server to become the master that serves clients.
 //!
 //! [`core`] decides the next action. [`Cell`] performs the action and returns its result as an event. While the takeover holds an epoch,
-//! the epoch's lease is renewed. The renewals stop if the epoch can't serve. Clients see a session only while the core says to serve. This
-//! module knows nothing of clients.
+//! the epoch's lease is renewed. The renewals stop if the cell can't serve under that epoch. A session is available to clients only while
+//! the core's current action is to serve. This module only publishes the session; other modules handle the clients' connections.
 
 mod actions;
 pub mod compatibility;
@@ -48,7 +48,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long clients may take to get their replies in a handover. It allows for a commit and an ordinary command.
+/// How long a handover waits for the clients to get their outstanding replies. The time is enough for one commit and one ordinary command.
 const HAND_OVER_CLIENTS_MAX: Duration = Duration::from_millis(100);
 /// How long to try to release a lease before the server is inspected again.
 const RELEASE_LEASE_DEADLINE: Duration = Duration::from_secs(1);
@@ -70,13 +70,13 @@ pub struct Cell {
     standby_reason: watch::Sender<StandbyReason>,
     /// The last observation of the server.
     server_observation: watch::Sender<ServerObservation>,
-    /// The epoch that must end for a handover.
+    /// The epoch that must end because a handover to another cell was requested.
     hand_over: watch::Sender<Option<Epoch>>,
     serving: watch::Sender<Option<Arc<Session>>>,
     /// How many sessions have begun.
     sessions: Arc<AtomicU64>,
     performer: Performer,
-    /// Renews the lease of an epoch that does not serve yet.
+    /// Renews the lease from the grant of an epoch until the session begins.
     keeper: Option<LeaseKeeper>,
     /// The file that records the epoch for the next process.
     epoch_file: Option<EpochFile>,
@@ -84,13 +84,13 @@ pub struct Cell {
     served: bool,
     /// The last epoch that was granted.
     epoch: Option<Epoch>,
-    /// The last reason for waiting, so that it is logged once.
+    /// The last reason for waiting that was logged. It is kept so that the same reason is not logged again.
     logged_reason: String,
 }
 
 impl Cell {
-    /// Creates a cell whose server is `upstream`. It publishes its session in `serving` and counts it in `sessions`. Clients connect to
-    /// `port`.
+    /// Creates a cell whose server is `upstream`. The cell publishes its current session in `serving`, and counts its sessions in
+    /// `sessions`. Clients connect to `port`.
     pub fn new(
         env: Env,
         config: Config,
@@ -132,7 +132,8 @@ impl Cell {
         }
     }
 
-    /// Starts the tasks that follow the writer and report this cell to the leader. They run until they are dropped.
+    /// Starts the tasks that track which cell is the writer, and that report this cell's state to the journal's leader. The tasks run until
+    /// they are dropped.
     pub(crate) fn start_reporting(&self) -> ([Task<()>; 3], CellStatus) {
         let (client, location) = (&self.client, &self.writer_location);
         let status = CellStatus {
@@ -169,8 +170,8 @@ impl Cell {
         (tasks, status)
     }
 
-    /// Takes over, serves, and starts again when a session ends, until `stop` is ready. It then commits the captured bytes and releases the
-    /// lease, so that the next writer need not wait.
+    /// Takes over, serves, and starts again when a session ends. When `stop` completes, the function commits the captured bytes and
+    /// releases the lease, so that the next writer need not wait.
     pub async fn run(mut self, stop: impl Future<Output = ()>) {
         let (stopping, stopped) = watch::channel(false);
         let forward_stop = async {
@@ -200,7 +201,7 @@ impl Cell {
         }
     }
 
-    /// Releases the lease that the previous process on this machine held when it died.
+    /// Releases the lease of the previous proxy process on this machine, if that process died while it held a lease.
     async fn release_predecessors_lease(&mut self) {
         let Some((epoch_file, previous)) =
             EpochFile::open(&self.env, &self.config.aside_dir, &self.config.journal)
@@ -233,7 +234,8 @@ impl Cell {
             let action = core.step(event, Moment { now, wall });
             self.report_action(&action);
             if !core.holds_epoch() {
-                // Renewing the lease would keep others waiting for a cell that has started over.
+                // This cell has restarted its takeover and no longer uses the epoch. Stop renewing the lease, so that other cells need not
+                // keep waiting.
                 self.keeper = None;
             }
             let mut stops = stopped.clone();
@@ -276,7 +278,7 @@ impl Cell {
         self.keeper = Some(keeper);
     }
 
-    /// Records the epoch, and whether it `served`, for the next process on this machine.
+    /// Records the epoch for the next process on this machine. `served` says whether clients were served under that epoch.
     fn write_epoch_file(&mut self, served: bool) {
         self.served = served;
         if let (Some(epoch_file), Some(epoch)) = (&self.epoch_file, self.epoch) {
@@ -326,7 +328,7 @@ impl Cell {
         let session = Session::new(grant.epoch, replid, run_id, upstream, hold, uncommitted_max);
         let session = Arc::new(session);
         if self.config.shared_upstream {
-            // All shared clients have this user's permissions.
+            // All clients of a shared connection have the permissions of the default user.
             session.peers.guard(DEFAULT_USER);
         }
         keeper.bind(&session);
@@ -377,7 +379,7 @@ impl Cell {
             }
             tracing::info!(epoch = %grant.epoch, "another cell is to take over");
             leaving.drain_clients();
-            // Limit the wait. A client that has no reply by then is blocked on something that may never happen.
+            // Limit the wait. A client that still has no reply at the deadline is blocked, and may wait for something that never happens.
             let left = env
                 .timeout(HAND_OVER_CLIENTS_MAX, leaving.client_count.wait_until_empty())
                 .await;
@@ -459,7 +461,7 @@ impl Cell {
     }
 }
 
-/// Waits until the epoch that is held, if any, is fenced.
+/// If this cell holds an epoch, waits until that epoch is fenced. Otherwise waits forever.
 async fn wait_until_fenced(keeper: Option<&LeaseKeeper>) -> String {
     match keeper {
         Some(keeper) => keeper.fenced().await,

@@ -42,7 +42,7 @@ pub(crate) fn entry(name: &str, flags: &str, first_key: i64, subcommands: &[Valu
     Value::Array(fields)
 }
 
-/// Returns an entry of the reply to `COMMAND` that ends after its flags.
+/// Returns a shortened entry of the reply to `COMMAND`. The entry has no fields after the flags.
 pub(crate) fn short_entry(name: &str, flags: &str) -> Value {
     Value::Array(first_fields(name, flags))
 }

@@ -1,8 +1,8 @@
 //! Opens and checks the proxy's connections to its server.
 //!
 //! This module proves that a connection leads to the session's server *process* before any client's bytes pass over it (H9). It also sends
-//! the barriers. In data-path order, [`Upstream`] holds the address and credentials, [`Control`] carries the proxy's own commands,
-//! [`prove`] checks the process, and [`barrier`] sends barriers.
+//! the barriers. The proxy uses its parts in this order: [`Upstream`] holds the address and credentials, [`Control`] carries the proxy's
+//! own commands, [`prove`] checks the process, and [`barrier`] sends barriers.
 
 pub mod barrier;
 mod check_identity;

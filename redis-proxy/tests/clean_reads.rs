@@ -1,11 +1,11 @@
-//! Tests which reads may leave before a commit, and which must wait (H21).
+//! Tests which replies to reads the proxy may release before a commit, and which replies must wait (H21).
 
 use crate::fake_journal::{Client, Lab, LabOptions};
 use redoubt_env::planted::assert_catches;
 use redoubt_types::Offset;
 use std::time::Duration;
 
-/// Returns a lab, a writer and a reader. The keys `a` and `b` are 1, and everything is committed and indexed.
+/// Returns a lab, a writer and a reader. The keys `a` and `b` both have the value 1, and everything is committed and indexed.
 async fn start_with_committed_keys() -> (Lab, Client, Client) {
     start_with(|_| {}).await
 }
@@ -159,7 +159,8 @@ async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
     writer.expect_silence().await;
     reader.send_unanswered("GET b\r\n").await;
     lab.commit(written);
-    // The second GET's barrier offset lies past the writer's SET, but that SET does not touch its key.
+    // The barrier of the second GET has an offset past the writer's SET. The GET need not wait for that SET, because the SET does not touch
+    // the key `b`.
     reader.expect("+OK\r\n$1\r\n1\r\n$1\r\n1\r\n").await;
     writer.expect_silence().await;
 }

@@ -1,4 +1,5 @@
-//! Provides a real redis-server on loopback, a proxy session whose commits the test controls, and clients that send raw bytes.
+//! Provides three things for tests: a real redis-server on loopback, a proxy session, and clients that send raw bytes. There is no journal,
+//! so the test decides when writes are committed.
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -31,7 +32,8 @@ use tokio::sync::watch;
 
 /// The timeout for an event that must happen.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a test waits to check that an event does not happen. It is much longer than a barrier (under 1 ms), but keeps tests fast.
+/// How long a test waits to check that an event does not happen. A barrier takes under 1 ms, so this period is long enough, and the tests
+/// stay fast.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(150);
 /// The reply to a client's first `SUBSCRIBE c`.
 pub(crate) const SUBSCRIBED: &str = "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
@@ -100,7 +102,7 @@ impl Lab {
         Self::with(|o| o.threads = 3).await
     }
 
-    /// Starts a lab whose default settings `adjust` has changed.
+    /// Starts a lab. `adjust` can change the default settings first.
     pub(crate) async fn with(adjust: impl FnOnce(&mut LabOptions)) -> Self {
         let mut settings = LabOptions::default();
         adjust(&mut settings);
@@ -148,7 +150,8 @@ impl Lab {
         lab
     }
 
-    /// Sends `commands`, and waits until the server has executed a write. A commit of the server's offset then covers that write.
+    /// Sends `commands`, and waits until the server has executed a write. If the test then commits up to the server's offset, the commit
+    /// includes that write.
     pub(crate) async fn write(&self, client: &mut Client, commands: &str) {
         let before = self.offset().await;
         client.send(commands).await;
@@ -177,7 +180,8 @@ impl Lab {
         self.tasks.push(self.env.spawn(barrier));
     }
 
-    /// Starts a stand-in for capture. It indexes the server's writes from now on, and commits nothing.
+    /// Starts a task that replaces the proxy's capture of the replication stream. The task indexes the server's writes from now on, and
+    /// commits nothing.
     pub(crate) async fn begin_capture(&mut self) {
         let from = self.session.hold.committed();
         let mut stream = self.stream(from).await;

@@ -1,5 +1,5 @@
-//! Tests that a large value passes in both directions without ever being whole in the proxy's memory. The test measures the memory of its
-//! process, so no other test may run in that process.
+//! Tests that a large value passes through the proxy in both directions, and that the proxy never holds the entire value in memory. The
+//! test measures the memory of its own process, so no other test may run in that process.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
 use crate::fake_journal::{Lab, TIMEOUT};

@@ -1,4 +1,5 @@
-//! Tests the client path with shared connections. A client shares as long as its commands allow it.
+//! Tests the client path with shared connections. A client stays on a shared connection until one of its commands needs a dedicated
+//! connection.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
 mod clean_reads;
@@ -51,7 +52,7 @@ async fn plain_clients_take_no_connection_of_the_server() {
         let mut client = lab.client().await;
         let commands = format!("CLIENT SETINFO LIB-NAME x\r\nSELECT 0\r\nSET k:{n} {n}\r\n");
         client.send(commands).await;
-        // Redis 7.0 does not know SETINFO, and refuses it on a dedicated connection.
+        // Redis 7.0 does not know SETINFO. So the proxy moves the client to a dedicated connection, where the server refuses the command.
         client.expect("-ERR unknown subcommand").await;
         clients.push(client);
     }
@@ -390,7 +391,8 @@ async fn the_servers_idle_timeout_spares_the_shared_connection() {
     assert!(before.is_some());
     let mut other = lab.server.control(&lab.env).await;
     call(&mut other, "CONFIG SET timeout 5").await;
-    // A server checks each client about once a second. The test's own connection must not be idle for too long either.
+    // A server checks each client for the idle timeout about once a second. The test asks every 2 s, so that its own connection does not
+    // reach that timeout.
     for _ in 0..4 {
         lab.env.sleep(Duration::from_secs(2)).await;
         assert_eq!(shared().await, before);

@@ -32,7 +32,7 @@ async fn a_pipeline_of_large_replies_takes_little_memory() {
         peak_growth = peak_growth.max(memory().saturating_sub(before));
     }
     println!("{} MB more in memory at most", peak_growth / 1024 / 1024);
-    // A full buffer is doubled and its contents are copied, so it briefly takes three times its size.
+    // When a buffer is full, its contents are copied into a new buffer of twice the size. So three times the old size is briefly in use.
     let bound = 3 * SHARED_CLIENT_IN_FLIGHT_INITIAL * VALUE;
     assert!(
         peak_growth < bound as u64,

@@ -1,21 +1,22 @@
 //! Client mode: applies the journal in order to any RESP server (the *target*), as an ordinary client.
 //!
-//! This mode is for servers that don't accept REPLICAOF. The target stores its *position* in the journal under one key, and holds exactly
-//! the result of the stream up to that position (docs/guides/client-mode.md). The reason is that the position is written in the same
-//! transaction as the effects that lead to it, and by one program at a time. After a failure on either side, the replay resumes there.
+//! This mode is for servers that don't accept REPLICAOF. One key on the target stores the target's *position* in the journal. The target
+//! holds exactly the result of the stream up to that position (docs/guides/client-mode.md). Two rules guarantee this. Each batch of
+//! commands is written in the same transaction as the new position, and only one program writes at a time. After the replay or the target
+//! has failed, the replay resumes at the stored position.
 //!
-//! The outcome of a batch is never guessed. If the connection breaks or no reply comes, the next connection reads the position. A batch
-//! from an abandoned connection can't do harm later either: it follows a WATCH of the position that it was built for, and EXEC does nothing
-//! once that position has changed.
+//! The replay never guesses whether a batch was applied. If the connection breaks or no reply comes, the next connection reads the
+//! position. A batch from an abandoned connection can't do harm if it arrives late. Each batch follows a WATCH of the position key, so its
+//! EXEC does nothing once the position has changed.
 //!
-//! In data-path order:
-//! - `transactions` splits the tail into transactions.
+//! The data passes through these modules in order:
+//! - `transactions` splits the journal's stream into transactions.
 //! - `translate` turns them into commands, using `filter`, `keys`, `partial`, `expiry` and `master_only`.
 //! - `batch` builds the batches and interprets the replies.
-//! - `target` is the connection, and `position` records how far the target is.
+//! - `target` is the connection, and `position` records how much of the journal the target has applied.
 //!
-//! `rate_limit`, `progress`, `endpoint` and `detach` are off that path. An empty target starts from a base, which `base` turns into
-//! commands and `load` sends. All modules are pure except `target`, `progress`, `apply`, `load`, `detach` and [`follow`].
+//! `rate_limit`, `progress`, `endpoint` and `detach` are not on that path. An empty target first loads a base: the module `base` turns the
+//! base into commands, and `load` sends them. All modules are pure except `target`, `progress`, `apply`, `load`, `detach` and [`follow`].
 
 mod apply;
 mod base;
@@ -53,13 +54,13 @@ use target::TargetError;
 pub struct SinkConfig {
     /// The target.
     pub into: Endpoint,
-    /// The key in its database 0 that holds the position.
+    /// The key that holds the position. It is in the target's database 0.
     pub position_key: String,
     /// The parts of the stream to exclude.
     pub filter: Filter,
-    /// The most commands per second.
+    /// The maximum number of commands per second.
     pub commands_per_second_max: Option<u32>,
-    /// Whether to end at the tail that a quorum confirms at the start.
+    /// Whether to stop at the journal's tail instead of following new writes. A quorum confirms that tail when the replay starts.
     pub until_tail: bool,
     /// The journal's nodes, `host:port` each.
     pub endpoints: Vec<String>,
@@ -84,7 +85,7 @@ pub enum SinkError {
         /// The reason.
         why: Unfollowable,
     },
-    /// The target refuses a command that it must allow.
+    /// The target refuses a command that client mode needs.
     #[error("{target}: {why}")]
     Refused {
         /// Its address.
@@ -92,7 +93,7 @@ pub enum SinkError {
         /// The refused command and the error.
         why: String,
     },
-    /// An effect failed on the target.
+    /// A command from the journal failed on the target.
     #[error(transparent)]
     Failed(Failure),
     /// A transaction can't be applied.

@@ -62,7 +62,7 @@ pub struct ScratchConfig {
 pub struct CompactionConfig {
     /// The scratch server that writes the bases.
     pub scratch: ScratchConfig,
-    /// The maximum upload rate. The nodes get the base one after another. `None` means no limit.
+    /// The maximum upload rate. The base is uploaded to one node at a time. `None` means no limit.
     pub bytes_per_second_max: Option<NonZeroU64>,
     /// How to log in to the live server that a new base is compared with.
     pub auth: Option<Auth>,
@@ -82,15 +82,17 @@ pub(crate) const LARGE_LINKS_MAX: usize = 12;
 pub(crate) const SMALL_LINK_BYTES: usize = 512 << 10;
 /// The buffer memory of a link with small buffers while it sends a base. The chunks of a base are larger than entries.
 pub(crate) const SMALL_BASE_LINK_BYTES: usize = 1536 << 10;
-/// A link whose write has waited this long is stalled. It is closed if a new link needs its memory.
+/// A link counts as stalled once a write to it has waited this long. A stalled link is closed if a new link needs the stalled link's
+/// memory.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// How often a replica's offset is compared with the tail, until the replica has caught up.
 pub(crate) const CATCH_UP_POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long the replay remembers the cells' servers while no leader lists them, for example during an election.
+/// The journal's leader lists the cells' servers for the replay. This is how long the replay keeps using that list when no new list
+/// arrives, for example during an election.
 pub(crate) const UPSTREAMS_AGE_MAX: Duration = Duration::from_secs(5);
-/// The most addresses whose full syncs are remembered after their links have closed.
+/// The replay remembers a replica's full syncs after the replica's link has closed. It does so for at most this many replica addresses.
 pub(crate) const REPLICA_ADDRESSES_MAX: usize = 1024;
-/// The most differing replicas that one report names. Nodes accept no more.
+/// One report names at most this many replicas that differ from the journal. Nodes accept no more than this number.
 pub(crate) const DIFFERING_REPORTED_MAX: usize = 64;
 /// The longest time from connecting to a complete PSYNC. A stock replica needs a few round trips, and itself waits 5 s for each reply.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
@@ -100,31 +102,34 @@ pub(crate) const REPLICA_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// How often a newline is sent to a replica that waits for the reply to PSYNC. At this stage, a stock replica gives up after 5 s of
 /// silence.
 pub(crate) const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-/// The deadline of one attempt to get the quorum-confirmed tail. Attempts repeat while the replica waits. The deadline is long enough to
-/// move past one dead node and one hung node.
+/// The deadline of one attempt to get the quorum-confirmed tail. Attempts repeat while the replica waits. The deadline leaves enough time
+/// to try a dead node and a hung node, and then to reach another node.
 pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(10);
 /// The pause after an attempt that failed immediately.
 pub(crate) const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
-/// How long to try the nodes for the next chunk of a replica's base. It is less than the default `repl-timeout`, after which the replica
-/// gives up.
+/// How long the replay keeps asking the nodes for the next chunk of a base that it sends to a replica. This time is shorter than the
+/// default `repl-timeout`, after which the replica gives up.
 pub(crate) const BASE_CHUNK_DEADLINE: Duration = Duration::from_secs(40);
-/// How long to try the nodes for a base's first chunk before the replica is refused. The replica then keeps its data and asks again.
+/// How long the replay keeps asking the nodes for a base's first chunk before it refuses the replica. The replica then keeps its data and
+/// asks again.
 pub(crate) const BASE_BEGIN_DEADLINE: Duration = Duration::from_secs(10);
 /// How often the replicas' positions are reported to the journal.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// How long a metrics request waits for the journal's tail. The scraper's own timeout is a few seconds.
 pub(crate) const METRICS_DESCRIBE_DEADLINE: Duration = Duration::from_secs(2);
-/// How long a link that ended normally waits for the replica to close it. Closing at once could reset the connection while bytes are still
-/// in flight.
+/// After a link has ended normally, the replay waits this long for the replica to close the connection. Closing at once could reset the
+/// connection while bytes are still in flight.
 pub(crate) const CLOSE_DEADLINE: Duration = Duration::from_secs(1);
 /// Pause after the listener failed to accept (out of file descriptors, for instance).
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Rebuild: how long to wait for a quorum at the start.
 pub(crate) const REBUILD_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
-/// How often a server that is being fed up to an offset (in a rebuild, restore or compaction) is asked for its progress.
+/// A rebuild, a restore and a compaction each *feed* a server: they send it the journal up to an offset. This is how often that server is
+/// asked for its progress.
 pub(crate) const FEED_POLL_EVERY: Duration = Duration::from_millis(50);
-/// How many full syncs count as progress while a server is fed up to an offset.
+/// While a server is being fed, a running full sync counts as progress. Only this many full syncs count, so a server that keeps repeating
+/// them reaches `FEED_STALL_MAX`.
 pub(crate) const FEED_FULL_SYNCS_MAX: u64 = 5;
 /// How long a server that is being fed may make no progress before the feed fails. This is longer than a journal election, and longer than
 /// a stock replica's pause between connection attempts.
@@ -140,18 +145,21 @@ pub(crate) const SCRATCH_START_DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) const SCRATCH_POLL_EVERY: Duration = Duration::from_millis(20);
 /// Compaction: how long a scratch server may take to write its RDB. 30 minutes allow 100 GB at 55 MB/s.
 pub(crate) const SCRATCH_SAVE_DEADLINE: Duration = Duration::from_secs(1800);
-/// Compaction: how long to wait if no replica is live. A replica acknowledges every second, and its replay reports every second.
+/// Compaction: how long to wait for a live replica to appear, if there is none. A replica acknowledges every second, and its replay reports
+/// every second.
 pub(crate) const LIVE_REPLICA_WAIT: Duration = Duration::from_secs(4);
-/// Compaction: how long a live replica may take to name the offset of its RDB. It may first wait for a running child process, and for
-/// further replicas (`repl-diskless-sync-delay`).
+/// Compaction: how long a live replica may take to report the offset of its RDB. The replica may first wait for a running child process to
+/// end, and for other replicas to connect (`repl-diskless-sync-delay`).
 pub(crate) const LIVE_REPLY_DEADLINE: Duration = Duration::from_secs(300);
-/// Compaction: how long a live replica may be silent. It sends newlines while it forks, and then the RDB as it writes it.
+/// Compaction: how long a live replica may be silent. The replica sends newlines while it forks. It then sends the RDB while it is still
+/// producing the RDB.
 pub(crate) const LIVE_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Compaction: how long the journal may be silent before the compaction fails.
 pub(crate) const JOURNAL_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Compaction: how often to check that the scratch server is compatible with the journal's master.
 pub(crate) const COMPACTION_CHECK_EVERY: Duration = Duration::from_secs(15);
-/// Compaction: how long to wait for the journal to commit the offset of a master's RDB. An election takes less.
+/// Compaction: how long to wait until the journal has committed the stream up to the offset of a master's RDB. A journal election takes
+/// less time than this.
 pub(crate) const MASTER_COMMIT_WAIT: Duration = Duration::from_secs(2);
 /// Compaction: how long to wait for a journal that has no quorum.
 pub(crate) const COMPACTION_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);

@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// Why a replay can't run. No behaviour of a replica or a journal node causes these errors.
+/// Why a replay can't run. A replica or a journal node cannot cause any of these errors.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The listen address can't be bound.

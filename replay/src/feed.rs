@@ -1,8 +1,8 @@
-//! A private master that feeds one server the journal up to an exact offset, the *goal*. It uses a replica link, never client commands
-//! (H20).
+//! A private master that sends the journal to one server, up to an exact offset called the *goal*. It uses a replica link, never client
+//! commands (H20).
 //!
-//! A server replicates only over TCP, so other processes can reach the port too. The port therefore requires a random password, which only
-//! the server being fed gets (H28).
+//! A server replicates only over TCP, so other processes can reach this master's port too. The port therefore requires a random password.
+//! Only the server that is being fed gets this password (H28).
 
 use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
@@ -64,10 +64,11 @@ impl Feed {
         })
     }
 
-    /// Makes `server` a replica of this feed and waits until it has reached the goal. Returns the replid that it was fed under.
+    /// Makes `server` a replica of this feed, and waits until the server has reached the goal. Returns the replid that the feed gave to the
+    /// server.
     ///
     /// # Errors
-    /// When the server fails or stops making progress. It then remains a replica.
+    /// When the server fails or stops making progress. The server then remains a replica.
     pub(crate) async fn drive_to_goal(
         &self,
         server: &mut ServerConnection,
@@ -90,13 +91,14 @@ impl Feed {
                 progress(Progress { fed: goal, goal });
                 return Ok(replid);
             }
-            // Only a new highest offset is progress. A link that keeps reconnecting is not.
+            // Only a new highest offset counts as progress. A link that keeps reconnecting does not count as progress.
             let now = replication.slave_repl_offset.filter(|_| replication.link_up);
             if let Some(now) = now.filter(|now| *now > fed) {
                 (fed, progressed_at) = (now, env.now());
                 progress(Progress { fed, goal });
             }
-            // Loading a base counts as progress, however long it takes. The link that sends the base closes if the server stops reading.
+            // Loading a base counts as progress, however long it takes. A server that stops reading the base is still noticed, because the
+            // link that sends the base then closes.
             if replication.sync_in_progress && full_syncs <= FEED_FULL_SYNCS_MAX {
                 progressed_at = env.now();
             }

@@ -3,8 +3,8 @@
 use redoubt_resp::info::Info;
 use redoubt_types::Db;
 
-/// Returns the number of keys in each database, from INFO's keyspace section (`db0:keys=3,expires=0,avg_ttl=0`). An unreadable count is
-/// taken as one key, because a server must count as empty only when that is certain.
+/// Returns the number of keys in each database, from INFO's keyspace section (`db0:keys=3,expires=0,avg_ttl=0`). If a count can't be
+/// parsed, this function returns 1 for it. The caller then does not mistake a server that may have keys for an empty one.
 pub(crate) fn keys_by_db<'a>(info: Info<'a>) -> impl Iterator<Item = (Db, u64)> + 'a {
     info.fields().filter_map(|(name, value)| {
         let db = name

@@ -1,15 +1,15 @@
-//! Reads and verifies the journal, and replays it in order into stock redis-servers as their master. In [`client_mode`] it writes as an
-//! ordinary client to a server that does not accept REPLICAOF.
+//! Reads and verifies the journal, and replays it in order into stock redis-servers. The replay acts as the master of these servers. If a
+//! server does not accept REPLICAOF, the replay can write to it as an ordinary client instead ([`client_mode`]).
 //!
-//! A stock server whose `REPLICAOF` names this program gets the journal byte for byte over the normal replication protocol. Journal offsets
-//! are replication offsets. So a replica's acknowledgement says how much of the journal it has applied, and a promoted replica continues
-//! counting from the journal's end.
+//! When a stock server's `REPLICAOF` names this program, the server gets the journal byte for byte over the normal replication protocol.
+//! Journal offsets are replication offsets. So a replica's acknowledgement says how much of the journal it has applied, and the offset of a
+//! promoted replica continues from the journal's end.
 //!
 //! A replica receives only bytes that the client library has verified. The replay never adds bytes of its own to a stream that has begun.
-//! It never answers a PSYNC from one node's view alone. It promotes no server except the target of a rebuild.
+//! It never relies on a single journal node's view to answer a PSYNC. It promotes no server except the target of a rebuild.
 //!
-//! In data-path order: `source` reads the journal, `master` serves replicas, [`client_mode`] implements client mode, and [`rebuild`] makes
-//! one empty server equal to the journal and then detaches it.
+//! The main modules, in the order in which data flows: `source` reads the journal, `master` serves replicas, and [`client_mode`] implements
+//! client mode. [`rebuild`] loads the whole journal into one empty server, and then detaches that server.
 
 pub mod client_mode;
 mod compact;

@@ -1,4 +1,4 @@
-//! The program `redoubt-replay`: flags, log and signals around [`redoubt_replay::run`].
+//! The program `redoubt-replay`. It parses the flags, sets up logging and signal handling, and calls [`redoubt_replay::run`].
 
 mod flags;
 
@@ -95,7 +95,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs until SIGTERM or SIGINT. The links are then dropped, and their replicas can later resume at their offsets.
+/// Runs until SIGTERM or SIGINT. The connections to the replicas are then closed. Each replica can later resume from its own offset.
 async fn run_until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -1,9 +1,9 @@
 //! Makes an empty server equal to the journal at its tail or at an earlier moment, and then detaches the server.
 //!
-//! It uses only a replica link (H20). The server replicates from a private master, which serves the journal up to the chosen offset and
-//! then idles. The tail here is the quorum-confirmed tail at the start of the rebuild. Once the server has reached the offset, it gets
-//! `REPLICAOF NO ONE`. It also gets that command after any failure that follows the first REPLICAOF, and the error says whether that
-//! worked.
+//! The data reaches the server only over a replication link (H20). The server replicates from a private master, which serves the journal up
+//! to the chosen offset and then idles. The tail here is the quorum-confirmed tail at the start of the rebuild. Once the server has reached
+//! the offset, it gets `REPLICAOF NO ONE`. If the rebuild fails after the first REPLICAOF, the server gets `REPLICAOF NO ONE` too. The
+//! error then says whether that command succeeded.
 
 mod checks;
 
@@ -23,7 +23,7 @@ use redoubt_types::{Offset, ReplId, WallTime};
 pub struct RebuildReport {
     /// The offset up to which the server equals the journal.
     pub at: Offset,
-    /// The latest capture time of any transaction before `at`; `None` at the tail.
+    /// The latest capture time of any transaction before `at`. It is `None` if the rebuild went to the tail.
     pub captured: Option<WallTime>,
     /// The replid that the server was fed under. On the server, this replid ends at `at`.
     pub replid: ReplId,
@@ -42,7 +42,7 @@ pub enum RebuildError {
         /// The reason.
         why: Unfit,
     },
-    /// The server does not reply, or not like a redis-server. It is unchanged.
+    /// The server does not reply, or does not reply like a redis-server. The server is unchanged.
     #[error("{target} was left as it was: {why}")]
     Unreachable {
         /// The server's `host:port`.
@@ -53,7 +53,7 @@ pub enum RebuildError {
     /// The moment does not exist, or the journal is unavailable. The server is unchanged.
     #[error(transparent)]
     Moment(#[from] MomentError),
-    /// No address can be bound to feed the server. It is unchanged.
+    /// The rebuild can't listen on any address to feed the server. The server is unchanged.
     #[error(transparent)]
     Listen(#[from] Error),
     /// The rebuild failed midway. The server is not equal to the journal and MUST not be used as if it were.
@@ -68,10 +68,11 @@ pub enum RebuildError {
     },
 }
 
-/// Rebuilds the journal as of `moment` into the server at `into` (`host:port`), and reports its progress a few times a second.
+/// Makes the server at `into` (`host:port`) equal to the journal at `moment`. Reports the progress a few times a second.
 ///
-/// The server must need no password, run version 7.0 or later, be a master without replicas, and hold no keys and no functions (H22). It
-/// must be able to connect back to the address from which this machine reaches it. Its `masterauth` is replaced during the rebuild.
+/// The server must need no password, run version 7.0 or later, be a master without replicas, and hold no keys and no functions (H22). The
+/// server must also be able to connect to this machine, at the local address of this function's connection to the server. The server's
+/// `masterauth` is replaced during the rebuild.
 ///
 /// Not cancel-safe: if the future is dropped midway, the server remains a replica of a master that is gone.
 ///
@@ -105,7 +106,7 @@ pub async fn rebuild(
     };
     let password = original_password.as_ref().map(|_| Feed::new_password(&env));
     let feed = Feed::listen(&env, client, &local_host, password.clone(), place.base, goal).await?;
-    // Check again. A client may have written to the server while we waited for the quorum, and would lose its data.
+    // Check again. A client may have written to the server while we waited for the quorum, and the rebuild would erase that data.
     check_target(&mut target, into).await?;
 
     let fed = async {

@@ -1,7 +1,8 @@
 //! Restores the dataset of one moment as an RDB.
 //!
-//! Like a base, the RDB is made by a scratch server over a replica link (H20). So it includes the keys that have expired since that moment,
-//! with their expiry times. A replica that loads it keeps those keys until its master deletes them, and a master drops them at once.
+//! A temporary server, the scratch server, receives the data over a replica link and writes the RDB, as it does for a base (H20). A replica
+//! does not expire keys by itself. So the RDB includes the keys that have expired since that moment, with their expiry times. If a replica
+//! loads the RDB, it keeps those keys until its master deletes them. If a master loads the RDB, it drops them at once.
 
 pub mod into_live;
 pub(crate) mod point;
@@ -26,7 +27,7 @@ pub struct RestoreReport {
     pub at: Offset,
     /// The number of transactions before `at`.
     pub groups: u64,
-    /// The latest capture time of any transaction before `at`; `None` at the tail.
+    /// The latest capture time of any transaction before `at`. It is `None` if the restored moment is the journal's tail.
     pub captured: Option<WallTime>,
     /// The number of keys in all databases, including expired keys.
     pub keys: u64,
@@ -146,8 +147,9 @@ pub async fn restore(
     Ok(dataset.report)
 }
 
-/// Writes the journal's dataset as of `moment` to a server that is in use, as one of its clients. The target may be the journal's own
-/// proxy. The RDB is first made in the directory of `scratch`. An interrupted restore can be run again.
+/// Writes the journal's dataset as of `moment` to a target server that is in use. This function connects to the target as an ordinary
+/// client. The target may be the journal's own proxy. The RDB is first made in the directory of `scratch`. An interrupted restore can be
+/// run again.
 ///
 /// # Errors
 /// When the moment can't be resolved, the RDB can't be made, or the target does not receive all of it.

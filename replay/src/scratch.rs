@@ -41,7 +41,8 @@ const SOCKET: &str = "socket";
 const LOG: &str = "server.log";
 /// The number of attempts to remove the directory of a server that is exiting.
 const REMOVALS_MAX: u32 = 50;
-/// The number of databases if the master's number is unknown. It is high, because a failed SELECT in the stream is silent (H17).
+/// The number of databases to configure if the master's number of databases is unknown. The value is high, because a SELECT of a missing
+/// database would fail silently in the stream (H17).
 const DATABASES: u64 = 1024;
 
 /// Why a scratch server failed.
@@ -186,16 +187,16 @@ impl Scratch {
         Ok((scratch, modules))
     }
 
-    /// Returns the version to announce to the live server, if this server is a Valkey. A Valkey chooses its RDB format by the announced
-    /// version (H24).
+    /// If this scratch server is a Valkey, returns the version that the replay announces to the live server. A live Valkey uses the
+    /// announced version to choose the format of the RDB that it sends (H24).
     pub(crate) fn announced_version(&self) -> Option<String> {
         let identity = self.identity.as_ref().filter(|i| i.flavor == Flavor::Valkey)?;
         let (major, minor, patch) = identity.version;
         Some(format!("{major}.{minor}.{patch}"))
     }
 
-    /// Feeds the server `base` and the stream up to `goal`, makes it write its RDB, stops it, and reads the RDB. The future `position` runs
-    /// concurrently. It yields the stream's position at `goal`, which the RDB must match.
+    /// Feeds `base` and the stream up to `goal` to the server. Then makes the server write its RDB, stops the server, and reads the RDB.
+    /// The future `position` runs concurrently. It yields the stream's position at `goal`, and the RDB must match that position.
     ///
     /// # Errors
     /// When feeding or saving fails, the server skipped a command, or the RDB does not match.
@@ -298,8 +299,8 @@ impl Drop for Scratch {
     }
 }
 
-/// Checks that the RDB matches `position`. It must have a checksum, which the reader has verified. It must name the offset and replid that
-/// the server was fed, and the database that the stream has selected there (H19).
+/// Checks that the RDB matches `position`. The RDB must have a checksum, which the reader has already verified. The RDB must name the
+/// offset and the replid up to which the server was fed. It must also name the database that the stream has selected at that offset (H19).
 fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(), ScratchError> {
     let wrong = |detail: String| Err(ScratchError::Rdb(detail));
     if !rdb.checksummed {
@@ -330,7 +331,7 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
         .args(["--dir", ".", "--dbfilename", RDB, "--logfile", LOG])
         .args(["--daemonize", "no", "--supervised", "no"])
         .args(["--databases", &databases.to_string()])
-        // No automatic saves. The server is saved explicitly at its offset.
+        // Turn off automatic saves. The replay requests one save when the server has reached the wanted offset.
         .args(["--save", "", "--appendonly", "no"])
         .args(["--rdbchecksum", "yes", "--rdbcompression", "yes"])
         .args(["--maxmemory", "0", "--replica-read-only", "yes"])

@@ -1,4 +1,4 @@
-//! Queries and controls a stock server that is fed the journal, over one RESP connection.
+//! Queries and controls a stock server over one RESP connection. The replay sends the journal's data to that server.
 
 use crate::config::{SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX};
 use crate::keyspace::keys_by_db;
@@ -123,7 +123,7 @@ impl ServerConnection {
 
     /// Sets the password that the server sends to its master.
     pub(crate) async fn set_master_password(&mut self, password: &str) -> Result<(), ServerError> {
-        // Replace the errors of `call_ok`, because they would quote the password.
+        // Replace the errors that `call_ok` returns, because they quote the whole command, including the password.
         let command = "CONFIG SET masterauth".to_owned();
         match self.call_ok(&["CONFIG", "SET", "masterauth", password]).await {
             Err(ServerError::Silent(_, deadline)) => Err(ServerError::Silent(command, deadline)),

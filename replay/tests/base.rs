@@ -1,4 +1,4 @@
-//! Tests the full sync of a stock replica from the journal's base.
+//! Tests the full sync of a stock replica from the journal's base, which is an RDB snapshot of the dataset.
 
 use crate::common::bases::{Fault, base_at_tail};
 use crate::common::journal::{FakeJournal, replid};
@@ -8,7 +8,8 @@ use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Writes keys of several kinds to database 3, which stays selected. Their RDB takes several chunks. Returns the tail.
+/// Writes keys of several types to database 3, which stays selected. The keys are large enough that an RDB file with them spans several
+/// chunks. Returns the journal's tail.
 fn write_keys(journal: &FakeJournal) -> u64 {
     journal.append(&[&["SELECT", "3"]]);
     let noise = |i: u64| format!("{:x}", i.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_pow(7));
@@ -23,7 +24,7 @@ fn write_keys(journal: &FakeJournal) -> u64 {
     journal.append(&[&["INCR", "count"]])
 }
 
-/// Makes the dataset of `redis` the journal's base at its tail, and trims the stream before it.
+/// Takes an RDB snapshot of `redis`, and makes it the journal's base at the journal's current tail. Then trims the stream before that base.
 async fn compact(journal: &FakeJournal, redis: &Redis) {
     let rdb = redis.rdb().await;
     assert!(rdb.len() > 4 * BASE_CHUNK_BYTES, "{} bytes", rdb.len());

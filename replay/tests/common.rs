@@ -22,7 +22,7 @@ pub struct RunningReplay {
     _task: Task<()>,
 }
 
-/// Starts a replay over `nodes` on `listen`.
+/// Starts a replay that reads the journal from `nodes` and listens on the address `listen`.
 pub async fn replay(listen: &str, nodes: &[&FakeNode]) -> RunningReplay {
     compacting_replay(listen, nodes, None).await
 }

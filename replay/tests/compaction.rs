@@ -1,4 +1,5 @@
-//! Tests compaction: a scratch server makes a base from the journal, and the replay compares it with a live replica.
+//! Tests compaction. A temporary Redis (the scratch server) makes a base from the journal, and the replay compares that base with a live
+//! replica.
 
 use crate::common::bases::chain_of;
 use crate::common::journal::{FakeJournal, FakeNode};
@@ -17,7 +18,7 @@ const DEBUG: [&str; 2] = ["--enable-debug-command", "local"];
 /// By default a replica waits 5 s before it sends its RDB.
 const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
 
-/// A journal with one node, a replay that compacts, and the directory of its scratch servers.
+/// A journal with one node, a replay that compacts, and the directory for that replay's scratch servers.
 struct Fixture {
     journal: FakeJournal,
     _node: FakeNode,
@@ -107,7 +108,7 @@ fn is_empty_dir(dir: &Path) -> bool {
     std::fs::read_dir(dir).unwrap().next().is_none()
 }
 
-/// Writes keys of several kinds to database 3, which stays selected. Returns the tail.
+/// Writes keys of several kinds to database 3, and leaves that database selected. Returns the journal's tail.
 fn write_keys(journal: &FakeJournal, from: u32) -> u64 {
     journal.append(&[&["SELECT", "3"]]);
     for i in from..from + 200 {
@@ -248,7 +249,8 @@ async fn a_compaction_waits_for_a_replica_that_is_about_to_follow() {
 async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
     let fixture = Fixture::new().await;
     let journal = &fixture.journal;
-    // A second journal feeds the master. It holds the same stream, plus further writes that the first journal has not committed.
+    // The master gets its data from a second journal. The second journal holds the same stream as the first, plus further writes that the
+    // first journal has not committed.
     let (written, node) = FakeJournal::promoted().await;
     let feeding = replay("127.0.0.1:0", &[&node]).await;
     let feed = format!("127.0.0.1 {}", feeding.port);

@@ -130,7 +130,7 @@ async fn a_port_with_a_password_feeds_only_replicas_that_show_it() {
     let early = replica("second").await;
     until("it is refused", async || early.log().contains("set masterauth")).await;
     assert_eq!(early.full_syncs(), 0);
-    // The servers get a new password one by one, so the replay accepts both.
+    // The servers change to a new password one by one, so the replay accepts both the old and the new password.
     std::fs::write(&file, "second\n").unwrap();
     replica("first").await.wait_for_offset(tail).await;
     early.wait_for_offset(tail).await;
@@ -151,7 +151,7 @@ async fn h29_a_replica_is_online_only_once_it_has_caught_up() {
     let state = || journal.reports()[0].state.clone();
     acknowledge(early).await;
     assert_eq!(state(), "sync");
-    // The journal grows while the replica takes seconds to reach the first tail.
+    // The journal grows again, and the replica takes seconds to reach the earlier end, `tail`. So the replica is still behind.
     let later = journal.append(&[&["INCR", "count"]]);
     tokio::time::sleep(Duration::from_secs(2)).await;
     acknowledge(tail).await;

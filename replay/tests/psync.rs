@@ -132,7 +132,7 @@ async fn h08_without_a_quorum_a_replica_waits_and_takes_no_full_sync() {
     let tail = write(&journal, "2");
     redis.wait_for_offset(tail).await;
 
-    // The nodes restart without a quorum, and show less than they have served.
+    // Simulate nodes that have restarted and have no quorum. They show fewer entries than they served before.
     journal.set_quorum(false);
     journal.set_visible_entries(Some(3));
     redis.call(&["CLIENT", "KILL", "TYPE", "MASTER"]).await;

@@ -86,7 +86,7 @@ async fn h15_a_link_adds_no_bytes_and_closes_where_its_replid_ends() {
     raw.expect_bytes(&journal.bytes()[before..middle]).await;
     raw.expect_close().await;
 
-    // The replica reconnects at the end of its replid, and continues under the newest one.
+    // The replica reconnects at the offset where its replid ends, and continues with the newest replid.
     let mut raw = RawReplica::connect(&replay, &format!("{} {}", replid('b'), middle + 1)).await;
     assert_eq!(raw.read_line().await, format!("+CONTINUE {}", replid('c')));
     raw.expect_bytes(&journal.bytes()[middle..]).await;
@@ -115,7 +115,8 @@ async fn a_replica_outside_the_journals_history_takes_a_full_sync() {
     journal.promote('c');
     let tail = journal.append(&[&["SET", "k", "w"]]);
     let replay = replay("127.0.0.1:0", &[&node]).await;
-    // These requests are past the end of a replid, beyond the tail, and under an unknown replid.
+    // The first request asks for an offset after the end of its replid. The second asks for an offset beyond the tail. The third names an
+    // unknown replid.
     for (digit, next) in [('b', end_of_b + 2), ('c', tail + 2), ('e', 1)] {
         let mut raw = RawReplica::connect(&replay, &format!("{} {next}", replid(digit))).await;
         raw.expect_base('c').await;
@@ -188,7 +189,7 @@ async fn idle_connections_are_bounded_in_number_and_time() {
         "one more is too many"
     );
     assert!(!closed_within(&mut idle[0], Duration::from_millis(300)).await);
-    // Idle connections time out, which frees their places.
+    // Idle connections time out, so the replay can accept new connections again.
     assert!(
         closed_within(&mut idle[255], Duration::from_secs(12)).await,
         "the handshake has a deadline"

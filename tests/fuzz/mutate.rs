@@ -1,6 +1,6 @@
-//! Drives a fuzz target in the ordinary test build, with random edits of its corpus.
+//! Runs a fuzz target in the ordinary test build, with random edits of its corpus.
 //!
-//! The seed fixes the inputs, so a failure repeats. `make fuzz` runs the coverage-guided search.
+//! The same seed always gives the same inputs, so a failure can be reproduced. `make fuzz` runs the coverage-guided search.
 
 use super::{Target, corpus_dir, run};
 use proptest::prelude::*;
@@ -19,7 +19,7 @@ const TOKENS: [&[u8]; 16] = [
     &[0xff; 8],
     &[0xff, 0xff, 0xff, 0x7f],
     &[1],
-    // The RESP targets expand this byte to a long run.
+    // The RESP fuzz targets replace this byte with a long sequence of bytes.
     &[0xf5],
     b"\r\n",
     b"*",

@@ -1,6 +1,6 @@
-//! Defines the type of a fuzz target, and the checks that every ordinary test run makes on the targets.
+//! Defines the type of a fuzz target. Also defines checks of the targets, which run as part of the ordinary tests.
 //!
-//! Each crate with targets includes this file by `#[path]`, so that no crate needs an extra dependency for it.
+//! Each crate that has fuzz targets includes this file with `#[path]`, so that no crate needs an extra dependency for it.
 
 /// A fuzz target and its seed inputs.
 pub struct Target {

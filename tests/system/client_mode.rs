@@ -100,12 +100,12 @@ struct Coverage {
     commands: u64,
     /// The number of distinct offsets from which replays resumed.
     offsets: usize,
-    /// The number of distinct positions within a base from which replays resumed.
+    /// The number of distinct positions from which replays resumed loading a base.
     parts: usize,
 }
 
 /// Feeds one target from the start of the journal's history, and another target from bases that are made during the round. Kills each
-/// replay soon after its start, and finally compares both targets with the master.
+/// replay soon after the replay has started. Finally compares both targets with the master.
 async fn round(cluster: &DevCluster, random: &mut Random, kills: u64) -> Coverage {
     let first = Feed::new(cluster, Server::start(&[]).await);
     let base_feed = Feed::new(cluster, Server::start(&[]).await);
@@ -120,8 +120,8 @@ async fn round(cluster: &DevCluster, random: &mut Random, kills: u64) -> Coverag
         }
         // Compact twice in the middle of the stream. A target that has loaded part of the first base continues with that base.
         if kill == kills / 4 {
-            // The random commands flush often and leave few keys. Add enough keys that a slowed replay is killed before it has loaded this
-            // base.
+            // The random commands often flush the databases, so few keys remain. Add many keys, so that a slowed replay is killed before it
+            // has loaded the whole base.
             commands += writers.stop().await;
             let keys: Vec<_> = (0..1000).map(|n| (format!("filler:{n}"), n)).collect();
             exec(&mut client, ("MSET", keys)).await;
@@ -132,7 +132,7 @@ async fn round(cluster: &DevCluster, random: &mut Random, kills: u64) -> Coverag
         }
         let from_base = kill >= kills / 4 && kill % 2 == 0;
         let (feed, mut args) = (if from_base { &base_feed } else { &first }, vec![]);
-        // Empty the target, so that the next replay finds a partly loaded base.
+        // Empty the target. This replay then starts to load the base and is killed, so the next replay finds a partly loaded base.
         let from_empty = from_base && (kill / 2).is_multiple_of(3);
         if from_empty {
             run_commands(&mut feed.server.connect().await, "FLUSHALL|FUNCTION FLUSH").await;
@@ -142,7 +142,7 @@ async fn round(cluster: &DevCluster, random: &mut Random, kills: u64) -> Coverag
             args = vec!["--max-commands-per-second", "400"];
         }
         let replay = feed.start(&args);
-        // Don't kill this replay before it has found the partly loaded base on the target, however slowly it starts.
+        // This replay may start slowly. Don't kill it before it has found the partly loaded base on the target.
         if from_base && (kill / 2) % 3 == 1 {
             let starts = |log: &str| {
                 log.matches("giving it the journal's base").count() + log.matches("following into it").count()

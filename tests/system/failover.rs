@@ -173,8 +173,8 @@ async fn kill_and_wait(
     outage
 }
 
-/// Stops the load. Asserts that every token (a unique value that a client wrote) that was acknowledged or read is on the master, on the
-/// replica, and in a server rebuilt from the journal alone.
+/// Stops the load, and asserts that no token is missing. A token is a unique value that a client wrote. Every token that was acknowledged
+/// or read must be on the master, on the replica, and in a server rebuilt from the journal alone.
 async fn assert_nothing_missing(cluster: &DevCluster, tokens: TokenWriters) {
     let outcome = tokens.stop().await;
     println!(
@@ -229,7 +229,8 @@ fn catches_master_and_proxy_whose_replies_were_not_held() {
     );
 }
 
-/// Kills the master, lets the proxy promote it again, and kills the proxy between REPLICAOF NO ONE and the lineage record.
+/// Kills the master and lets the proxy promote the restarted server. Then kills the proxy after it has sent REPLICAOF NO ONE, but before it
+/// has recorded the new replid in the journal's lineage.
 async fn kill_proxy_before_the_lineage_record(
     cluster: &DevCluster,
     tokens: &TokenWriters,

@@ -1,8 +1,8 @@
-//! Every command of the manual is run, and every configuration in it is checked.
+//! Runs every command in the manual, and checks every configuration in the manual.
 //!
-//! A page with commands has a script of the same name in `manual/scripts/`. The script sets up a cluster, runs
-//! the page's own commands and checks their effects; `manual/shell.sh` says how. A test fails if its script leaves
-//! out a command. `manual/exceptions.txt` lists the commands that no script runs, with the reasons.
+//! A page with commands has a script of the same name in `manual/scripts/`. The script sets up a cluster, runs the page's own commands and
+//! checks their effects. `manual/shell.sh` explains how. A test fails if its script leaves out a command. `manual/exceptions.txt` lists the
+//! commands that no script runs, with the reasons.
 
 mod exceptions;
 mod page;
@@ -73,10 +73,11 @@ fn every_make_target_exists() {
     assert!(checked > 10, "only {checked} targets were found");
 }
 
-/// Blocks marked `toml declaration` or `toml members` are the operator's files, not configuration.
+/// This test skips the blocks that are marked `toml declaration` or `toml members`. Those blocks show input files of the operator, and are
+/// not configuration.
 #[test]
 fn every_toml_block_passes_the_check_of_every_program() {
-    // Required settings, which an excerpt leaves out.
+    // The manual's examples may leave out required settings, so supply those settings through the environment.
     let required = [
         ("REDOUBT_ENDPOINTS", "127.0.0.1:7100"),
         ("REDOUBT_NODE_NAME", "journal-1"),

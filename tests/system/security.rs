@@ -49,7 +49,8 @@ async fn refused(cluster: &DevCluster, tls: &ClusterTls) -> String {
     refused.expect_err("a stranger was answered").to_string()
 }
 
-/// Whether the node accepts Raft entries in frames (its transport without HTTP/2) from a client with the certificate `tls`.
+/// Whether the node accepts a connection for Raft entries from a client with the certificate `tls`. The connection uses *frames*, the
+/// node's own transport that does not use HTTP/2.
 async fn accepts_frames(node: &str, tls: &ClusterTls) -> bool {
     const GREETING: &[u8] = b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n";
     let env = tls.towards_nodes(&Env::real()).unwrap();
@@ -186,7 +187,7 @@ async fn tls_grants_each_role_its_permissions_and_refuses_strangers() {
         let why = attempt.expect_err("it has expired").to_string();
         assert!(why.contains("CertificateExpired"), "{why}");
     }
-    // An authority's own certificate is self-signed.
+    // Test a self-signed certificate. An authority's own certificate serves as the example, because it is self-signed.
     let path = tempfile::tempdir().unwrap();
     certs(path.path(), &["--admin", "unused"]).await;
     let self_signed = ClusterTls {
@@ -263,7 +264,7 @@ async fn certificates_reload_and_a_cell_cannot_pose_as_a_node() {
     };
     assert_eq!(shown().await.unwrap(), "node");
 
-    // A new certificate without its key changes nothing.
+    // Replace only the certificate. The node keeps using the old certificate until the matching key is there too.
     let new = sign_certificate(&dir, Role::Node, 0);
     let old = cluster.certificate("node");
     let copy_file = |from: &Option<std::path::PathBuf>, to: &Option<std::path::PathBuf>| {

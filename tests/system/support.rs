@@ -1,4 +1,4 @@
-//! Helpers that several subjects share. They contain no tests.
+//! Helpers that several test modules share. The helpers contain no tests.
 
 pub(crate) mod client_mode;
 pub(crate) mod lone_service;

@@ -102,7 +102,7 @@ struct Shared {
     ended: bool,
     /// The number of batches that each node has on disk, the leader first.
     on_disk: [usize; 3],
-    /// The total number of entries up to the end of each batch.
+    /// For each batch, the number of entries in that batch and all earlier batches. Batches of 2 and 3 entries give `[2, 5]`.
     counts: Vec<u64>,
 }
 

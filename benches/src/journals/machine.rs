@@ -1,4 +1,4 @@
-//! Measures how busy some processes and the whole machine are, and whether the machine can run more.
+//! Measures how busy given processes and the whole machine are. It also decides whether the machine can run more processes.
 
 use crate::cpu;
 use crate::threads::{Threads, sum};
@@ -47,15 +47,15 @@ pub(super) fn disk_to_spare() -> u64 {
     free_disk().saturating_sub(FREE_BYTES_MIN)
 }
 
-/// Returns when the free disk space falls below half of `FREE_BYTES_MIN`. This watch is needed because the benchmark cannot know in advance
-/// how much an unlimited load writes.
+/// Waits until the free disk space falls below half of `FREE_BYTES_MIN`. The benchmark must watch the disk, because it cannot know in
+/// advance how many bytes a load without a rate limit will write.
 pub(super) async fn disk_runs_out() {
     while free_disk() >= FREE_BYTES_MIN / 2 {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Returns the reason why the machine can't run more idle processes, if there is one.
+/// If the machine can't run more idle processes, returns the reason.
 pub(super) async fn shortage() -> Option<String> {
     if disk_to_spare() == 0 {
         return Some("the disk is nearly full".to_owned());

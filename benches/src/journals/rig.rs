@@ -1,15 +1,16 @@
-//! Starts the nodes and cells that are measured, as many as fit on the machine.
+//! Starts the nodes and cells that the benchmark measures. It starts no more of them than fit on the machine.
 
 use super::machine::{disk_to_spare, shortage};
 use futures_util::future::join_all;
 use redoubt_tests::{Cell, NodeSet};
 use std::time::{Duration, Instant};
 
-/// These flags give separate nodes the same editlog size as a named journal. With the defaults, each node would take 200 MB of disk.
+/// With these flags, a node that holds a single journal uses the same editlog size as a named journal. With the defaults, each node would
+/// take 200 MB of disk.
 const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
 /// The disk space of one journal on three nodes. Each node needs four preallocated editlogs, one more for the load, and metadata.
 const JOURNAL_BYTES: u64 = 3 * (24 << 20);
-/// The number of node sets, or cells, that start between two checks of the machine.
+/// The rig checks the machine's resources each time it has started this number of node sets or cells.
 const STEP: usize = 10;
 /// The time limit for adding node sets, or cells.
 const GROWTH_MAX: Duration = Duration::from_secs(25);

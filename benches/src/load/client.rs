@@ -10,7 +10,8 @@ use tokio::net::TcpStream;
 
 /// The minimum free space in the buffer before a read.
 const READ_BYTES: usize = 16 << 10;
-/// The bytes of values that `fill` sends before it reads replies. Every system accepts this much without blocking.
+/// `fill` sends about this many bytes of values before it reads the replies. Every system under test accepts this many bytes without
+/// blocking.
 const FILL_BYTES: usize = 64 << 10;
 
 /// The schedule of a client that sends at a fixed rate.
@@ -51,8 +52,8 @@ impl Client {
         }
     }
 
-    /// Runs `load` until `end`, and returns the client still connected. A client with a fixed rate may finish well before `end`. Closing
-    /// hundreds of connections at that time would delay the requests of the other clients.
+    /// Runs `load` until `end`, and returns the client with its connection still open. A client with a fixed rate may finish well before
+    /// `end`. If hundreds of such clients closed their connections early, that would delay the requests of the clients that still run.
     pub(super) async fn run_load(
         mut self,
         load: Load,
@@ -94,7 +95,7 @@ impl Client {
         self
     }
 
-    /// Writes all keys below `keys`.
+    /// Writes every key whose number is less than `keys`.
     pub(super) async fn fill(&mut self, keys: u64, bytes: usize) -> Result<(), String> {
         let mut requests = Requests::new(bytes, false);
         let at_once = (FILL_BYTES / bytes).max(1);

@@ -1,12 +1,12 @@
 //! Encodes a client's requests and checks the replies.
 //!
-//! This module is pure. Every value begins with its key's number, which proves that a reply belongs to its request.
+//! This module does no I/O. Every value begins with its key's number, so the client can check that the reply to a GET is for the right key.
 
 use std::collections::VecDeque;
 
 /// The number of digits in a key's number.
 const DIGITS: usize = 12;
-/// The prefix of every key. It differs from that of `redis-benchmark`, whose values have another format.
+/// The prefix of every key. `redis-benchmark` writes values in another format, so this prefix differs from the prefix of its keys.
 pub(super) const PREFIX: &str = "row:";
 
 /// `WAIT 1 0`, which returns once one replica has the preceding write.

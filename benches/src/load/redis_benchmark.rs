@@ -6,7 +6,7 @@ use tokio::process::Command;
 
 /// Sends `operations` SETs or GETs, and returns their rate. The rate leaves out the time that the clients take to connect.
 pub(crate) async fn per_second(load: Load, target: Target, operations: u64) -> f64 {
-    // GETs read the preloaded keys, so each finds a value. SETs write the keys of `redis-benchmark`.
+    // GETs read the preloaded keys, so each GET finds a value. SETs use the default key names of `redis-benchmark`.
     let key = format!("{PREFIX}__rand_int__");
     let command = if load.test == Test::Set {
         ["-t", "set"]

@@ -9,11 +9,12 @@ use crate::load::{Run, ms};
 use crate::nodes::{drive, entry};
 use redoubt_tests::free_base;
 
-/// The goal for one client's SET, as a multiple of a bare quorum append plus a plain SET.
+/// The goal for one client: its median SET takes at most this factor times the sum of a bare quorum append and a SET on plain Redis.
 const SET_MULTIPLE_MAX: f64 = 1.3;
-/// The goal for clean GETs: how many µs their p99 may exceed twemproxy's. A clean GET reads a key with no uncommitted write.
+/// The goal for clean GETs: their p99 exceeds the p99 of twemproxy by at most this many µs. A clean GET reads a key that has no uncommitted
+/// write.
 const CLEAN_EXTRA_US_MAX: f64 = 100.0;
-/// The bytes that the generator's SET takes in the replication stream, besides its value.
+/// The size of one SET of the load generator in the replication stream, without the value.
 pub(super) const SET_OVERHEAD_BYTES: usize = 44;
 
 pub(super) async fn one_client(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A cluster whose journal is longer than this is replaced before the next round, to limit the use of disk space.
 const JOURNAL_BYTES_MAX: u64 = 512 << 20;
-/// Time for the previous system to close its connections.
+/// How long a round waits before it starts, so that the previous system can close its connections.
 const SETTLE: Duration = Duration::from_millis(50);
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -28,7 +28,7 @@ impl Lineup {
         Lineup { systems, env, rounds }
     }
 
-    /// Runs the rounds of one load. Returns each system's round with the median `figure`.
+    /// Runs all rounds of one load. For each system, returns the result of the round whose `figure` is the median.
     pub(super) async fn medians<T>(
         &mut self,
         load: Load,
@@ -78,7 +78,7 @@ pub(super) async fn measure(system: &mut System, load: Load, timing: Timing) -> 
     }
 }
 
-/// Like [`measure`], but leaves wrong replies to the caller.
+/// Like [`measure`], but a wrong reply is not an error. The caller must check for wrong replies itself.
 pub(super) async fn measure_unchecked(system: &mut System, load: Load, timing: Timing) -> Run {
     let target = system.target(load.bytes).await;
     let client_set = ClientSet::connect(target.address, load.clients).await;

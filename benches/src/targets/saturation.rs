@@ -1,7 +1,7 @@
 //! Estimates which thread would limit the throughput if every thread had a core of its own.
 //!
-//! A thread that needs 5 µs per operation saturates at 200,000 operations a second. This is an extrapolation: batches have other sizes on
-//! more cores.
+//! A thread that needs 5 µs per operation saturates at 200,000 operations a second. This figure is only an extrapolation, because the batch
+//! sizes would change on a machine with more cores.
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure};
@@ -10,9 +10,10 @@ use crate::load::Run;
 use crate::threads::ThreadUse;
 
 const PROXY_THREADS: usize = 4;
-/// The goal for the proxy's busiest thread, per operation.
+/// The goal for the CPU time that the proxy's busiest thread uses per operation.
 const PROXY_US_MAX: f64 = 6.0;
-/// The goal for the throughput at which the first thread saturates, as a multiple of the same figure for a plain server.
+/// The goal for Redoubt's saturation throughput, divided by that of a plain server. A system's saturation throughput is the rate at which
+/// its busiest thread would use a whole core.
 const SATURATION_MULTIPLE_MIN: f64 = 2.0;
 /// The table leaves out threads that use less CPU time per operation than this.
 const SHOWN_US_MIN: f64 = 0.05;
@@ -49,7 +50,7 @@ pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), Str
     Ok(())
 }
 
-/// Returns the busiest thread of the processes whose name begins with `prefix`, except the generator.
+/// Returns the busiest thread among the processes whose names begin with `prefix`. The load generator's threads are ignored.
 fn busiest<'a>(run: &'a Run, prefix: &str) -> Result<&'a ThreadUse, &'static str> {
     let mut threads = run.threads.iter().filter(|t| t.process != GENERATOR);
     threads

@@ -1,4 +1,5 @@
-//! Shows where a single client's SET spends its time. Each step is measured from outside, on a system that has only that part of the path.
+//! Shows how long each step of a single client's SET takes. The benchmark times requests from outside, on systems that have only some of
+//! the steps, such as a plain server. It calculates the other steps by subtraction.
 
 use super::latency::SET_OVERHEAD_BYTES;
 use super::lineup::measure;

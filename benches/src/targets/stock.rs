@@ -1,8 +1,8 @@
 //! Compares Redoubt with stock Redis, in one run on one machine.
 //!
-//! One generator ([`crate::load`]) puts load on six systems (see `systems`). The systems take turns round by round, so that a period in
-//! which the machine is slow affects all alike. The report shows the median round. All processes share the machine's cores, so the report
-//! also shows the CPU time per operation of each process.
+//! One generator ([`crate::load`]) puts load on six systems (see `systems`). In each round, the systems are measured one after another. So
+//! if the machine is slow for a while, all systems are affected alike. The report shows the median round. All processes share the machine's
+//! cores, so the report also shows how much CPU time each process uses per operation.
 
 mod report;
 
@@ -57,13 +57,14 @@ impl StockArgs {
                     let tests = [Test::Set, Test::Get, Test::Mix];
                     loads.extend(tests.map(|test| Load::new(test, clients, bytes).pipelined(pipeline)));
                 }
-                // These loads use no pipeline. In a pipeline, a read would wait for earlier writes even if they touch other keys.
+                // In these loads, clients read only keys that nobody writes. The loads use no pipeline, because in a pipeline a read would
+                // wait for earlier writes even if those writes touch other keys.
                 let clean = Load::new(Test::Clean, clients, bytes);
                 loads.extend([clean, clean.at_rate(RATE)]);
             }
         }
-        // Keep the clean-read loads only for small values and several clients. A single client does not reach the rate, and no other
-        // client's writes can delay it.
+        // Keep the `Test::Clean` loads only for small values and several clients. A single client does not reach `RATE`. Also, with a
+        // single client there are no other clients whose writes could delay a read.
         loads.retain(|load| load.test != Test::Clean || (load.clients > 1 && load.bytes == 100));
         loads.retain(|load| self.rows.selects(load) && is_selected(&self.bytes, &load.bytes));
         loads

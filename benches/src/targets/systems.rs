@@ -8,12 +8,12 @@ use redoubt_tests::{DevCluster, Options, Server, ensure, eventually, info_field}
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Returns the number of keys for a value size. All systems together hold less than 2 GB.
+/// Returns how many keys to use for values of `bytes` bytes. The number is small enough that all systems together hold less than 2 GB.
 const fn keys(bytes: usize) -> u64 {
     if bytes <= 1024 { 100_000 } else { 10_000 }
 }
 
-/// The name of this process in a system's list of processes.
+/// The name under which a system's list of processes shows this process, the load generator.
 pub(crate) const GENERATOR: &str = "load";
 /// How long replicas may take to come online.
 const FOLLOW_MAX: Duration = Duration::from_secs(30);
@@ -147,7 +147,8 @@ impl System {
         }
     }
 
-    /// Returns the target for a load with values of `bytes` bytes. First gives every key such a value, if necessary.
+    /// Returns the target for a load with values of `bytes` bytes. If the system does not hold values of that size yet, first writes such a
+    /// value to every key.
     pub(crate) async fn target(&mut self, bytes: usize) -> Target {
         let target = Target {
             address: self.address,

@@ -91,7 +91,7 @@ pub(super) async fn large(args: &TargetsArgs, goals: &mut Goals) -> Result<(), S
     Ok(())
 }
 
-/// A table with a column for each system. All are compared with the first.
+/// A table of throughputs, with a column for each system. The first system is the baseline for the others.
 struct Rates {
     kinds: Vec<Kind>,
     table: Table,
@@ -126,7 +126,7 @@ impl Rates {
     }
 }
 
-/// Runs one round. If it writes to a journal, reads the entries back afterwards to count the SETs per append.
+/// Runs one round of the load. If the round writes to a journal, this function then reads the new entries to count the SETs per append.
 async fn count_appends(
     system: &mut System,
     load: Load,

@@ -1,8 +1,10 @@
 //! Runs the components as child processes.
 //!
-//! Only [`Children::next_exit`] reaps a child. A pid in the table therefore still belongs to the child, and a signal can't reach another
-//! process. Each child leads its own process group, so Ctrl-C in the terminal reaches only the supervisor, and a server's forks can be
-//! killed with it.
+//! Only [`Children::next_exit`] reaps a child, and it also removes the child from the table of running children. A pid in that table
+//! therefore still belongs to the child, and a signal can't reach another process.
+//!
+//! Each child leads its own process group. So Ctrl-C in the terminal reaches only the supervisor, and the supervisor can kill a server
+//! together with the server's forks.
 
 use super::layout::ComponentSpec;
 use super::paths::Paths;
@@ -29,7 +31,8 @@ pub(crate) struct Children {
 }
 
 impl Children {
-    /// Starts a component and returns its pid. Its output goes to its log, and its identity to `DIR/NAME/pid`.
+    /// Starts a component and returns its pid. The component's output goes to its log. The identity of the process is written to
+    /// `DIR/NAME/pid`.
     pub(crate) fn spawn(
         &mut self,
         env: &Env,
@@ -90,7 +93,7 @@ impl Children {
         (index, why)
     }
 
-    /// Whether the child was killed, by this or another process, and is not yet reaped.
+    /// Whether the child has been killed but not yet reaped. It does not matter which process killed the child.
     pub(crate) fn is_dying(&self, env: &Env, index: usize) -> bool {
         let pid = self.running.get(&index).and_then(Child::id);
         pid.is_some_and(|pid| proc::is_dying(env.files().as_ref(), pid))

@@ -1,13 +1,13 @@
 //! Decides when the supervisor starts, restarts, stops and kills each component.
 //!
-//! This is a pure core: it takes events and returns actions. It knows no process, signal, socket, file or clock. The code in
-//! [`super::supervisor`] performs the actions and reports the results. A `part` is the index of a component.
+//! This is a pure core: it takes events and returns actions. It does no I/O and reads no clock. The code in [`super::supervisor`] performs
+//! the actions and reports the results. A `part` is the index of a component.
 //!
 //! Guarantees:
-//! - A component that dies is restarted after the delay, unless it was asked to stop.
-//! - Components stop in the order of [`ComponentKind::SHUTDOWN_ORDER`], each kind only after the previous kind is gone. Every wait has a
-//!   time limit.
-//! - cluster.json is published only between the first time that the cluster is healthy and the start of the shutdown.
+//! - A component that dies is restarted after the delay of the restart policy, unless the component was asked to stop.
+//! - Components stop in the order of [`ComponentKind::SHUTDOWN_ORDER`]. The components of one kind are stopped only after all components of
+//!   the previous kind have exited. Every wait has a time limit.
+//! - cluster.json is published only after the cluster has first become healthy, and only until the shutdown starts.
 
 mod actions;
 
@@ -44,7 +44,7 @@ enum ProcessState {
     Up {
         pid: u32,
     },
-    /// Was asked to stop, and will be killed at `kill_at`. `None` means that it was already killed.
+    /// The process was asked to stop, and will be killed at `kill_at`. If `kill_at` is `None`, the process was already killed.
     Ending {
         pid: u32,
         kill_at: Option<BootTime>,
@@ -59,8 +59,8 @@ enum ProcessState {
 enum ClusterPhase {
     Starting,
     Healthy,
-    /// The cluster is shutting down. All kinds before index `stage` in [`ComponentKind::SHUTDOWN_ORDER`] have stopped. `replicas_until` is
-    /// set while the shutdown waits for the replicas to catch up, and is the deadline of that wait.
+    /// The cluster is shutting down. All kinds before index `stage` in [`ComponentKind::SHUTDOWN_ORDER`] have stopped. While the shutdown
+    /// waits for the replicas to catch up, `replicas_until` holds the deadline of that wait.
     Ending {
         stage: usize,
         replicas_until: Option<BootTime>,
@@ -420,7 +420,8 @@ impl Core {
         }
     }
 
-    /// Whether the replicas can still be fed: a replay and a quorum of journal nodes are running.
+    /// Whether the replicas can still receive writes from the journal. That requires a running replay service and a quorum of journal
+    /// nodes.
     fn can_feed(&self) -> bool {
         let of_kind = |kind| self.members.iter().filter(move |m| m.kind == kind);
         let up = |m: &&SupervisedComponent| matches!(m.state, ProcessState::Up { .. });

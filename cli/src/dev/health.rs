@@ -26,7 +26,7 @@ pub(crate) struct HealthChecker {
     env: Env,
     parts: Vec<ComponentSpec>,
     client: Client,
-    /// A client of each master's journal, including `default`.
+    /// The journal clients: one for each master's journal, and one for `default`.
     journals: BTreeMap<JournalName, Client>,
 }
 
@@ -141,7 +141,7 @@ impl HealthChecker {
         })
     }
 
-    /// Waits until every replica that answers has reached its journal's tail.
+    /// Waits until every replica has reached its journal's tail. Replicas that do not answer are skipped.
     pub(crate) async fn wait_for_replicas(&self) {
         for (name, client) in &self.journals {
             loop {
@@ -191,8 +191,8 @@ fn journal_node_health(description: &Description, address: &str) -> Health {
     Ok(format!("{role}, tail {} confirmed", description.position.tail))
 }
 
-/// A master is healthy only if the session of the current epoch names its process, and its replid is the last of the lineage. So a server
-/// is unhealthy if it was promoted in an earlier epoch, or by another program.
+/// Checks the health of a master. The session of the current epoch must name the server's process, and the server's replid must be the last
+/// replid in the journal's lineage. So a server is unhealthy if it was promoted in an earlier epoch, or if another program promoted it.
 fn master_health(server: &ServerInfo, journal: &Description) -> Health {
     if server.replication.role != Role::Master {
         let link = if server.replication.link_up {

@@ -1,17 +1,19 @@
-//! Ends a script that keeps a server from stopping. A server ignores signals while a script runs.
+//! Ends a running script, so that its server can stop. A server ignores signals while a script runs.
 //!
-//! A server that is not busy gets only a `PING`. A script that has written can't be killed, so after some time its server is shut down.
-//! This is safe: none of the script's writes were acknowledged, and the journal has all other writes.
+//! A server that is not busy gets only a `PING`. Redis refuses to kill a script that has already written data, so if the script keeps
+//! running, this module shuts the server down. That is safe: none of the script's writes were acknowledged, and the journal has all other
+//! writes.
 
 use crate::{output, redis};
 use redoubt_env::Env;
 use std::time::Duration;
 
-/// The time limit for a reply. A server sends no reply until a script has run for `busy-reply-threshold`, 5 s by default.
+/// The time limit for a reply. While a script runs, the server replies to no command until `busy-reply-threshold` (5 s by default) has
+/// passed. So this limit must be longer.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 /// The pause between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of attempts to kill a script, which take 5 s in total.
+/// The number of attempts to kill a script. The pauses between the attempts add up to 5 s.
 const TRIES: usize = 50;
 
 /// Ends the script that keeps the server `name` at `address` busy. Returns once the server is idle or gone.
@@ -27,7 +29,7 @@ pub(super) async fn end_busy_script(env: Env, name: String, address: String) {
         if n == 0 {
             output::note(&format!("{name} is busy with a script, which is ended first"));
         }
-        // Each command kills only its own kind of script.
+        // `SCRIPT KILL` ends only an `EVAL` script, and `FUNCTION KILL` ends only a function, so send both.
         error_from(&["SCRIPT", "KILL"]).await;
         error_from(&["FUNCTION", "KILL"]).await;
         env.sleep(RETRY_INTERVAL).await;

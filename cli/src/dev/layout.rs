@@ -1,13 +1,14 @@
-//! Defines the components of a cluster on one machine: their names, ports and shutdown order. This module is pure.
+//! Defines the components of a cluster on one machine: their names, ports and shutdown order. This module does no I/O.
 //!
 //! With `--port-base B` (7000 by default), the proxy has port B, the journal nodes B+101 …, the master B+201, the replicas B+211 … and the
 //! replay B+301. Metrics are at B+1 (proxy), B+2 (replay) and B+111 … (journal nodes).
 //!
-//! Each further cell has its own master (B+202 …), proxy (B+10 …) and replay (B+302 …). Its metrics ports follow its proxy's port. With
-//! several cells, a proxy on port P also answers Sentinel clients on P+3 and serves replica reads on P+4.
+//! Each further cell has its own master (B+202 …), proxy (B+10 …) and replay (B+302 …). If a cell's proxy has port P, the cell's metrics
+//! are at P+1 and P+2. With several cells, that proxy also answers Sentinel clients on P+3 and serves replica reads on P+4.
 //!
 //! With several masters, cells and replicas are numbered consecutively across all masters. From the tenth cell on, each cell has a block of
-//! ten ports, starting at B+400: five for the proxy, then the master's and the replay's.
+//! ten ports, and the first block starts at B+400. The proxy's port is the first in the block, the master's is the sixth, and the replay's
+//! is the seventh.
 
 use ComponentKind::{Journal, Master, Proxy, Replay, Replica};
 use redoubt_types::JournalName;
@@ -45,8 +46,8 @@ pub(crate) enum ComponentKind {
 }
 
 impl ComponentKind {
-    /// All kinds in shutdown order. A kind may still need the later kinds while it stops: the master hands its last bytes to the proxy, the
-    /// proxy appends them to the journal, and the replay feeds them to the replicas.
+    /// All kinds in shutdown order. While a component stops, it may still need the kinds that come later in this list. The master hands its
+    /// last bytes to the proxy, the proxy appends them to the journal, and the replay feeds them to the replicas.
     pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [Master, Replica, Proxy, Replay, Journal];
 
     /// Returns the word for this kind in component names, in cluster.json and on the command line.
@@ -87,7 +88,7 @@ pub(crate) struct ComponentSpec {
     pub(crate) metrics_port: Option<u16>,
     /// Its cell, counted from 1, or `None` for journal nodes.
     pub(crate) cell: Option<u16>,
-    /// The journal that it serves. A journal node carries all journals, and has `default` here.
+    /// The journal that the component serves. A journal node serves all journals, but this field is `default` for it.
     pub(crate) journal: JournalName,
 }
 
@@ -112,7 +113,7 @@ impl ComponentSpec {
         format!("127.0.0.1:{}", self.port + 4)
     }
 
-    /// Whether its journal has another cell among `all`.
+    /// Whether `all` contains another cell that uses the same journal as this component.
     pub(crate) fn has_other_cells(&self, all: &[ComponentSpec]) -> bool {
         all.iter()
             .any(|p| p.kind == Master && p.journal == self.journal && p.cell != self.cell)
@@ -238,7 +239,7 @@ fn cell_ports(cell: u16) -> [u16; 3] {
     }
 }
 
-/// Returns the journal of a master, counted from 0: `default`, `shard-2`, `shard-3` and so on.
+/// Returns the journal name for master number `master`. Master 0 has `default`, master 1 has `shard-2`, master 2 has `shard-3`, and so on.
 fn journal_of(master: u16) -> JournalName {
     let named = JournalName::parse(&format!("shard-{}", master + 1)).ok();
     named.filter(|_| master > 0).unwrap_or_default()

@@ -1,7 +1,7 @@
-//! Finds the processes that a killed supervisor left running, and stops them in order.
+//! Finds the processes that are still running after their supervisor was killed, and stops them in order.
 //!
-//! `DIR/NAME/pid` identifies a component's process. If the supervisor died before it wrote that file, the working directory identifies it.
-//! No other process is ever stopped: see [`proc::is_alive`].
+//! The file `DIR/NAME/pid` identifies a component's process. If the supervisor died before it wrote that file, this module finds the
+//! process by its working directory. This module never stops an unrelated process: see [`proc::is_alive`].
 
 use super::core::stop_timeout;
 use super::layout::ComponentKind;
@@ -15,7 +15,8 @@ use redoubt_env::files::Files;
 use std::path::Path;
 use std::time::Duration;
 
-/// The interval at which a process is polled. It is not a child of this process, so its exit is not reported.
+/// How often to check whether an orphan has exited. An orphan is not a child of this process, so the operating system does not report its
+/// exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a killed process may take to exit.
 const KILL_WAIT: Duration = Duration::from_secs(10);
@@ -72,7 +73,8 @@ fn find_by_working_directory(
     })
 }
 
-/// Stops all `orphans` kind by kind, and kills those that don't exit in time. Reports each to `report`.
+/// Stops all `orphans`, one kind of component after another. Kills any orphan that does not exit in time. Passes a message about each
+/// orphan to `report`.
 ///
 /// # Errors
 /// When a process survives `SIGKILL`.

@@ -1,4 +1,4 @@
-//! The paths of the files under DIR.
+//! Builds the paths of the files in a local cluster's directory (DIR on the command line).
 
 use super::layout::{ComponentKind, ComponentSpec};
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ impl Paths {
         self.dir.join("layout.json")
     }
 
-    /// Returns the lock file. The supervisor holds it, and it contains the supervisor's pid.
+    /// Returns the path of the lock file. The supervisor holds the lock, and the file contains the supervisor's pid.
     pub(crate) fn lock(&self) -> PathBuf {
         self.dir.join("LOCK")
     }

@@ -1,7 +1,7 @@
 //! Inspects processes through /proc, and sends them signals.
 //!
-//! It decides whether a process is the same one that was started earlier. Pids are reused, so it also compares the start time, the
-//! machine's boot id and the program.
+//! This module decides whether a process is the same one that was started earlier. The kernel reuses pids, so the module also compares the
+//! start time, the machine's boot id and the program.
 
 use crate::small_files;
 use redoubt_env::files::Files;
@@ -16,7 +16,7 @@ pub(crate) struct Identity {
     pub(crate) pid: u32,
     /// Its start time in clock ticks since boot (field 22 of /proc/PID/stat).
     pub(crate) start_ticks: u64,
-    /// The boot from which the ticks count.
+    /// The kernel's id for the boot in which the process started.
     pub(crate) boot_id: String,
     /// The file name of its program.
     pub(crate) program: String,
@@ -51,7 +51,8 @@ fn parse_stat(text: &str) -> Option<Stat> {
     })
 }
 
-/// Whether a process with these arguments runs `program`. The program is the first argument, or the second if it is a script.
+/// Whether a process with these arguments runs `program`. The program is normally the first argument. For a script, the interpreter is
+/// first and the program is second.
 fn runs_program(arguments: &[String], program: &str) -> bool {
     arguments
         .iter()
@@ -70,8 +71,10 @@ fn stat(files: &dyn Files, pid: u32) -> Option<Stat> {
     (!matches!(stat.state, 'Z' | 'X')).then_some(stat)
 }
 
-/// Returns the arguments of a process, starting with the program, or none if the process doesn't exist. A server may have replaced them
-/// with a title, which is then split at spaces.
+/// Returns the arguments of a process, starting with the program. The list is empty if the process doesn't exist.
+///
+/// A server may have replaced its arguments with one title, such as `redis-server 127.0.0.1:7201`. This function splits such a title at
+/// spaces.
 pub(crate) fn arguments(files: &dyn Files, pid: u32) -> Vec<String> {
     let content = small_files::read(files, &proc_file(pid, "cmdline")).unwrap_or_default();
     let text = String::from_utf8_lossy(&content);

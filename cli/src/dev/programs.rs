@@ -141,11 +141,12 @@ impl Programs {
     }
 }
 
-/// Returns a server's arguments. All settings are on the command line, so CONFIG REWRITE has no file to change, and a server always boots
-/// as a replica of its replay.
+/// Returns a server's arguments. All settings are on the command line, so CONFIG REWRITE has no file to change. A server therefore always
+/// boots as a replica of its cell's `redoubt-replay`.
 ///
-/// RDB saves keep Redis' defaults, and the journal replaces the append-only file. A replica that skipped a command of the journal would
-/// diverge silently, so it is configured to exit and log the error (H17).
+/// The settings for saving RDB files keep Redis' defaults. The append-only file is off, because the journal replaces it. A replica that
+/// skipped a command of the journal would diverge silently. So a replica is configured to log the error and exit when it cannot apply a
+/// command (H17).
 fn server_args(part: &ComponentSpec, replay: &str, paths: &Paths) -> Vec<OsString> {
     let (replay_host, replay_port) = replay.split_once(':').unwrap_or(("127.0.0.1", ""));
     let mut args = Vec::new();
@@ -162,7 +163,7 @@ fn server_args(part: &ComponentSpec, replay: &str, paths: &Paths) -> Vec<OsStrin
     args
 }
 
-/// Returns the first `name` on the PATH.
+/// Returns the first file called `name` in the directories of the PATH.
 fn on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path)

@@ -19,9 +19,10 @@ use tokio::sync::mpsc;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between messages about components that are not ready.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
-/// The longest time for which the servers are held back until the replay listens. A server retries a failed connection only once a second.
+/// The servers start only when the replay listens, or when this time has passed. A server that started before the replay would lose time,
+/// because it retries a failed connection only once a second.
 const REPLAY_WAIT: Duration = Duration::from_secs(2);
-/// The number of log lines that are shown, and the number of bytes that are searched for them.
+/// `last_lines` shows at most `LOG_LINES` lines, and takes them from the last `LOG_BYTES` bytes of the log.
 const LOG_LINES: usize = 15;
 const LOG_BYTES: usize = 8 * 1024;
 
@@ -33,7 +34,7 @@ pub(crate) enum TaskEvent {
     ReplayListens,
     /// Everything is healthy.
     Healthy(Vec<Health>),
-    /// Not everything was healthy in time.
+    /// The timeout passed before all components were healthy.
     TimedOut(Vec<Health>),
     /// The cluster can't become healthy.
     Failed(Failure),
@@ -124,7 +125,7 @@ async fn until_healthy(env: &Env, checker: &HealthChecker, until: BootTime) -> T
     }
 }
 
-/// Returns the last lines of a log, indented, or a sentence that says why it can't be read.
+/// Returns the last lines of a log, indented. If the log can't be read, returns a sentence with the reason.
 pub(crate) fn last_lines(files: &dyn Files, path: &Path) -> String {
     let text = match small_files::read_end(files, path, LOG_BYTES) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),

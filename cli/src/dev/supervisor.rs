@@ -56,7 +56,7 @@ pub(crate) struct Supervisor {
     task_event_sender: mpsc::Sender<TaskEvent>,
     /// The background task. Dropping it cancels it.
     background_task: Option<Task<()>>,
-    /// The tasks that end the scripts of servers that are stopping.
+    /// The tasks that kill running scripts on the servers that are being stopped.
     script_killers: Vec<Task<()>>,
     started_at: BootTime,
     failure: Option<Failure>,
@@ -72,7 +72,8 @@ enum Wakeup {
 }
 
 impl Supervisor {
-    /// Creates a supervisor without starting anything. DIR must be locked, and `control` must listen in it.
+    /// Creates a supervisor without starting anything. The caller must have locked the cluster's directory, and `control` must listen on a
+    /// socket in that directory.
     pub(crate) fn new(env: Env, setup: Setup, output: Output, control: Control) -> Self {
         let (task_event_sender, task_events) = mpsc::channel(TASK_EVENTS_MAX);
         Supervisor {

@@ -41,7 +41,7 @@ pub(crate) async fn up(env: &Env, options: Up) -> Result<(), Failure> {
     let programs = Programs::find(options.redis_server.as_deref(), options.arg.clone()).await?;
     let mut env = env.clone();
     let paths = open(&env, &options.dir.dir)?;
-    // From here on, Ctrl-C is deferred until an orderly shutdown is possible.
+    // From here on, Ctrl-C takes effect only when the cluster can shut down in an orderly way.
     let signals = Signals::listen().map_err(|e| Failure::io("listen for signals", &e))?;
     let _lock = lock(&env, &paths)?;
     let programs = if options.tls {
@@ -100,7 +100,7 @@ async fn run_with_lock(
         .await
 }
 
-/// Creates DIR if it is missing. Returns its absolute path without links, which is the form that /proc shows.
+/// Creates DIR if it is missing. Returns the absolute path of DIR with symbolic links resolved, because /proc shows paths in that form.
 pub(crate) fn open(env: &Env, dir: &Path) -> Result<Paths, Failure> {
     let failed =
         |e: io::Error| Failure::io(format_args!("use {} as a cluster's directory", dir.display()), &e);

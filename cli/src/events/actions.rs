@@ -31,7 +31,7 @@ struct JsonAction<'a> {
 
 /// The actions that are fetched and not yet printed.
 pub(super) struct Actions {
-    /// The journal's name, except for `default`.
+    /// The journal's name, or `None` for the journal `default`.
     journal: Option<String>,
     output: Output,
     pending: RefCell<VecDeque<AdminAction>>,
@@ -49,7 +49,7 @@ impl Actions {
         }
     }
 
-    /// Fetches the new actions. Returns whether the certificate allows that.
+    /// Fetches the new actions. Returns whether the caller's certificate is allowed to read actions.
     pub(super) async fn fetch(&self, reader: &mut AuditReader) -> bool {
         let batch = reader.read().await;
         self.pending.borrow_mut().extend(batch.actions);
@@ -63,7 +63,8 @@ impl Actions {
 
     /// Prints the actions as they happen.
     pub(super) async fn follow(&self, env: &Env, reader: &mut AuditReader) -> Infallible {
-        // Wait first, so that the past events arrive and the past actions are printed between them.
+        // Wait first, so that the journal's past events have time to arrive. Each past action is then printed at its place among those
+        // events.
         env.sleep(POLL_EVERY).await;
         self.note_missing();
         loop {

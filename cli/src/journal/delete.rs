@@ -79,7 +79,7 @@ fn describe_journal(journal: &ListedJournal) -> bool {
 }
 
 async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
-    // A pipe carries only the journal's name, which must not be mistaken for a file name.
+    // If stdin is a pipe, its first line is the journal's name, as the confirmation. A prompt here would read that line as a file name.
     if !io::stdin().is_terminal() {
         output::note("For a last export, add --export FILE.");
         return Ok(None);

@@ -1,7 +1,7 @@
 //! Recovers the named journals in the directories that `redoubt recover` was given.
 //!
-//! Each journal has its own log. So each may lose a different amount of data, and may be most complete in a different directory. All
-//! journals are still recovered from the first directory.
+//! Each journal has its own log. So the journals may lose different amounts of data, and their most complete copies may be in different
+//! directories. Even so, the command recovers every journal from the first directory.
 
 use super::{DirectoryView, describe_loss, directory_failure, print, read, refuse_damaged};
 use crate::failure::Failure;
@@ -22,9 +22,9 @@ pub(super) struct NamedJournal {
     name: String,
     directories: Vec<DirectoryView>,
     furthest: Option<String>,
-    /// The reason that it can't be recovered from the first directory.
+    /// The reason why the journal can't be recovered from the first directory.
     lost: Option<String>,
-    /// The reasons that copies in the other directories can't be compared.
+    /// For each unreadable copy in the other directories, the reason why it can't be read.
     unreadable: Vec<String>,
     new_cluster: Option<String>,
     /// The first directory's copy, unless the journal is lost.
@@ -103,7 +103,7 @@ impl NamedJournal {
         NamedJournal {
             name: name.to_string(),
             directories,
-            // The comparison fails if an interrupted run has already made one copy a new cluster.
+            // The comparison fails if an earlier, interrupted run has already turned one of the copies into a new cluster.
             furthest: furthest(&survivors)
                 .ok()
                 .map(|best| dirs[best].display().to_string()),

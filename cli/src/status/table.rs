@@ -188,7 +188,7 @@ fn nodes(nodes: &[NodeView], columns: Option<u16>) -> String {
     output::render_to_width(&table, columns)
 }
 
-/// Summarizes a disk's state. Repairs are shown until the node restarts.
+/// Summarizes a disk's state. The summary includes the number of repairs since the node started.
 fn disk(disk: &DiskView) -> String {
     let repair_count = disk.ranges_repaired + disk.copies_mended;
     match (disk.rot_met, repair_count) {

@@ -1,6 +1,7 @@
-//! Combines the responses of all nodes into the view that `redoubt status` shows. The JSON output is this structure.
+//! Combines the responses of all nodes into the view that `redoubt status` shows. The JSON output is the serialized `View`.
 //!
-//! This module is pure. If nodes disagree, it prefers a confirmed description to an unconfirmed one, and then the leader's to a follower's.
+//! This module is pure. Each node describes the journal, and the descriptions may disagree. The view prefers a description that a quorum
+//! has confirmed. Among equally confirmed descriptions, it prefers the leader's.
 
 use crate::duration::ms;
 use crate::failure::cause_of;
@@ -27,8 +28,8 @@ pub(crate) struct ForeignNodes {
 }
 
 impl ForeignNodes {
-    /// Replaces the responses of other clusters' nodes in `responses` with errors. The cluster shown is `wanted`, or else the one with the
-    /// most responses.
+    /// Replaces each response that comes from another cluster with an error. The expected cluster is `wanted`. If `wanted` is `None`, it is
+    /// the cluster with the most responses.
     pub(crate) fn exclude(responses: &mut [NodeResponse], wanted: Option<ClusterId>) -> Option<ForeignNodes> {
         let cluster_of = |status: &NodeStatus| status.identity.cluster;
         let statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
@@ -81,7 +82,7 @@ impl fmt::Display for ForeignNodes {
     }
 }
 
-/// The state of the cluster. Offsets are in bytes, and fields with `_ms` in milliseconds.
+/// The state of the cluster. Offsets are in bytes. Fields with `_ms` in their name are in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct View {
     /// The journal's name. It is absent for `default`.
@@ -139,7 +140,7 @@ pub(crate) struct CellView {
     pub(crate) unfit: Option<String>,
     /// Its server's product and version.
     pub(crate) server: String,
-    /// The server settings that differ from the writer's, and that the journal does not carry.
+    /// The server settings that differ from those of the writer's server. Only settings that the journal does not replicate are compared.
     pub(crate) differs: Vec<String>,
     /// Its unsafe settings and other problems.
     pub(crate) warnings: Vec<String>,
@@ -156,7 +157,7 @@ pub(crate) struct BaseView {
     pub(crate) keys: u64,
     /// The product and version of the server that wrote it.
     pub(crate) server: String,
-    /// The nodes that answered and hold it.
+    /// The nodes that hold the base, among those that answered.
     pub(crate) held_by: Vec<String>,
 }
 
@@ -172,7 +173,7 @@ pub(crate) struct CompactionView {
     pub(crate) bytes_since_base: u64,
     /// The number of consecutive failed compactions.
     pub(crate) failures: u32,
-    /// Live replicas that differ from the journal.
+    /// The running replicas whose data differs from the journal's.
     pub(crate) differing: Vec<String>,
 }
 
@@ -189,7 +190,7 @@ pub(crate) struct WriterView {
     pub(crate) lease_ms: u64,
     /// The time since the last renewal. It uses wall clocks, so it is for display only.
     pub(crate) renewed_ms_ago: u64,
-    /// `none` (the epoch has named no server yet), `starting`, `serving` or `released`.
+    /// `none`, `starting`, `serving` or `released`. It is `none` until the writer has recorded a server for the current epoch.
     pub(crate) session_state: &'static str,
     /// The newest session.
     pub(crate) session: Option<SessionView>,
@@ -241,7 +242,7 @@ pub(crate) struct NodeView {
     pub(crate) error: Option<String>,
 }
 
-/// The state of a node's disk. The counters start with the node's process.
+/// The state of a node's disk. The counters start at zero when the node's process starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct DiskView {
     /// `well`, `slow`, `low` (no space for data) or `full` (no space at all).
@@ -250,7 +251,7 @@ pub(crate) struct DiskView {
     pub(crate) rot_met: u64,
     /// The number of log ranges that were fetched from other nodes.
     pub(crate) ranges_repaired: u64,
-    /// The number of copies of the vote or the identity that were restored from the other copy.
+    /// A node stores its vote and its identity in two copies each. This counts how often one copy was restored from the other.
     pub(crate) copies_mended: u64,
     /// The number of complete scrubs.
     pub(crate) passes: u64,
@@ -352,8 +353,8 @@ fn cells(statuses: &[&NodeStatus], view: &View) -> Vec<CellView> {
     cells
 }
 
-/// Returns the node that claims to lead, or else the leader that the other nodes name. A named leader is ignored if it was queried and did
-/// not answer.
+/// Returns the node that claims to lead. If no node does, returns the leader that the other nodes name, unless that leader was queried and
+/// did not answer.
 fn leader(responses: &[NodeResponse], statuses: &[&NodeStatus]) -> Option<String> {
     if let Some(leader) = statuses.iter().find(|s| s.role == "leader") {
         return Some(leader.identity.address.clone());
@@ -424,8 +425,9 @@ fn writer(description: &Description, now: WallTime) -> WriterView {
     }
 }
 
-/// Returns the session's state. A session serves once its epoch's replid is in the lineage. A resumed session adds no replid, so it counts
-/// as serving once it has written something. Even an idle master writes a PING within ten seconds.
+/// Returns the session's state. A session counts as serving once the replid of its epoch is in the lineage. A resumed session adds no
+/// replid, so it counts as serving once it has written something. That takes at most ten seconds, because even an idle master writes a PING
+/// that often.
 fn session_state(writer: &Writer, description: &Description) -> &'static str {
     let Some(session) = writer.session.as_ref().filter(|s| Some(s.epoch) == writer.epoch) else {
         return "none";

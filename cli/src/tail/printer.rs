@@ -1,7 +1,7 @@
-//! Turns the journal's entries into lines. Each line has one command, with its transaction's txid, its offset and its time.
+//! Turns the journal's entries into lines. Each line shows one command, with the txid of its transaction, its offset and its capture time.
 //!
-//! This module is pure. It joins the fragments of a large transaction, but buffers at most [`JOIN_BYTES_MAX`] of an incomplete command. It
-//! prints a larger command truncated, and skips the rest of that transaction.
+//! This module does no I/O. It joins the fragments of a large transaction, but buffers at most [`JOIN_BYTES_MAX`] of an incomplete command.
+//! If a command is larger, the module prints only its beginning, and skips the rest of that transaction.
 
 use crate::output::Output;
 use crate::quote::quote;
@@ -16,9 +16,9 @@ use serde::Serialize;
 
 /// The maximum number of buffered bytes of an incomplete command.
 const JOIN_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The number of bytes shown of each argument of a truncated command.
+/// How many bytes of each argument are shown when a command is truncated.
 const CUT_ARGUMENT_BYTES: usize = 64;
-/// The number of arguments shown of a truncated command.
+/// How many arguments are shown when a command is truncated.
 const CUT_ARGUMENTS: usize = 16;
 
 /// The journal contains bytes that are not a replication stream.
@@ -125,7 +125,7 @@ impl Printer {
     /// When the bytes are not a replication stream.
     pub(crate) fn format_entry(&mut self, entry: &TailedEntry) -> Result<String, Malformed> {
         if self.state == StreamState::CutOff {
-            // Only the last fragment ends a transaction, and that fragment contains no other transaction.
+            // The truncated transaction ends in its last fragment. That fragment contains no other transaction, so all of it is skipped.
             if entry.groups > 0 {
                 self.state = StreamState::Unaligned;
             }

@@ -20,7 +20,7 @@ struct ClusterCheckView {
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
     whole: bool,
-    /// The tail that a quorum confirmed, and its chain. Every node's disk must match them.
+    /// The tail that a quorum confirmed. `chain` is the journal's checksum up to this offset. Every node's disk must match both values.
     offset: u64,
     chain: String,
     nodes: Vec<NodeCheckView>,
@@ -30,9 +30,9 @@ struct ClusterCheckView {
 struct NodeCheckView {
     endpoint: String,
     whole: bool,
-    /// The number of bytes that it read.
+    /// The number of bytes that the node read.
     bytes: u64,
-    /// The chain computed from its disk, or null if the disk can't be read up to the tail.
+    /// The chain that the node computed from its disk, or null if the disk can't be read up to the tail.
     chain: Option<String>,
     /// A sentence for each damaged part.
     damage: Vec<String>,

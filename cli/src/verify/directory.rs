@@ -16,7 +16,7 @@ struct DirectoryCheckView {
     /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
-    /// Whether there is no damage, including in the named journals.
+    /// True if neither this journal nor any of the named journals is damaged.
     whole: bool,
     name: Option<String>,
     node: Option<String>,

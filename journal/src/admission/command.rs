@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Version of the encoding, the second byte of every command.
 const VERSION: u8 = 1;
-/// Bytes of an append before its payload.
+/// The size of an encoded append without its payload, in bytes.
 pub(super) const APPEND_HEADER_BYTES: usize = 2 + 8 + 40 + 8 + 8 + 4 + 8 + 4;
 /// The maximum length of a display name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
@@ -74,7 +74,8 @@ pub struct Acquire {
     pub name: String,
     /// How long the lease lasts from each renewal. The entry stores it so that all nodes use the same duration (H14).
     pub lease: Duration,
-    /// The number of renewals that the leader had applied when it found the old lease expired. Any later renewal voids the claim (H1).
+    /// The number of renewals that the leader had applied when it saw that the old lease had expired. If another renewal is applied before
+    /// this claim, the claim is refused (H1).
     pub seen_renewals: u64,
     /// The claimant's wall clock.
     pub sent: WallTime,
@@ -85,8 +86,8 @@ pub struct Acquire {
 pub struct NewBase {
     /// Its manifest.
     pub base: Base,
-    /// The base that it was made from, or `None` for a journal's first. Two concurrent compactions name the same previous base, so only one
-    /// succeeds.
+    /// The base from which the new base was made, or `None` for a journal's first base. Two concurrent compactions name the same previous
+    /// base, so only one of them succeeds.
     pub previous: Option<BaseName>,
 }
 
@@ -124,7 +125,7 @@ pub enum Command {
         /// The sender.
         holder: HolderId,
     },
-    /// Records the server process that the epoch is about to promote.
+    /// Records which server process the writer of an epoch is about to promote to master.
     Session(Session),
     /// The promoted server took this replid.
     Lineage(LineageStep),
@@ -420,7 +421,8 @@ impl CommandReader {
         let change = Message::decode(bytes.clone())
             .ok()
             .and_then(CatalogChange::from_wire);
-        // Refuse a change that has a field unknown to this version. If it were skipped, nodes would disagree on the catalog.
+        // Refuse a change that has a field unknown to this version. If this node skipped the field, the nodes would disagree on the
+        // catalog.
         let fully_understood = change.filter(|change| change.to_wire().encode_to_vec() == bytes);
         fully_understood.ok_or_else(|| DecodeError("a change of the catalog is malformed".into()))
     }

@@ -1,6 +1,6 @@
 //! Keeps the last thousand changes of the journal's writers and bases, for display.
 //!
-//! The events derive from the log alone, like all of admission. So all nodes report the same events, also across leader changes.
+//! Like all admission state, the events are computed only from the log. So all nodes report the same events, even after a leader change.
 
 use redoubt_types::{Epoch, Offset, WallTime};
 use std::collections::VecDeque;
@@ -31,7 +31,7 @@ pub enum EventKind {
         cell: String,
         /// The server's product and version.
         server: String,
-        /// Whether the same server process served before and resumes. Otherwise it was a replica until now.
+        /// True if this server process has served before and now resumes. False if it was a replica until now.
         goes_on: bool,
     },
     /// There is a new base.
@@ -48,7 +48,7 @@ pub enum EventKind {
 pub struct Event {
     /// The event's number, counted from 1 since the journal began.
     pub number: u64,
-    /// The writer's wall clock, as of its last renewal.
+    /// The writer's wall-clock time when it last renewed its lease.
     pub at: WallTime,
     /// The writer's epoch.
     pub epoch: Option<Epoch>,

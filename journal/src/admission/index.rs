@@ -10,7 +10,8 @@ pub struct IndexEntry {
     pub start: Offset,
     /// Its log index.
     pub log_index: u64,
-    /// The txid of the first transaction that ends in the entry. For a fragment that ends no transaction, the txid of its transaction.
+    /// The txid of the first transaction that ends in the entry. If no transaction ends in the entry, this is the txid of the transaction
+    /// that the entry is a fragment of.
     pub first_txid: Txid,
     /// The number of transactions that end in the entry.
     pub groups: u32,
@@ -29,7 +30,8 @@ pub enum Seek {
     Log(u64),
 }
 
-/// A range of admitted entries, in order. It keeps the fragments of an unfinished transaction apart, because no reader may see them (H3).
+/// A range of admitted entries, in order. The fragments of an unfinished transaction are stored in a separate list, because no reader may
+/// see them (H3).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EntryIndex {
     /// The index covers every entry from this log index on, and every byte from this offset on.
@@ -41,7 +43,7 @@ pub struct EntryIndex {
 }
 
 impl EntryIndex {
-    /// Returns an empty index that begins at `log_index`, where the tail is `tail`.
+    /// Returns an empty index that begins at `log_index`. `tail` is the journal's tail at that log index.
     pub fn beginning_at(log_index: u64, tail: Offset) -> Self {
         EntryIndex {
             begins: (log_index, tail),
@@ -78,7 +80,7 @@ impl EntryIndex {
         self.pending.clear();
     }
 
-    /// Drops the entries before `log_index`, where the tail was `tail`.
+    /// Drops the entries before `log_index`. `tail` is the tail that the journal had at that log index.
     pub fn forget_before(&mut self, log_index: u64, tail: Offset) {
         while self.whole.front().is_some_and(|e| e.log_index < log_index) {
             self.whole.pop_front();

@@ -1,8 +1,13 @@
 //! Decides whether the leader may propose a claim for the lease.
 //!
-//! The leader counts a lease from when it *applied* a renewal. The holder counts from when it *sent* the renewal, minus a margin, so the
-//! holder's lease always ends first. A new leader can't know which renewals its predecessor has just acknowledged, so it waits a full lease
-//! from the first entry of its own term. If either rule is dropped, the model loses a write (`lease_from_response`, `newleader_no_wait`).
+//! Two rules keep leases from overlapping:
+//!
+//! - The leader counts a lease from the moment when it *applied* a renewal. The holder counts from the moment when it *sent* the renewal,
+//!   and subtracts a margin. So the holder always sees the lease end before the leader does.
+//! - A new leader can't know which renewals the previous leader has just acknowledged. So the new leader waits for one full lease duration
+//!   after it applies the first entry of its own term.
+//!
+//! If either rule is dropped, the model loses a write (`lease_from_response`, `newleader_no_wait`).
 
 use super::WriterState;
 use redoubt_types::{BootTime, HolderId};
@@ -11,9 +16,9 @@ use std::time::Duration;
 /// The leader's decision on a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseDecision {
-    /// The leader may propose the claim, with the number of renewals that it has seen.
+    /// The leader may propose the claim. The proposal must include `seen_renewals`.
     Free {
-        /// Renewals applied as of this decision.
+        /// The number of renewals that the leader had applied when it decided.
         seen_renewals: u64,
     },
     /// Another holder's lease has not ended.
@@ -52,7 +57,8 @@ impl LeaseKeeper {
             seen_renewals: self.renewals,
         };
         let Some(writer) = writer else { return free };
-        // The holder itself may claim again at once. The replies that it holds belong to its old epoch, and can't leave under the new one.
+        // The current holder may claim the lease again at once. Any replies that it still holds back belong to its old epoch, and can't be
+        // sent to clients in the new epoch.
         if writer.released || writer.holder == claimant {
             return free;
         }

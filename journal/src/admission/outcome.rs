@@ -1,4 +1,5 @@
-//! Defines the results of admission: the journal's position, its writer, and the outcome of each entry.
+//! Defines the results of admission, which decides which entries of the Raft log join the journal. The results are the journal's position,
+//! its writer, and the outcome of each entry.
 
 use super::Events;
 use redoubt_types::{Base, Chain, ClusterId, Db, Epoch, HolderId, Lineage, Offset, RunId, Txid, WallTime};
@@ -9,7 +10,7 @@ use std::time::Duration;
 pub struct Position {
     /// End of the last whole transaction. Readers see nothing beyond it.
     pub tail: Offset,
-    /// Chain at the tail.
+    /// The chain (the running checksum of the stream) at the tail.
     pub tail_chain: Chain,
     /// End of the admitted bytes. It lies beyond the tail while the fragments of a large transaction arrive.
     pub pending_end: Offset,
@@ -21,14 +22,15 @@ pub struct Position {
     pub db: Db,
 }
 
-/// The record of the server process that an epoch promotes or resumes.
+/// Records which server process is the master in an epoch. The epoch's writer either promotes that server, or continues with a server that
+/// is already the master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     /// The epoch.
     pub epoch: Epoch,
     /// The process.
     pub run_id: RunId,
-    /// The tail at which it is promoted.
+    /// The journal's tail at the time when the server is promoted.
     pub at: Offset,
     /// The server's product and version, such as `redis 7.0.15`.
     pub server: String,
@@ -80,12 +82,13 @@ pub struct Granted {
     pub previous: Option<WriterState>,
 }
 
-/// How an admitted payload lies relative to the boundaries of transactions.
+/// Describes where transactions begin and end in an admitted payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// The number of transactions that end in the payload.
     pub groups: u32,
-    /// The txid of the first transaction that ends in the payload, or to which the payload belongs.
+    /// The txid of the first transaction that ends in the payload. If none ends there, this is the txid of the transaction that contains
+    /// the payload.
     pub first_txid: Txid,
     /// The database that is selected before the payload.
     pub db: Db,
@@ -117,10 +120,10 @@ pub enum Refused {
     /// No writer has that epoch yet.
     #[error("epoch {0} was never granted")]
     NeverGranted(Epoch),
-    /// The lease was renewed after the leader decided that it was over.
+    /// The leader decided that the lease had expired, but the writer renewed the lease before this entry was applied.
     #[error("the lease was renewed while the claim was on its way")]
     LeaseRenewed,
-    /// The replid is not the lineage's last, or the lineage refuses the new step.
+    /// The entry's replid is not the newest one in the lineage (the history of replids), or the lineage refuses to add a new replid.
     #[error("{0}")]
     Lineage(String),
     /// The offset or chain doesn't match the pending end, and the append is not a retry.
@@ -141,7 +144,7 @@ pub enum Refused {
         /// The actual checksum.
         found: u32,
     },
-    /// The payload is neither whole transactions nor a fragment of one.
+    /// The payload consists neither of whole transactions nor of a fragment of one transaction.
     #[error("the payload is neither whole groups nor a fragment of one: {0}")]
     Framing(String),
     /// The session's offset is not the tail.
@@ -152,7 +155,7 @@ pub enum Refused {
         /// The tail.
         tail: Offset,
     },
-    /// The base can't become the journal's base.
+    /// The proposed base (a snapshot of the dataset) can't become the journal's base.
     #[error("the base can't be the journal's: {0}")]
     Base(String),
 }
@@ -160,7 +163,8 @@ pub enum Refused {
 /// The result of applying an entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdmissionOutcome {
-    /// The entry changes nothing here. It is a new leader's first entry, a membership change, or a catalog change that had no effect.
+    /// The entry does not change the state of admission. It is one of these: a new leader's first entry, a membership change, or a catalog
+    /// change that had no effect.
     Blank,
     /// A genesis, renewal, release, session, lineage, base or catalog change succeeded.
     Done,
@@ -170,10 +174,10 @@ pub enum AdmissionOutcome {
         end: Offset,
         /// The tail after them.
         tail: Offset,
-        /// Their place among the transactions.
+        /// Where transactions begin and end in these bytes.
         frame: Frame,
     },
-    /// A retry: these bytes have already joined under the same epoch. It counts as a success.
+    /// The append is a retry: its bytes have already joined the journal under the same epoch. The retry counts as a success.
     Duplicate {
         /// Their end.
         end: Offset,
@@ -197,7 +201,7 @@ pub struct AdmissionState {
     pub lineage: Lineage,
     /// End of the last transaction.
     pub tail: Offset,
-    /// Chain at the tail.
+    /// The chain (the running checksum of the stream) at the tail.
     pub tail_chain: Chain,
     /// The number of transactions before the tail.
     pub groups: u64,
@@ -209,7 +213,7 @@ pub struct AdmissionState {
     pub session: Option<Session>,
     /// The value of [`Admission::renewals`].
     pub renewals: u64,
-    /// The entry boundaries that identify a retry, oldest first.
+    /// The offset and chain at the boundaries of recent entries, oldest first. Admission uses them to recognize a retried append.
     pub boundaries: Vec<(Offset, Chain)>,
     /// The journal's base.
     pub base: Option<Base>,

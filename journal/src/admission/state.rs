@@ -1,8 +1,8 @@
 //! Implements the journal's state machine, which is a pure function of the log.
 //!
-//! A leader may check an append when it proposes it, but that check is not final. Before the entry is applied, Raft may drop an earlier
-//! proposal, or another writer's earlier claim for the lease may raise the epoch (H1). The final decision is made here, in log order. A
-//! refused entry stays in the log and has no effect.
+//! A leader may check an append before proposing it to Raft, but that check is not final. Two things can happen before the entry is
+//! applied: Raft may drop an earlier proposal, or an earlier entry may give the lease to another writer and so raise the epoch (H1). The
+//! final decision is made here, in log order. A refused entry stays in the log and has no effect.
 
 use super::outcome::{
     AdmissionOutcome, AdmissionState, Frame, Granted, Position, Refused, Session, WriterState,
@@ -52,8 +52,8 @@ pub struct Admission {
     writer: Option<WriterState>,
     session: Option<Session>,
     renewals: u64,
-    /// The offset and chain at the current epoch's start and at the end of its latest entries, oldest first. They identify a retried
-    /// append.
+    /// The offset and the chain at the start of the current epoch, and at the end of each of the epoch's latest entries. The oldest pair
+    /// comes first. `check_retry` uses these pairs to recognize a retried append.
     boundaries: VecDeque<(Offset, Chain)>,
     base: Option<Base>,
     /// The stream's first offset and the chain there. The offset is zero, unless the journal began with an adopted base.
@@ -161,7 +161,7 @@ impl Admission {
         self.writer().map_or("", WriterState::called).to_owned()
     }
 
-    /// Whether nothing was ever written and no server was promoted. Adoption requires this.
+    /// Whether nothing was ever written and no server was promoted. Only such a journal can adopt a server that already holds data.
     pub fn is_untouched(&self) -> bool {
         let has_one_replid = self.lineage.as_ref().is_some_and(|l| l.len() == 1);
         has_one_replid && self.base.is_none() && self.position == Position::default()
@@ -202,8 +202,8 @@ impl Admission {
     }
 
     fn acquire(&mut self, a: &Acquire) -> Result<AdmissionOutcome, Refused> {
-        // The leader found the lease expired, judging by the renewals that it had applied. Since then the log may have gained an append of
-        // the old holder, or another claim. The sender of such an entry has a lease that is valid now, so this claim must fail (H1; model:
+        // The leader found the lease expired, but it knew only the renewals that it had applied by then. Since then the log may have gained
+        // an append of the old holder, or another claim. Either entry gives its sender a valid lease, so this claim must fail (H1; model:
         // `acquire_no_renewal_check`, `grant_not_renewal`).
         if a.seen_renewals != self.renewals && !planted::on("h01_acquire_ignores_renewals") {
             return Err(Refused::LeaseRenewed);
@@ -217,7 +217,8 @@ impl Admission {
             since: a.sent,
             lease: a.lease,
             released: false,
-            // Keep the later time. Otherwise an epoch that never served would hide the clock of an earlier writer that did serve (H10).
+            // Keep the later of the two writers' clock times. Otherwise a writer that never served clients could overwrite the higher time
+            // of an earlier writer that did serve (H10).
             renewed_wall: self.writer().map_or(a.sent, |w| w.renewed_wall.max(a.sent)),
         });
         self.renewals += 1;
@@ -317,8 +318,9 @@ impl Admission {
         Ok(AdmissionOutcome::Done)
     }
 
-    /// Makes a base the journal's base, after the checks that the state machine can make (H19). The base must be made from the current base
-    /// and be newer, and its offset must belong to this history. Each node checks the base's chain against its own log before it trims.
+    /// Makes `new.base` the journal's base (H19). The new base must be made from the current base and be newer than it, and its offset must
+    /// belong to this journal's history. The state machine can't check the base's chain. Each node checks that chain against its own log
+    /// before it trims the log.
     fn new_base(&mut self, new: &NewBase) -> Result<AdmissionOutcome, Refused> {
         let NewBase { base, previous } = new;
         let current = self.base.as_ref().map(|b| b.name);
@@ -358,8 +360,9 @@ impl Admission {
     /// Starts the journal from a server that already holds data. The stream continues from the base's offset, under the server's replid.
     /// The journal's earlier replid is dropped, since no bytes were written under it.
     ///
-    /// The journal must be untouched, because an adoption replaces its history and would lose any acknowledged write. Only the writer may
-    /// adopt, so no other process can have begun a history since the writer's claim (`h22_…`).
+    /// The journal must be untouched, because an adoption replaces the journal's history and would lose any acknowledged write. Only the
+    /// current writer may adopt. This ensures that no other process has written to the journal since that writer claimed the lease
+    /// (`h22_…`).
     fn adopt(&mut self, a: &Adopt) -> Result<AdmissionOutcome, Refused> {
         let Adopt { epoch, base } = a;
         self.current_writer(*epoch)?;
@@ -401,7 +404,8 @@ impl Admission {
                 tail: self.position.tail,
             });
         }
-        // Check the epoch first: a successor may have written other bytes at the offsets of a dead writer's append (H2).
+        // Check the epoch before the offsets. This append may come from a replaced writer, and the next writer may have written different
+        // bytes at the same offsets (H2).
         self.current_writer(a.epoch)?;
         let found = payload_crc(&a.payload);
         if found != a.payload_crc && !planted::on("admit_any_checksum") {
@@ -450,8 +454,8 @@ impl Admission {
         }
     }
 
-    /// Accepts an append of the current epoch as a retry if its start and its end (offset and chain) both match boundaries of this epoch's
-    /// entries. That proves that the journal has the same bytes, even if they were split into entries differently.
+    /// Accepts an append of the current epoch as a retry if both its start and its end are in `boundaries`. The offset and the chain must
+    /// both match. Such a match proves that the journal already has the same bytes, even if they were split into entries differently.
     fn check_retry(&self, a: &AppendEntry, chain_end: Chain) -> Result<AdmissionOutcome, Refused> {
         let is_boundary = |end| self.boundaries.contains(&end);
         if !a.payload.is_empty() && is_boundary((a.start, a.chain)) && is_boundary((a.end(), chain_end)) {
@@ -467,7 +471,8 @@ impl Admission {
         })
     }
 
-    /// Checks that `payload` holds whole transactions, or a fragment of exactly one. This keeps the tail at the end of an entry.
+    /// Checks that `payload` holds either whole transactions, or a fragment of a single transaction. This rule ensures that the tail is
+    /// always at the end of an entry.
     fn check_framing(&self, payload: &[u8]) -> Result<(StreamScanner, Frame), Refused> {
         if payload.is_empty() {
             return Err(Refused::Framing("it is empty".into()));

@@ -1,4 +1,5 @@
-//! Tests admission against a model that keeps every byte, and with the orders of commands that the hazards describe.
+//! Tests admission in two ways. A property test compares it with a model that keeps every byte. The other tests apply fixed sequences of
+//! commands, such as the sequences that the hazards describe.
 
 use super::AdmissionOutcome::{Admitted, Adopted, Done, Duplicate};
 use super::*;
@@ -327,7 +328,7 @@ enum Step {
     Claim(u64),
     /// An append at the pending end. The number selects the payload.
     Append(u8),
-    /// A repeat of the n-th last command of the log.
+    /// Repeats an earlier command of the log. The number counts back from the end: 0 is the last command.
     Repeat(usize),
     /// An append whose epoch is older than the current epoch, or was never granted.
     OtherEpoch(u64),
@@ -363,8 +364,8 @@ fn payload(n: u8, in_transaction: bool) -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// For any sequence of commands, the journal is the concatenation of the admitted payloads, with each byte once. Nothing of a fenced
-    /// epoch joins, the tail only grows, and the chain matches the bytes.
+    /// For any sequence of commands, the journal is the concatenation of the admitted payloads, and no byte is added twice. No payload of a
+    /// fenced epoch is admitted, the tail only grows, and the chain matches the bytes.
     #[test]
     fn the_journal_equals_the_admitted_payloads(steps in prop::collection::vec(step(), 1..80)) {
         let mut a = new_journal();
@@ -424,7 +425,7 @@ proptest! {
     }
 }
 
-/// Each of the hazards' tests above fails when its bug is planted.
+/// Each hazard test in this file must fail when the matching planted bug is switched on.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn catches_the_planted_bugs_of_admission() {

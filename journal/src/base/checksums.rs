@@ -1,4 +1,5 @@
-//! Encodes the file beside a base's RDB. It holds the manifest and a checksum of each chunk, so a reader never gets corrupt bytes.
+//! Encodes the checksum file that is stored beside a base's RDB. The file holds the base's manifest and a checksum of each chunk of the
+//! RDB, so that a reader never gets corrupt bytes.
 //!
 //! ```text
 //! 0   magic "RDBTBSUM"

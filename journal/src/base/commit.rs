@@ -76,7 +76,7 @@ impl From<BaseCommand> for Command {
 /// The stream's state at an offset between two transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamPosition {
-    /// The chain at the offset.
+    /// The chain (the stream's running checksum) at the offset.
     pub chain: Chain,
     /// The number of transactions before the offset.
     pub groups: u64,
@@ -133,7 +133,7 @@ impl BaseChecker {
             .since(entry.start)
             .and_then(|n| entry.payload.get(..n as usize));
         let before = before.ok_or_else(|| contradiction("this node's index has another entry"))?;
-        // Count the transactions that ended before this entry. If the entry begins inside a transaction, that transaction is not counted.
+        // Count the transactions that ended before this entry. A transaction that began earlier and continues in this entry is not counted.
         let mut transactions = index.first_txid.get() - 1;
         if !index.at_group_start {
             return Err(contradiction("a group is cut in two"));
@@ -150,7 +150,8 @@ impl BaseChecker {
         })
     }
 
-    /// Checks that this node holds `base`, and that its own log has the base's chain, txid and database at that offset (H19).
+    /// Checks that this node holds `base`, and that the node's log agrees with the base's manifest (H19). Both must have the same chain,
+    /// transaction count and selected database at the base's offset.
     ///
     /// # Errors
     /// When the base is not held, or the log doesn't confirm it.
@@ -176,7 +177,8 @@ impl BaseChecker {
         Ok(())
     }
 
-    /// Like [`BaseChecker::vouch_for`], for the base of an adoption. No log covers the history before such a base.
+    /// Checks only that this node holds `base`, which is the first base of a journal that adopts a running server's dataset. Unlike
+    /// [`BaseChecker::vouch_for`], this function can't compare the base with the log, because no log covers the history before such a base.
     ///
     /// # Errors
     /// When this node does not hold the base.
@@ -187,8 +189,9 @@ impl BaseChecker {
             .ok_or(BaseCheckError::NotHeld)
     }
 
-    /// Returns the held bases that this node's log confirms, oldest first, up to the journal's current base. The node may also hold a base
-    /// that never became current, because it lost a race or was refused as wrong. Only the log can show which bases are valid.
+    /// Returns the bases that this node holds and that its log confirms, oldest first, up to the journal's current base. The node may also
+    /// hold a base that never became current, because that base lost a race with another base or was refused as wrong. Only the log can
+    /// show which bases are valid.
     pub(crate) async fn bases_vouched_for(&self) -> Vec<Base> {
         let checked = self.check_bases().await.into_iter();
         checked
@@ -196,7 +199,8 @@ impl BaseChecker {
             .collect()
     }
 
-    /// Returns the held bases that are not newer than the journal's, oldest first, each with the result of its check against the log.
+    /// Checks this node's bases against the log, except those that are newer than the journal's current base. Returns each checked base
+    /// with its result, oldest first.
     pub(crate) async fn check_bases(&self) -> Vec<(Base, Result<(), BaseCheckError>)> {
         let last = self.machine.state().admission.base().map(|base| base.at());
         let held = self.bases.held().borrow().clone();
@@ -232,11 +236,11 @@ impl Compaction {
 
     /// Makes a base the journal's base, if a majority of the voters vouch for it.
     ///
-    /// The voters are asked before the entry is proposed. Once it is applied, a node that holds the base may trim its log, and a lagging
-    /// node must be able to fetch the base. The test `h19_…` fails without this check.
+    /// The leader asks the voters before it proposes the entry. After the entry is applied, a node that holds the base may trim its log. A
+    /// lagging node must then be able to fetch the base, because the trimmed entries are gone. The test `h19_…` fails without this check.
     ///
     /// # Errors
-    /// `Ok(Err(_))` says why the base is not vouched for. `Err(_)` is as for [`Proposer::propose_if`].
+    /// `Ok(Err(_))` says why the base is not vouched for. `Err(_)` has the same meaning as in [`Proposer::propose_if`].
     pub(crate) async fn commit_base(
         &self,
         command: BaseCommand,

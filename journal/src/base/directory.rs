@@ -37,7 +37,8 @@ const PARTIAL_BASES_MAX: usize = 2;
 /// An abandoned transfer is removed after this many calls of [`BaseDirectory::remove_abandoned`]. That is ten minutes, at one call a
 /// second.
 const ABANDONED_AFTER_CALLS: u32 = 600;
-/// After this many calls of `remove_abandoned`, a complete base has had enough time to become the journal's base.
+/// A complete base counts as settled after this many calls of `remove_abandoned`. By then the journal has had enough time to make it the
+/// current base.
 const SETTLED_AFTER_CALLS: u32 = 60;
 /// The maximum size of a `sums` file, which is enough for an RDB of 16 TiB.
 const SUMS_BYTES_MAX: usize = 256 * 1024 * 1024 + 64 * 1024;
@@ -46,7 +47,7 @@ const SUMS_BYTES_MAX: usize = 256 * 1024 * 1024 + 64 * 1024;
 struct StoredBase {
     base: Base,
     sums: Vec<u32>,
-    /// The first byte of each chunk that was found to be damaged.
+    /// The position in the RDB of each chunk that was found to be damaged.
     damage: BTreeSet<u64>,
 }
 
@@ -59,7 +60,7 @@ impl StoredBase {
         }
     }
 
-    /// Bytes of the chunk that begins at `at`.
+    /// Returns the length of the chunk that begins at `at`.
     fn chunk_bytes(&self, at: u64) -> u64 {
         (self.base.bytes - at).min(BASE_CHUNK_BYTES as u64)
     }
@@ -76,7 +77,7 @@ impl StoredBase {
 pub struct BaseSpaceReport {
     /// The size of the last RDB that didn't fit. Storing a base resets it to 0.
     pub refused: u64,
-    /// The bases that have been complete for a minute.
+    /// The bases that have been complete for at least a minute.
     pub settled: BTreeSet<BaseName>,
     /// The total size of the RDBs that are being received. Their space is already allocated.
     pub coming: u64,
@@ -93,7 +94,7 @@ pub(super) struct BaseDirectory {
     transfers: BTreeMap<BaseName, (u64, Weak<()>)>,
     /// For each base that is not being received, the number of successive `remove_abandoned` calls that found it idle.
     idle_calls: BTreeMap<BaseName, u32>,
-    /// Bytes that a new RDB has to leave free.
+    /// The number of bytes that must stay free on the volume after a new RDB is stored.
     min_free_bytes: u64,
     /// The size of the last RDB that didn't fit. Storing a base resets it to 0.
     refused_bytes: u64,
@@ -234,7 +235,7 @@ impl BaseDirectory {
         Ok(Some(part))
     }
 
-    /// Records that `base` could not be stored, and returns `error`. If space was lacking, removes the base's files to free it.
+    /// Records that `base` could not be stored, and returns `error`. If the cause was a lack of space, this also removes the base's files.
     pub(super) fn record_failure(&mut self, base: &Base, error: PutError) -> PutError {
         if matches!(error, PutError::NoRoom(_)) {
             self.refused_bytes = base.bytes;
@@ -252,8 +253,9 @@ impl BaseDirectory {
             .is_some_and(|(_, token)| token.strong_count() > 0)
     }
 
-    /// Removes abandoned transfers after a while, or at once if the log lacks space. Call this once a second. From now on, a new RDB is
-    /// accepted only if `min_free_bytes` bytes stay free.
+    /// Removes the files of abandoned transfers after ten minutes, or at once if the log lacks space. Call this once a second.
+    ///
+    /// The call also sets a limit: from now on, a new RDB is accepted only if it leaves `min_free_bytes` bytes free.
     pub(super) fn remove_abandoned(
         &mut self,
         min_free_bytes: u64,
@@ -398,7 +400,7 @@ impl BaseDirectory {
         Ok(Bytes::from(chunk).slice((from - begin) as usize..))
     }
 
-    /// Returns the first byte of each chunk that was found damaged.
+    /// Returns the base and the position of each chunk that was found to be damaged.
     pub(super) fn damage(&self) -> Vec<(BaseName, u64)> {
         let damaged = |(name, held): (&BaseName, &StoredBase)| {
             let name = *name;
@@ -440,7 +442,7 @@ impl BaseDirectory {
         self.files.sync_dir(&self.dir)
     }
 
-    /// Removes all bases that `keep` rejects, complete or not, and returns their names.
+    /// Removes each complete or incomplete base for which `keep` returns false. Returns the names of the removed bases.
     pub(super) fn retain(&mut self, keep: impl Fn(BaseName) -> bool) -> io::Result<Vec<BaseName>> {
         let mut removed = Vec::new();
         for file in self.files.list(&self.dir)? {

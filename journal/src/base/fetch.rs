@@ -77,7 +77,7 @@ impl BaseFetcher {
         Err(why.join("; "))
     }
 
-    /// Downloads `base` from `source`. It is stored only if it matches its manifest, whatever the source.
+    /// Downloads `base` from `source`. The download is stored only if it matches the base's manifest. This check applies to every source.
     async fn download_base(&self, source: &Source<'_>, base: &Base) -> Result<(), String> {
         let text = |e: PutError| e.to_string();
         let Some(mut incoming) = self.bases.begin(base.clone()).await.map_err(text)? else {
@@ -92,8 +92,8 @@ impl BaseFetcher {
         incoming.finish().await.map_err(text)
     }
 
-    /// Replaces the corrupt chunks of the held bases. A damaged copy is kept even if this fails, because another node may need its intact
-    /// chunks (`nodes_repair_a_base_whose_copies_are_all_damaged`).
+    /// Replaces the corrupt chunks of the bases that this node holds. If the repair fails, the node keeps its damaged copy, because another
+    /// node may need the intact chunks (`nodes_repair_a_base_whose_copies_are_all_damaged`).
     ///
     /// # Errors
     /// When a chunk can't be repaired now.
@@ -180,7 +180,8 @@ impl BaseFetcher {
         }
     }
 
-    /// Returns the bytes of a base from `from` to the end of that chunk. A damaged chunk is never returned, and is repaired later.
+    /// Returns the bytes of a base from position `from` to the end of the chunk that contains this position. A damaged chunk is never
+    /// returned, and is repaired later.
     ///
     /// # Errors
     /// When the base is not held, is damaged or can't be opened.

@@ -7,9 +7,10 @@ use std::time::Duration;
 /// The limits on the history that is kept for restores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Every moment within this age can be restored.
+    /// A restore can go back to any moment that is not older than this age.
     pub age: Duration,
-    /// The limit for bases and editlogs together, which overrides `age`. The newest base and the stream after it are always kept.
+    /// The limit on the total size of bases and editlogs. This limit takes priority over `age`. The newest base and the stream after it are
+    /// always kept.
     pub bytes: u64,
 }
 
@@ -26,7 +27,7 @@ impl Default for Retention {
 /// The part of the history to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetainedHistory {
-    /// Bases at or after this offset are kept, and so are editlogs that hold a later byte.
+    /// The node keeps every base at or after this offset. It also keeps every editlog that holds a byte after this offset.
     pub from: Offset,
 }
 
@@ -37,11 +38,12 @@ impl Retention {
         bytes: 0,
     };
 
-    /// Returns the part to keep of a journal that runs from `beginning` to `tail`. `bases` lists the bases that the node holds, oldest
-    /// first, and ends with the journal's current base.
+    /// Decides which part of the journal to keep. The journal runs from `beginning` to `tail`. `bases` lists the bases that the node holds,
+    /// oldest first, and ends with the journal's current base.
     ///
-    /// A restore starts from a base, or from the empty start of the journal. The oldest such point is dropped once the next base has
-    /// reached the retention age, or when the history exceeds the byte limit. A clock that steps back keeps more.
+    /// A restore starts from a base, or from the empty dataset at offset 0. The oldest of these starting points is dropped once the base
+    /// after it has reached the retention age. It is also dropped when the history exceeds the byte limit. If the clock steps back, the
+    /// bases seem younger, so the node keeps more history.
     pub fn history_to_keep(
         &self,
         beginning: Offset,

@@ -1,9 +1,9 @@
 //! Schedules compaction, in which a `redoubt-replay` process (a replay) makes a new base. Each replay sends periodic reports, called
 //! offers. The leader assigns one compaction at a time to the least loaded replay, and backs off after a failure.
 //!
-//! The schedule only saves work. The log already makes concurrent compactions safe, because each base names the base that it was made from
-//! ([`crate::admission::NewBase`]). So only the leader keeps the schedule, in memory. A new leader trusts a replay that reports a running
-//! compaction. This module is pure.
+//! The schedule only prevents duplicate work, and safety does not depend on it. Concurrent compactions are safe, because each new base
+//! names the base that it was made from ([`crate::admission::NewBase`]). So only the leader keeps the schedule, and only in memory. If a
+//! replay reports a running compaction to a new leader, that leader accepts it as the current assignment. This module does no I/O.
 
 use redoubt_types::limits::COMPACTION_OFFER_EVERY;
 use redoubt_types::{BootTime, HolderId};
@@ -18,10 +18,10 @@ const COLLECT_OFFERS_FOR: Duration = COMPACTION_OFFER_EVERY.saturating_mul(3);
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// How long a divergent replica is remembered while no replay feeds it. The replica may be gone permanently. If it still exists, the next
-/// compaction finds it again.
+/// How long the schedule remembers a divergent replica that no replay feeds. The time is limited because the replica may be gone
+/// permanently. If the replica still exists, the next compaction finds it again.
 const DIVERGENT_REPLICA_TTL: Duration = Duration::from_secs(3600);
-/// After this many failures in a row, the schedule prefers other replays, regardless of their load.
+/// After a replay has failed this many times in a row, the schedule prefers other replays, regardless of their load.
 const ATTEMPTS_PER_REPLAY: u32 = 2;
 /// The maximum number of replays that are remembered.
 const OFFERS_MAX: usize = 256;
@@ -36,7 +36,8 @@ pub struct CompactionThresholds {
 }
 
 impl Default for CompactionThresholds {
-    /// 4 GiB, or 1,024 editlogs of any size. The count is limited because a start that reads the whole log must open every editlog.
+    /// The defaults are 4 GiB, or 1,024 editlogs of any size. The number of editlogs is limited because a process that reads the whole log
+    /// at startup must open every editlog.
     fn default() -> Self {
         CompactionThresholds {
             bytes: 4 * 1024 * 1024 * 1024,
@@ -76,7 +77,7 @@ pub struct Offer {
     pub load: u32,
     /// Its compaction state.
     pub folding: CompactionState,
-    /// The live replicas of other replays in which this replay found divergent data. Each replica is reported once.
+    /// The live replicas in which this replay found divergent data, and which other replays feed. Each replica is reported once.
     pub differing: Vec<String>,
 }
 
@@ -103,10 +104,12 @@ pub struct CompactionSchedule {
     unassigned_since: Option<BootTime>,
     assignment: Option<Assignment>,
     failures: u32,
-    /// The failures of each replay since the last new base. The key includes the name, because the process may die at each attempt.
+    /// How often each replay has failed since the last new base. The key includes the replay's name, because the process may die at each
+    /// attempt and restart with a new holder id.
     failures_by_replay: BTreeMap<(String, HolderId), u32>,
     not_before: Option<BootTime>,
-    /// The divergent live replicas whose own replays must still be notified, each with the time of its report.
+    /// The live replicas that were reported as divergent, each with the time of the report. The replay that feeds each replica must still
+    /// be notified.
     differing: BTreeMap<String, BootTime>,
     /// The replay of the current or last compaction, and its progress or result.
     last: (String, String),
@@ -149,7 +152,8 @@ impl CompactionSchedule {
             && now.since(since) >= COLLECT_OFFERS_FOR
             && self.not_before.is_none_or(|at| now >= at);
         if may_begin && self.least_loaded() == Some(holder) {
-            // Reset the request. A later request needs another compaction, which covers the writes from now on.
+            // This compaction serves the pending request, so clear `wanted`. A later request needs another compaction, which also covers
+            // the writes made from now on.
             self.assignment = Some(Assignment {
                 holder,
                 assigned_at: now,
@@ -265,13 +269,14 @@ impl CompactionSchedule {
         self.failures
     }
 
-    /// Forgets `replica`. Call this when the replay that feeds it reports it as divergent, which shows that the replay is handling it.
-    /// Forgetting it earlier is unsafe, since the response that notifies the replay may be lost.
+    /// Removes `replica` from the divergent replicas. Call this when the replay that feeds the replica reports the divergence itself, which
+    /// shows that this replay is handling the problem. An earlier removal is unsafe, because the response that notifies the replay may be
+    /// lost.
     pub fn heard_differing(&mut self, replica: &str) {
         self.differing.remove(replica);
     }
 
-    /// The divergent replicas whose own replays have not confirmed the report.
+    /// Returns the divergent replicas for which the feeding replay has not yet confirmed the divergence.
     pub fn differing(&self) -> impl Iterator<Item = &String> {
         self.differing.keys()
     }

@@ -1,4 +1,4 @@
-//! Provides the async interface to the bases. Workers run the blocking jobs, one at a time.
+//! Provides the async interface to the bases on this node's disk. Worker threads run the blocking file operations, one at a time.
 
 use super::directory::{BaseDirectory, BaseSpaceReport, PartialBase, PutError, ReadBaseError};
 use crate::workers::RecurringJob;
@@ -56,7 +56,7 @@ impl BaseStore {
         BaseDirectory::peek(env.files().clone(), dir)
     }
 
-    /// Removes the incomplete bases under `dir`, for a node that lacks the space to start. Blocks.
+    /// Removes the incomplete bases under `dir`, to free disk space for a node that otherwise can't start. Blocks.
     ///
     /// # Errors
     /// When they can't be removed.
@@ -92,10 +92,11 @@ impl BaseStore {
         self.held.borrow().contains(base)
     }
 
-    /// Starts or resumes receiving a base. Returns `None` if it is already held.
+    /// Starts or resumes receiving a base. Returns `None` if this node already holds the base.
     ///
     /// # Errors
-    /// When another transfer of it is running, it is held with another manifest, or its file can't be allocated.
+    /// When another transfer of the base is running, this node holds a base with the same name but a different manifest, or the base's file
+    /// can't be allocated.
     pub async fn begin(&self, base: Base) -> Result<Option<Incoming>, PutError> {
         let name = base.name;
         let manifest = base.clone();
@@ -105,7 +106,8 @@ impl BaseStore {
         Ok(part.map(|part| Incoming { store, base, part }))
     }
 
-    /// Returns the bytes of a base from `from` to the end of that chunk. The result is empty at or past the base's end.
+    /// Reads a base from byte `from` to the end of the chunk that contains this byte. The result is empty if `from` is at or past the
+    /// base's end.
     ///
     /// # Errors
     /// When the base is not held, is damaged or can't be opened.
@@ -114,7 +116,7 @@ impl BaseStore {
         read.map_err(|source| ReadBaseError::Io { name, source })?
     }
 
-    /// Returns the first byte of each chunk that was found damaged.
+    /// Lists the chunks that were found damaged. Each item is the name of a base and the offset at which the chunk begins.
     ///
     /// # Errors
     /// When the worker has ended.
@@ -144,8 +146,9 @@ impl BaseStore {
         self.run_job(move |directory| directory.retain(keep)).await?
     }
 
-    /// Removes abandoned transfers after a while, or at once if the log lacks space. Call this once a second. From now on, a new base is
-    /// accepted only if `min_free_bytes` bytes stay free.
+    /// Removes the files of abandoned transfers after a while, or at once if the log lacks space. Call this once a second.
+    ///
+    /// The call also sets a limit: from now on, a new base is accepted only if it leaves `min_free_bytes` bytes free.
     ///
     /// # Errors
     /// When files can't be removed.
@@ -169,7 +172,8 @@ impl Incoming {
         self.part.received_bytes()
     }
 
-    /// Appends the next bytes. Also returns the number of durable bytes, if it has grown.
+    /// Appends the next bytes of the base. If this write synced the file, the result also contains the number of bytes that are now
+    /// durable.
     ///
     /// # Errors
     /// When the bytes exceed the base's size or can't be written. The caller must then begin the transfer again.

@@ -1,11 +1,13 @@
 //! Removes the start of a node's log once a base (an RDB snapshot) covers it.
 //!
 //! Each node trims by itself, so the nodes' logs begin at different places. A node trims only below a base that it holds and has checked
-//! against its own log, because other nodes could lose their copies of the base (H19). A node that lacks entries which its leader has
-//! trimmed gets the state at the leader's beginning (openraft's snapshot), and fetches the base from any node that holds it.
+//! against its own log, because other nodes could lose their copies of the base (H19). A follower may lack entries that its leader has
+//! already trimmed. That follower receives the journal's state at the start of the leader's log (openraft's snapshot). It then fetches the
+//! base from any node that holds the base.
 //!
-//! The log is cut at a file's first boundary between two transactions. Only whole files can be removed, and only the state between two
-//! transactions can be saved (H3). The cut can't simply be at a file's start: with large values, every file begins inside a transaction.
+//! The log is cut inside a file, at the first boundary between two transactions. Only whole files can be removed, and the journal's state
+//! can be saved only between two transactions (H3). The cut can't simply be at a file's start: with large values, every file begins inside
+//! a transaction.
 //!
 //! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
 
@@ -20,7 +22,7 @@ use redoubt_env::{Env, planted};
 use redoubt_types::{Base, BaseName, Offset};
 use std::sync::Arc;
 
-/// The maximum number of complete bases that are kept although they are newer than the journal's base. Such a base may be committed soon.
+/// A node keeps at most this many complete bases that are newer than the journal's current base. Such a base may be committed soon.
 const NEWER_BASES_MAX: usize = 2;
 
 fn unreadable_log_message(e: &dyn std::fmt::Display) -> String {
@@ -70,7 +72,8 @@ impl Trimmer {
             } else if !is_short {
                 return Ok(());
             }
-            // Space is short, and old history may take the space that the journal's base needs. So trim up to an earlier base.
+            // This node has no checked copy of the journal's current base, and space is short. Old history may occupy the space that the
+            // current base needs. So trim up to an earlier base.
         }
         let damage = self.bases.damage().await.map_err(|e| e.to_string())?;
         let is_damaged = |candidate: &Base| damage.iter().any(|(name, _)| *name == candidate.name);
@@ -79,13 +82,14 @@ impl Trimmer {
             _ => return Ok(()),
         };
         let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
-        // Drop the history rather than make current writes wait.
+        // When space is short, drop the history that is kept for restores, so that current writes do not have to wait.
         let retention = match is_short && !is_damaged(&newest) {
             true => Retention::NEWEST,
             false => self.retention,
         };
         let kept = retention.history_to_keep(beginning, position.tail, &bases, self.env.wall());
-        // A newer base may be about to become the journal's. It may also have been abandoned, so keep only the newest few.
+        // A newer base may soon become the journal's current base. But its upload may also have been abandoned, so keep only the newest few
+        // of these bases.
         let newer = held.iter().rev().filter(|b| b.at() > base.at());
         let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_BASES_MAX || abandoned.contains(&b.name);
         let stale: Vec<_> = newer.enumerate().filter(is_stale).map(|(_, b)| b.name).collect();
@@ -104,11 +108,13 @@ impl Trimmer {
                 "removed old bases"
             );
         }
-        // Continue even if `kept.from` equals the beginning: an idle journal has lease renewals to trim.
+        // Continue even if `kept.from` equals the offset at which the log begins. The log of an idle journal still grows by lease renewals,
+        // and these can be trimmed.
         if kept.from < beginning || self.storage.starts().len() < 2 {
             return Ok(());
         }
-        // Check the base at the log's new beginning, and the newest base. A reader of the trimmed part must start from one of them.
+        // Check two bases: the base at the log's new beginning, and the newest base. After the trim, a reader that needed the removed
+        // entries must start from one of these bases.
         let oldest = bases.iter().find(|b| b.at() == kept.from);
         for needed in oldest.into_iter().chain([&newest]) {
             if planted::on("h19_trims_without_the_base") {

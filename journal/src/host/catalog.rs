@@ -121,12 +121,13 @@ impl Catalog {
         }
     }
 
-    /// Whether the journal was created and then deleted. Nothing else allows a node to remove its copy.
+    /// Whether the journal was created and then deleted. A node may remove its copy of a journal only if this returns true.
     pub fn is_deleted(&self, number: u64) -> bool {
         (1..=self.created).contains(&number) && !self.journals.contains_key(&number)
     }
 
-    /// Whether the catalog is in its initial state. Only then can a version without catalogs read the checkpoint.
+    /// Whether the catalog is in its initial state. An older Redoubt version that has no catalog can read the checkpoint only in that
+    /// state.
     pub fn is_unused(&self) -> bool {
         *self == Catalog::default()
     }

@@ -1,6 +1,7 @@
-//! Keeps one running copy of every named journal, and removes the copies of deleted ones.
+//! Runs this node's copy of every named journal, and removes the copies of deleted journals.
 //!
-//! The copies on the disk start without the catalog, so a damaged `default` delays none of them.
+//! A copy that is already on the disk starts without waiting for the catalog. The journal `default` stores the catalog, so damage to
+//! `default` does not delay such a copy.
 
 use super::{CopyHandle, CopyState, Host, lifecycle};
 use crate::host::catalog::{JOURNALS, copy_dir, parse_copy_dir};

@@ -1,4 +1,4 @@
-//! Holds the state through which requests reach one journal.
+//! Holds the state of this node's copy of one journal. Requests reach the copy through this state.
 
 use crate::ResponseStream;
 use crate::raft::{JournalCopy, RaftService};
@@ -15,11 +15,11 @@ use tokio::sync::watch;
 use tonic::Status;
 use tracing::Span;
 
-/// One journal's entry in this process. It persists while the copy is closed and opened again.
+/// The handle of one journal in this process. The same handle stays in use when the journal's copy is closed and opened again.
 pub(crate) struct CopyHandle {
     pub(crate) name: JournalName,
     pub(crate) number: u64,
-    /// Puts a named journal's name into log lines.
+    /// The tracing span that adds the journal's name to log lines. The `default` journal has no such span.
     pub(crate) span: Span,
     pub(crate) state: watch::Sender<CopyState>,
     /// The Raft group that an empty copy was asked to join.
@@ -75,7 +75,7 @@ impl CopyHandle {
         }
     }
 
-    /// Waits until an attempt to open the copy has had a result, or the handle is stopped.
+    /// Waits until an attempt to open the copy has succeeded or failed, or until the handle is stopped.
     pub(crate) async fn wait_for_first_open(&self) {
         let mut states = self.state.subscribe();
         tokio::select! {
@@ -139,7 +139,7 @@ impl OpenCopy {
     /// Ends `responses` with an error when the copy is closed. The connection stays, since other journals use it.
     pub(crate) fn while_open<T: Send + 'static>(&self, responses: ResponseStream<T>) -> ResponseStream<T> {
         let open_signal = self.open_signal.clone();
-        // Add an error at the end. Without it, the client would take the stream for complete.
+        // If the copy was closed, end the stream with an error. Otherwise the client would assume that the stream is complete.
         let last = std::iter::once_with(move || open_signal.has_changed().err()).flatten();
         let last = last.map(|_| Err(Status::unavailable("this node has closed the journal")));
         responses

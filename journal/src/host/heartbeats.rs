@@ -1,5 +1,5 @@
-//! Runs one timer for all named journals, and sends each other node one heartbeat for all their Raft groups. `raft/election/heartbeat.rs`
-//! has the rules.
+//! Runs one heartbeat timer for all named journals. Each journal is a Raft group, but this node sends only one request to each other node,
+//! with the heartbeats of all those Raft groups. `raft/election/heartbeat.rs` has the rules.
 
 use super::Host;
 use futures_util::stream::{self, StreamExt};
@@ -12,7 +12,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tracing::Instrument;
 
-/// The maximum number of elections that a node starts at once. Their votes must all reach the disks before they time out.
+/// The maximum number of elections that a node starts at once. Each vote must be written to disk, and all these writes must finish before
+/// the elections time out.
 const ELECTIONS_PER_TICK: usize = 20;
 
 /// Sends the heartbeats of all Raft groups, and moves leaders to their preferred nodes one at a time.
@@ -24,11 +25,11 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
         in_flight.retain(|_, task| !task.is_finished());
         handover.take_if(|task| task.is_finished());
         let mut heartbeats: BTreeMap<String, Vec<GroupBeat>> = BTreeMap::new();
-        // After a pause of this process, read the heartbeats that arrived meanwhile before starting any election.
+        // If this process was paused, heartbeats may have arrived that it has not read yet. So start no election in this tick.
         let mut elections_left = if was_paused { 0 } else { ELECTIONS_PER_TICK };
         let mut handles = host.named();
-        // Rotate the order. Otherwise journals that can't elect a leader would always use up the limit of elections before the later
-        // journals.
+        // Start with a different journal in each tick. Otherwise journals that can't elect a leader could use up the limit of elections in
+        // every tick, and the journals after them would never get a turn.
         first = (first + ELECTIONS_PER_TICK) % handles.len().max(1);
         handles.rotate_left(first);
         for handle in handles {
@@ -51,12 +52,13 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
         }
         let before = host.env.now();
         host.env.sleep(HEARTBEAT_INTERVAL).await;
-        // Never skip the elections twice in a row, because a node that is always late must still start them.
+        // Never skip the elections in two ticks in a row. Otherwise a node whose timer is always late would never start an election.
         was_paused = !was_paused && host.env.now().since(before) > 2 * HEARTBEAT_INTERVAL;
     }
 }
 
-/// Passes the leadership of this node's journals to other nodes, so that their masters need not wait for an election when this node stops.
+/// Hands the leadership of each journal that this node leads to another node. The Redis masters that write to these journals then need not
+/// wait for an election when this node stops.
 pub(crate) async fn hand_over_all(host: &Host) {
     let handles = std::iter::once(host.default.clone()).chain(host.named());
     let handovers = stream::iter(handles).for_each_concurrent(ELECTIONS_PER_TICK, |handle| async move {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause before another attempt to start, after one failed for lack of space.
+/// How long to wait before opening the copy again, when the last attempt failed for lack of disk space.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(2);
 
 /// Why a copy was closed.
@@ -18,7 +18,7 @@ enum CloseReason {
     ForRepair,
 }
 
-/// A guard that resets the handle's state when dropped, so that the handle never keeps a directory locked.
+/// A guard that resets the handle's state when it is dropped. Otherwise the old state would keep the copy's directory locked.
 struct StateGuard<'a>(&'a CopyHandle);
 
 impl Drop for StateGuard<'_> {
@@ -32,14 +32,15 @@ struct Lifecycle<'a> {
     handle: &'a CopyHandle,
     config: CopyConfig,
     disk_counters: DiskTally,
-    /// Whether nothing else runs yet, so that the runtime may block.
+    /// Whether the next job may block the async runtime. This is allowed only at the start, while nothing else runs yet.
     may_block: bool,
 }
 
 /// Runs a copy until its handle is stopped.
 ///
 /// # Errors
-/// When the copy can't be opened or must end. This process must not open it again, since a failed sync is final.
+/// When the copy can't be opened, or fails while it runs. This process must not open the copy again, because a failed disk sync must never
+/// be retried.
 pub(crate) async fn run(host: &Host, handle: &CopyHandle, config: CopyConfig) -> Result<(), NodeError> {
     let mut lifecycle = Lifecycle {
         host,
@@ -111,7 +112,8 @@ impl<'a> Lifecycle<'a> {
         }
     }
 
-    /// Fills gaps of a log in which `rot` was found, and returns them. Returns `None` if the handle was stopped first.
+    /// Repairs a log in which the damage `rot` was found, and returns the gaps that the repair filled. Returns `None` if the handle was
+    /// stopped first.
     async fn repair(&mut self, rot: OpenError) -> Result<Option<Vec<Gap>>, NodeError> {
         tracing::error!("{rot}");
         let Some(repair) = self.run_blocking(Repair::open_copy).await? else {
@@ -135,7 +137,7 @@ impl<'a> Lifecycle<'a> {
         let result = tokio::select! {
             biased; // an ordered stop is not a failure, whatever ends with it
             () = self.handle.stopping() => Ok(CloseReason::Stopped),
-            // An unreadable record also makes Raft fail, and a repair can fix that.
+            // One cause of a Raft failure is an unreadable record, which a repair can fix.
             error = copy.failed() => if copy.can_be_repaired() { Ok(CloseReason::ForRepair) } else { Err(error) },
             rot = copy.must_step_aside() => {
                 tracing::warn!(path = %rot.path.display(), "steps aside, to repair what rotted");
@@ -147,14 +149,15 @@ impl<'a> Lifecycle<'a> {
         let is_clean = copy.shutdown().await;
         self.disk_counters = self.disk_counters + copy.disk_counters();
         match result? {
-            // A Raft instance that has not stopped may cast a vote that the next instance doesn't know of (H5).
+            // Don't reopen the copy if its Raft instance did not stop cleanly. The old instance could still cast a vote that the new
+            // instance doesn't know of (H5).
             CloseReason::ForRepair if !is_clean => Err(NodeError::Raft("it did not end in order".into())),
             closed => Ok(closed),
         }
     }
 
-    /// Applies the catalog to the copy: sets its quota, and lets it join its Raft group. The copy of `default` instead passes the catalog
-    /// on to the other copies, after it has set its own quota.
+    /// Applies each version of the catalog to the copy. For every journal, this sets the copy's quota. For the journal `default`, it then
+    /// passes the catalog on to the other copies on this node. For any other journal, it lets the copy join its Raft group.
     async fn follow_catalog(&self, copy: &JournalCopy) -> NodeError {
         let is_default = self.handle.name.is_default();
         let mut catalogs = if is_default {
@@ -167,7 +170,8 @@ impl<'a> Lifecycle<'a> {
             let catalog = catalogs.borrow_and_update().clone();
             copy.usage().quota = catalog.quota(self.handle.number).unwrap_or_default();
             let identity = copy.identity().clone();
-            // A recreated copy has a new node id. It is not among the first voters, so it waits for an invitation (H6).
+            // A recreated copy has a new node id, which is not among the initial voters in the catalog. Such a copy must wait for an
+            // invitation before it joins the Raft group (H6).
             let entry = catalog.journals().get(&self.handle.number);
             let seed = entry.and_then(|entry| entry.seed.clone());
             let seed = seed.filter(|seed| seed.members.iter().any(|member| member.node == identity.node));

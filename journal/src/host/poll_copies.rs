@@ -1,4 +1,5 @@
-//! Runs *surveys*: the leader of `default` asks its voters for the state of their copies. It also gives new journals their first voters.
+//! Runs *surveys*. In a survey, the leader of the journal `default` asks each of its voters for the state of that voter's journal copies.
+//! This module also gives new journals their first voters.
 
 mod plan;
 
@@ -25,9 +26,10 @@ use tonic::Status;
 
 /// The pause between two surveys while no journal needs a change.
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
-/// The deadline of a voter's response.
+/// How long a survey waits for a voter's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a new journal waits for the remaining copies, once a majority has one.
+/// Once a majority of the voters has a copy of a new journal, the leader waits this long for the other voters to create their copies. Then
+/// it proposes the journal's first voters anyway.
 const MISSING_COPY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The survey results that this node has collected as the leader of `default`.
@@ -51,8 +53,7 @@ impl Host {
         Ok(response.into_inner())
     }
 
-    /// Makes a survey. This needs a quorum to confirm that this node leads `default`, and voters that are not changing. Otherwise it
-    /// returns `None`.
+    /// Makes a survey. Returns `None` if no quorum confirms that this node leads `default`, or if the set of voters is changing.
     pub(crate) async fn survey(&self) -> Option<Arc<Survey>> {
         let _guard = self.surveys.survey_lock.lock().await;
         let survey = async {
@@ -81,7 +82,7 @@ impl Host {
         Voter { member, journals }
     }
 
-    /// The latest survey, if this node still leads and the voters are still the same.
+    /// Returns the latest survey, if this node still leads `default` and the voters have not changed since that survey.
     pub(crate) fn latest_survey(&self) -> Option<Arc<Survey>> {
         let survey = self.surveys.latest.borrow().clone()?;
         let open = self.default.open_copy().ok()?;
@@ -93,7 +94,7 @@ impl Host {
             .then_some(survey)
     }
 
-    /// Describes the progress of a journal's membership change. Returns `None` when it is done.
+    /// Describes the progress of a journal's membership change. Returns `None` when the change is done.
     pub(crate) fn members_note(&self, survey: &Survey, number: u64) -> Option<String> {
         match survey.plan(number) {
             Plan::Done => None,
@@ -131,7 +132,8 @@ pub(crate) async fn run(host: &Host) -> Infallible {
     }
 }
 
-/// Proposes first voters for each journal that lacks them. `majority_since` remembers when a majority first had its copies.
+/// Proposes first voters for each journal that has no voters yet. For each such journal, `majority_since` records when a survey first found
+/// a copy on a majority of the nodes.
 async fn seed(host: &Host, survey: &Survey, majority_since: &mut BTreeMap<u64, BootTime>) {
     let (env, now) = (&host.env, host.env.now());
     let Ok(default) = host.default.open_copy() else {

@@ -1,8 +1,9 @@
-//! Applies a change of the voters of `default` to the named journals, one journal at a time. It runs on the leader of `default`.
+//! Keeps the voters of each named journal equal to the voters of the journal `default`. This task runs on the leader of `default`, and
+//! changes one journal at a time.
 //!
-//! Nothing is stored. Each step follows from the latest survey (a poll of all voters' copies), so a new leader continues where the old one
-//! stopped. Each journal's own leader takes the steps, under the rules of `raft/members.rs`. A request from an outdated survey can
-//! therefore cost time, but never data.
+//! The task stores no state. It derives each step from the latest survey (a poll of all voters' copies), so a new leader continues where
+//! the old one stopped. The task only requests a step. The named journal's own leader carries the step out, under the rules of
+//! `raft/members.rs`. A request that is based on an outdated survey can therefore waste time, but can never lose data.
 
 use super::Host;
 use super::poll_copies::{MemberSync, Plan};
@@ -16,7 +17,7 @@ use tonic::Status;
 
 /// The pause between two steps.
 const STEP_EVERY: Duration = Duration::from_millis(25);
-/// The deadline of a step. The journal's leader asks its members, and some of them may be dead.
+/// The deadline of a step. It is long, because the journal's leader calls its members during a step, and may have to wait for dead members.
 const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
 /// How long a journal may show no progress before this task moves on to the next journal.
 const STUCK_AFTER: Duration = Duration::from_secs(5);

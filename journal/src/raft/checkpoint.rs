@@ -1,4 +1,5 @@
-//! A checkpoint saves the journal's state after one log entry. A start, or a read of an old offset, then need not replay the whole log.
+//! A checkpoint saves the journal's state after one log entry. With a checkpoint, a node need not replay the whole log when it starts or
+//! when it reads an old offset.
 //!
 //! Checkpoints are kept in the metadata store, which may lose, corrupt or mix up any value. Consensus must not depend on that store, so a
 //! checkpoint is used only under two conditions:
@@ -6,8 +7,8 @@
 //! 1. The log has an entry of the checkpoint's term at the checkpoint's index. Two logs that agree in one entry's term and index agree in
 //!    all earlier entries (Raft's log matching), so they produce the same state. The test is
 //!    `h08_a_checkpoint_of_another_log_is_not_believed`.
-//! 2. At a start, the checkpoint does not lie beyond the commit that the log itself records. The metadata never makes an entry count as
-//!    committed (H8). The test is `h08_a_checkpoint_beyond_what_is_committed_is_not_believed`.
+//! 2. When the node starts, the checkpoint must not lie beyond the last entry that the log itself records as committed. The metadata never
+//!    makes an entry count as committed (H8). The test is `h08_a_checkpoint_beyond_what_is_committed_is_not_believed`.
 //!
 //! If a checkpoint is rejected, the node replays from an older one, or from the beginning.
 
@@ -27,7 +28,8 @@ use std::time::Duration;
 
 /// The first byte of a checkpoint.
 const VERSION: u8 = 1;
-/// The first byte of a checkpoint with a catalog. An earlier version must refuse it rather than forget the named journals.
+/// The first byte of a checkpoint that has a catalog (the list of named journals). This byte makes an earlier release refuse the
+/// checkpoint. That release would otherwise forget the named journals.
 const VERSION_WITH_CATALOG: u8 = 2;
 /// The key `checkpoint/INDEX` holds the checkpoint after entry INDEX.
 const BY_INDEX: &str = "checkpoint/";
@@ -44,7 +46,8 @@ pub struct CheckpointEvery {
 }
 
 impl Default for CheckpointEvery {
-    /// Limits the replay at a start to about 100 ms. That covers half a minute of small writes, or a fraction of a second of large writes.
+    /// With these values, a starting node replays its log for about 100 ms at most. The distance equals half a minute of small writes, or a
+    /// fraction of a second of large writes.
     fn default() -> Self {
         CheckpointEvery {
             entries: 32 * 1024,
@@ -90,7 +93,7 @@ impl Checkpoint {
         storage.keep(key_by_tail(self.admission_state.tail, index), Vec::new());
     }
 
-    /// Returns the newest checkpoint that a start may use. `committed` is the commit that the log itself records.
+    /// Returns the newest checkpoint that a starting node may use. `committed` is the last entry that the log itself records as committed.
     pub(crate) fn newest(storage: &Storage, committed: Option<LogId>, cluster: ClusterId) -> Option<Self> {
         let max_index = if planted::on("h08_checkpoint_beyond_committed") {
             u64::MAX
@@ -118,7 +121,7 @@ impl Checkpoint {
         lies_before.then_some(found)
     }
 
-    /// Removes this checkpoint and all earlier ones, once the log begins after it.
+    /// Removes this checkpoint and all earlier ones. Call it after the log has been trimmed through this checkpoint's entry.
     pub(crate) fn remove_up_to(&self, storage: &Storage) {
         let index = self.applied.index;
         storage.forget_between(key(0), key(index));
@@ -128,14 +131,15 @@ impl Checkpoint {
         );
     }
 
-    /// Returns the newest checkpoint in `metadata`, of any cluster and unverified. Use it only to find peers to ask.
+    /// Returns the newest checkpoint in `metadata`. It is not verified, and may belong to any cluster. Use it only to find peers to ask.
     pub(crate) fn last_in(metadata: &dyn Metadata) -> Option<Self> {
         let (_, value) = metadata.last_between(&key(0), &key(u64::MAX)).ok()??;
         Self::decode(&value)
     }
 
     fn at_or_before(storage: &Storage, mut max_index: u64, cluster: ClusterId) -> Option<Self> {
-        // Older checkpoints refer to trimmed entries. At the trimming point itself, the log's beginning is the better source.
+        // Skip the checkpoints of trimmed entries. The state after the last trimmed entry is stored with the log itself, which is more
+        // reliable than the metadata.
         let min_index = storage.trimmed().map_or(0, |id| id.index + 1);
         loop {
             let (key, value) = storage.kept(&key(min_index), &key(max_index))?;
@@ -324,7 +328,7 @@ fn event_from_wire(event: v1::JournalEvent) -> Option<Event> {
 /// The size of one read in the search for the log's genesis.
 const GENESIS_READ_BYTES: u64 = 4096;
 
-/// Returns the cluster id with which the log began. It comes from `beginning`, or else from the log's `Genesis` entry. The log's
+/// Returns the cluster id with which the log began. The id comes from `beginning`, or else from the log's `Genesis` entry. The log's
 /// checkpoints keep this id, even after a recovery has given the cluster a new id (`recover.rs`).
 pub(crate) async fn original_cluster_id(
     beginning: Option<&Checkpoint>,

@@ -32,7 +32,8 @@ pub struct NodeConfig {
     pub address: String,
     /// The address and options of its metrics port.
     pub metrics: Option<redoubt_metrics::MetricsPort>,
-    /// The `host:port` of other nodes of its cluster. They are needed only if all known members have changed their address.
+    /// The `host:port` of other nodes of the cluster. A member needs them only if all the members that it knows have changed their address.
+    /// A node that belongs to no cluster yet uses them in its readiness check, to find out whether the other nodes are down.
     pub peers: Vec<String>,
     /// Its data directory.
     pub dir: PathBuf,
@@ -40,13 +41,14 @@ pub struct NodeConfig {
     pub storage: Options,
     /// The store for data that can be rebuilt.
     pub metadata: MetadataStore,
-    /// The distance between two checkpoints. A start replays at most this much, and the index holds twice as much.
+    /// The distance between two checkpoints. When the node starts, it replays at most this much of the log. The index, which maps offsets
+    /// to log entries, covers twice this distance.
     pub checkpoint_every: CheckpointEvery,
     /// The thresholds for compaction, which apply while this node leads.
     pub fold_after: CompactionThresholds,
     /// The history that is kept for restores.
     pub retention: Retention,
-    /// The archive to try for a missing base before the other nodes.
+    /// The archive of bases. If the node lacks a base, it asks the archive first, and then the other nodes.
     pub archive: Option<Archive>,
     /// Its certificate, and the certificates that it accepts.
     pub tls: ClusterTls,
@@ -62,7 +64,8 @@ pub enum MetadataStore {
     /// In sled, under `metadata/` in the data directory.
     #[default]
     Sled,
-    /// In memory, so every start rebuilds it. This is for a data directory that is not on the machine's own file system.
+    /// In memory, so the node rebuilds the data at every start. Use this store if the data directory is not on the machine's own file
+    /// system.
     Memory,
 }
 
@@ -78,7 +81,7 @@ pub enum NodeError {
     /// Raft has stopped.
     #[error("Raft stopped: {0}")]
     Raft(String),
-    /// Another process acts for the same node.
+    /// Another process is running with this node's identity.
     #[error("{0}")]
     Twin(String),
     /// This version can't read the state at the log's beginning.
@@ -114,7 +117,7 @@ impl NodeError {
     }
 }
 
-/// The reason why a proposal was not applied here. After any error except `NotLeader`, other nodes may still apply the proposal.
+/// The reason why this node did not apply a proposal. After any error except `NotLeader`, other nodes may still apply the proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The node has no cluster yet.
@@ -137,7 +140,7 @@ pub enum ProposeError {
         /// The quota.
         bytes: u64,
     },
-    /// There is no quorum, or the leader has not caught up with its own term yet.
+    /// There is no quorum, or the leader has not yet applied an entry of its own term.
     #[error("not now: {0}")]
     NotReady(String),
 }
@@ -154,24 +157,26 @@ pub(crate) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
     Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: ms(HEARTBEAT_INTERVAL),
-        // A named journal runs without openraft's ticker, so there this value is only the deadline of a vote request.
+        // A named journal runs without openraft's timer (the ticker). For such a journal, this value only sets the deadline of a vote
+        // request.
         election_timeout_min: if is_named {
             ms(ELECTION_TIMEOUT_MAX) - 1
         } else {
             ms(ELECTION_TIMEOUT_MIN)
         },
         election_timeout_max: ms(ELECTION_TIMEOUT_MAX),
-        // Named journals share one heartbeat instead of openraft's ticker (`election/heartbeat.rs`).
+        // Named journals do not use openraft's ticker. They share one heartbeat instead (`election/heartbeat.rs`).
         enable_tick: !is_named,
         max_payload_entries: RAFT_BATCH_ENTRIES_MAX,
         max_append_entries: Some(RAFT_BATCH_ENTRIES_MAX),
         // A node that was cut off must not raise the term when it comes back.
         enable_pre_vote: Some(true),
-        // A restarted leader has applied less than it acknowledged. It must be elected again, so that the first entry of its new term
-        // follows all acknowledged entries (H1, H8).
+        // After a restart, a former leader may have applied fewer entries than it had acknowledged. It must therefore win a new election
+        // before it leads again. The first entry of its new term then follows all acknowledged entries (H1, H8).
         enable_leader_restore: Some(redoubt_env::planted::on("h08_leader_restored")),
-        // The log is the journal, so no entry is removed before a base covers it. A snapshot is the state at the log's beginning. It is
-        // built only for trimming (`base/trim.rs`), and all entries that it covers are removed.
+        // The Raft log holds the journal's data, so no entry is removed before a base covers it. A Raft snapshot is the state at the log's
+        // beginning. The node builds a snapshot only to trim the log (`base/trim.rs`), and then removes all entries that the snapshot
+        // covers.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
         purge_batch_size: 1,

@@ -1,4 +1,5 @@
-//! Holds a copy's identity, its state machine and its handle of Raft, and answers questions about them. The copy's jobs share this state.
+//! Holds the state that the jobs of one copy of a journal share: the copy's identity, its state machine and its Raft handle. Also provides
+//! queries on that state.
 
 use super::config::ProposeError;
 use super::members::address_table::{AddressTable, Addresses};
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// One copy's part in its journal's Raft group.
+/// The state that one copy of a journal has as a member of the journal's Raft group.
 pub(crate) struct Consensus {
     pub(crate) env: Env,
     pub(crate) machine: StateMachine,
@@ -116,8 +117,8 @@ impl Consensus {
         self.members().into_iter().filter(move |(id, _)| *id != me)
     }
 
-    /// Returns Raft and the term, if this node leads and has applied an entry of its own term. Only then does its state include everything
-    /// that earlier leaders acknowledged, so only then may it decide on a proposal (H1).
+    /// Returns the Raft handle and the term, if this node leads and has applied an entry of its own term. Until the node has applied such
+    /// an entry, its state may lack entries that earlier leaders acknowledged, so it must not decide on a proposal (H1).
     pub(crate) fn leading(&self) -> Result<(Raft, u64), ProposeError> {
         let raft = self.raft()?;
         let term = {
@@ -134,8 +135,8 @@ impl Consensus {
         Ok((raft, term))
     }
 
-    /// Whether this node leads, or a leader has reached it recently. This node's own calls to the leader prove nothing, because the leader
-    /// may still use this node's former address.
+    /// Whether this node leads, or a leader has reached it recently. A successful call from this node to the leader does not count, because
+    /// the leader may still send its own messages to this node's former address.
     pub(crate) fn hears_leader(&self) -> bool {
         self.role() == "leader" || self.addresses().has_recent_leader_contact(self.env.now())
     }

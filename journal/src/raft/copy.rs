@@ -1,6 +1,8 @@
-//! This module holds one node's copy of one journal: its storage, its identity, and Raft once it belongs to a cluster.
+//! This module holds one node's copy of one journal. The copy consists of the storage, the identity, and a Raft instance. Raft runs only
+//! after the copy has joined a cluster.
 //!
-//! [`JournalCopy`] starts and stops the copy. Each other job has a type of its own, which does not know `JournalCopy`.
+//! [`JournalCopy`] itself starts and stops the copy. It delegates every other job, such as proposing or trimming, to a separate type. Those
+//! types do not depend on `JournalCopy`.
 
 mod start;
 mod tasks;
@@ -42,14 +44,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// How often a node checks whether the journal's genesis must still be proposed.
+/// How often a node checks whether it must still propose the genesis, which is the journal's first entry.
 const GENESIS_EVERY: Duration = Duration::from_millis(100);
 
-/// The message of a node whose Raft start was interrupted.
+/// The error message that a node reports if the start of Raft was interrupted.
 const START_INTERRUPTED: &str = "its start was cut short; started again, this node goes on from its disk";
 
-/// A guard that is dropped if Raft's start fails or is cancelled. The node must then exit, because the interrupted Raft may have voted. A
-/// second start in this process would load the vote from before that start, and could vote again in the same term (H5).
+/// A guard that is dropped if Raft's start fails or is cancelled. The node must then exit, because the interrupted Raft may have voted. If
+/// this process started Raft a second time, Raft would load an outdated vote from before the first start. It could then vote again in the
+/// same term (H5).
 struct StartGuard<'a>(&'a watch::Sender<bool>);
 
 impl Drop for StartGuard<'_> {
@@ -153,10 +156,10 @@ impl JournalCopy {
         &self.bases
     }
 
-    /// Where this node's log begins, and the chain there.
+    /// Returns the offset at which this node's log begins, and the chain checksum of the stream up to that offset.
     pub fn begins_at(&self) -> (Offset, Chain) {
-        // Read the journal's first offset before the trimming point. Only an empty journal can adopt a base, so any trimming point lies
-        // after that first offset.
+        // Read the journal's first offset first, and the trimming point second. A journal can adopt a base as its starting point only while
+        // the journal is empty. So any trimming point lies after the first offset.
         let began = self.state().admission.begins();
         let trimmed = self.consensus.machine.beginning();
         trimmed
@@ -198,8 +201,8 @@ impl JournalCopy {
             let Ok(Some(raft)) = raft.wait_for(Option::is_some).await.map(|r| r.clone()) else {
                 return std::future::pending().await;
             };
-            // This metrics channel closes when Raft's core stops. The channel of the full metrics would wake this task several times for
-            // each entry.
+            // The channel of the server metrics closes when Raft's core stops. This task does not watch the full metrics, because they
+            // would wake it several times for each entry.
             let mut roles = raft.server_metrics();
             while roles.changed().await.is_ok() {}
             match &raft.metrics().borrow_watched().running_state {
@@ -220,10 +223,11 @@ impl JournalCopy {
         }
     }
 
-    /// Stops Raft and then the storage. Returns whether both stopped cleanly. Only then may this process open the directory again, since
-    /// otherwise a task may still act as the old node.
+    /// Stops Raft and then the storage. Returns whether both stopped cleanly. This process may open the directory again only after a clean
+    /// stop. After an unclean stop, a task of the old node may still be running.
     pub async fn shutdown(&self) -> bool {
-        // A stalled stream may keep this node in memory. Stop its upkeep tasks, so that they can't touch the directory once it is reopened.
+        // A stalled stream may keep this node in memory after the shutdown. So stop the node's upkeep tasks explicitly. Otherwise they
+        // could touch the directory after it has been reopened.
         self.upkeep_tasks
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -251,8 +255,8 @@ impl JournalCopy {
         }
     }
 
-    /// Makes this node a voter of a new cluster. The seed is durable before Raft starts and can vote. A caller may disconnect between those
-    /// two steps, so repeating the call with the same seed completes it and succeeds.
+    /// Makes this node a voter of a new cluster. The node first stores `seed` durably, and only then starts Raft, which can vote. A caller
+    /// may disconnect between those two steps. A repeated call with the same seed then completes the bootstrap and succeeds.
     ///
     /// # Errors
     /// When the seed does not list this node, or the node belongs to another cluster.
@@ -266,10 +270,10 @@ impl JournalCopy {
         self.join_cluster(seed).await
     }
 
-    /// Makes this empty node wait to be added to `cluster`. A repeated call succeeds too.
+    /// Prepares this empty node to join `cluster`. The node then waits until the cluster adds it as a member. A repeated call succeeds too.
     ///
     /// # Errors
-    /// When the node belongs to another cluster, or is not the node `meant`.
+    /// When the node belongs to another cluster, or its id differs from `meant`.
     pub async fn join(&self, cluster: ClusterId, replid: ReplId, meant: NodeId) -> Result<(), String> {
         let me = self.identity().node;
         if meant != me {
@@ -346,7 +350,8 @@ impl JournalCopy {
             std::mem::forget(start_guard);
             return Ok(());
         }
-        // Every node gets the same first membership. A node whose log has already begun refuses it, which is harmless.
+        // Every node initializes Raft with the same first membership. If a node's log has already begun, Raft refuses the initialization.
+        // That refusal is harmless.
         let members = seed.members.iter().map(|m| (m.node.get(), Peer::of(m)));
         match raft.initialize(BTreeMap::from_iter(members)).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
@@ -387,7 +392,7 @@ impl JournalCopy {
     }
 }
 
-/// The public methods of the copy's jobs. Each job's type documents the details and the errors.
+/// These public methods delegate to the types that do the copy's jobs. Each of those types documents the details and the errors.
 impl JournalCopy {
     /// Proposes a command.
     pub async fn propose(&self, command: &Command) -> Result<PendingProposal, ProposeError> {
@@ -434,12 +439,13 @@ impl JournalCopy {
         self.space.condition()
     }
 
-    /// Returns the size of the stream after the base: in bytes, and as a multiple of this node's editlog size.
+    /// Returns the size of the stream after the base in two units: in bytes, and in whole editlogs. For example, 200 MiB of stream count as
+    /// 3 editlogs if this node's editlogs hold 64 MiB each.
     pub fn since_base(&self) -> (u64, u64) {
         self.space.since_base()
     }
 
-    /// The journal's quota, and its use of it.
+    /// The journal's quota, and how much of the quota the journal uses.
     pub fn usage(&self) -> MutexGuard<'_, Usage> {
         self.space.quota.usage()
     }
@@ -459,17 +465,20 @@ impl JournalCopy {
         self.checker.stream_position_at(at).await
     }
 
-    /// Checks that this node holds `base`, and that its own log has the base's chain, txid and database at that offset (H19).
+    /// Checks that this node holds `base`, and that the base agrees with this node's log. At the base's offset, both must have the same
+    /// chain, txid and database (H19).
     pub async fn vouch_for(&self, base: &Base) -> Result<(), BaseCheckError> {
         self.checker.vouch_for(base).await
     }
 
-    /// Like [`JournalCopy::vouch_for`], for the base of an adoption.
+    /// Checks only that this node holds `base`, which is the first base of a journal that adopts a running server's dataset. Unlike
+    /// [`JournalCopy::vouch_for`], this function can't compare the base with the log, because no log covers the history before such a base.
     pub fn vouch_for_first(&self, base: &Base) -> Result<(), BaseCheckError> {
         self.checker.vouch_for_first(base)
     }
 
-    /// Returns the held bases that this node's log confirms, oldest first, up to the journal's current base.
+    /// Returns the bases that this node holds and that agree with its log, oldest first. Bases newer than the journal's current base are
+    /// left out.
     pub async fn bases_vouched_for(&self) -> Vec<Base> {
         self.checker.bases_vouched_for().await
     }
@@ -479,7 +488,7 @@ impl JournalCopy {
         self.compaction.schedule()
     }
 
-    /// Makes a base the journal's base, if a majority of the voters vouch for it.
+    /// Makes a base the journal's current base, if a majority of the voters confirm that they hold it and find it valid.
     pub async fn commit_base(
         &self,
         command: BaseCommand,
@@ -497,12 +506,12 @@ impl JournalCopy {
         self.compaction.request_compaction()
     }
 
-    /// Returns the bytes of a base from `from` to the end of that chunk.
+    /// Reads a base from byte `from` to the end of the chunk that contains this byte.
     pub async fn read_base(&self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
         self.fetcher.read_base(name, from).await
     }
 
-    /// Waits until damage is found on this node's disk and the others form a quorum without it.
+    /// Waits until damage is found on this node's disk, and the other nodes can form a quorum without this node.
     pub async fn must_step_aside(&self) -> Rot {
         self.repair.must_step_aside().await
     }
@@ -515,7 +524,7 @@ async fn propose_genesis(env: Env, raft: Raft, machine: StateMachine, genesis: C
             && let Err(e) = raft.client_write(EncodedCommand(genesis.encode())).await
         {
             tracing::debug!("the first entry was not written yet: {e}");
-            // A named journal's leader may have gone idle meanwhile.
+            // The leader of a named journal may have gone idle meanwhile, so trigger a heartbeat.
             drop(raft.trigger().heartbeat().await);
         }
         env.sleep(GENESIS_EVERY).await;

@@ -1,8 +1,9 @@
-//! Rebuilds older parts of the index, which maps offsets to log entries, for readers that begin in the past.
+//! Rebuilds older parts of the index for readers that start at an old offset. The index maps offsets to log entries.
 //!
-//! A *page* is the index between two checkpoints. It is not stored, but rebuilt by replaying the log between those checkpoints. Those
-//! records must be read and verified anyway, and a second copy on disk could disagree with them. A few pages stay in memory, so that
-//! readers at similar positions share them. The rest of the journal takes no memory, however long it is.
+//! A *page* is the part of the index between two checkpoints. A page is not stored on disk. It is rebuilt by replaying the log records
+//! between those checkpoints. There are two reasons: the records must be read and verified anyway, and a stored page could disagree with
+//! the records. A few pages stay in memory, so that readers at similar positions share them. The rest of the journal takes no memory,
+//! however long it is.
 
 use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::state_machine::{JournalState, StateMachine};
@@ -18,7 +19,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The maximum number of pages in memory. Each covers [`CheckpointEvery`] entries, so with small entries the pages take 12 MiB in all.
+/// The maximum number of pages in memory. [`CheckpointEvery`] sets how many entries one page covers. With small entries, the pages take 12
+/// MiB in all.
 const PAGES_MAX: usize = 8;
 /// The longest time that a page stays in memory. A reader that still needs it rebuilds it.
 const PAGES_EXPIRE_AFTER: Duration = Duration::from_secs(60);
@@ -86,8 +88,8 @@ impl Pages {
         }
     }
 
-    /// Returns up to `entries_max` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none
-    /// there yet. `machine` is the live state, whose index has the newest entries.
+    /// Returns up to `entries_max` admitted entries, starting at `seek`. Only entries of complete transactions are returned. The list is
+    /// empty if the journal has no such entries at `seek` yet. `machine` is the live state, whose index has the newest entries.
     ///
     /// # Errors
     /// When the index must be rebuilt from records that can't be read.
@@ -109,7 +111,7 @@ impl Pages {
             let page = self.find_or_build_page(machine, seek, end, cluster).await?;
             match page.read(seek, entries_max) {
                 Some(found) if !found.is_empty() => return Ok(found),
-                // The rest of this page has only renewals.
+                // The rest of this page has only lease renewals, so continue with the next page.
                 Some(_) => seek = Seek::Log(page.ends_at),
                 None => return Err(ReadError::NotFound { index: page.ends_at }),
             }
@@ -166,7 +168,8 @@ impl Pages {
         let Some(trimmed) = self.storage.trimmed() else {
             return Ok(state_at(None));
         };
-        // A trim may be about to move the beginning. A reader of the trimmed part then finds out at its next step.
+        // A trim may be about to move the log's beginning forward. If the trim removes the part that a reader needs, the reader finds out
+        // at its next step.
         let beginning = machine.beginning().filter(|b| {
             b.applied.index == trimmed.index
                 && match seek {

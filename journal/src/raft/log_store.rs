@@ -127,7 +127,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        // The stored commit may be older than the real one, but never newer (H8). The node learns the rest from a leader.
+        // The stored commit index may be lower than the real one, but is never higher (H8). A leader later sends the real commit index to
+        // the node.
         Ok(self.committed)
     }
 

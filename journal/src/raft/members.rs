@@ -1,17 +1,17 @@
-//! Adds, removes and moves members, one change at a time, by Raft's joint consensus. A change of the voters has two halves: one log entry
-//! lists both the old and the new voters, and a second entry lists only the new voters.
+//! Adds and removes members and changes their addresses, one change at a time, by Raft's joint consensus. A change of the voters has two
+//! halves: one log entry lists both the old and the new voters, and a second entry lists only the new voters.
 //!
 //! This module guarantees:
 //!
-//! - **A node casts no vote before it is a voter** (H6). A joining node knows its cluster but no members. It is a learner until the
-//!   leader's log lists it as a voter.
+//! - **A node casts no vote before it is a voter** (H6). A joining node knows which cluster it belongs to, but it knows no members yet. It
+//!   is a learner until the leader's log lists it as a voter.
 //! - **After every change, a majority holds the journal's base** (H19). The log before the base may be trimmed, so a node that lacks the
-//!   base must be able to fetch it.
-//! - **No change costs the quorum.** A majority of the future voters must respond before the first half of the change is written. After
-//!   that, both the old and the new majority are needed, even to undo the change.
-//! - **No acknowledged write is lost.** Between the two halves of a change, every entry needs a majority of both the old and the new
-//!   voters. openraft writes a second change only after the first is committed. This node writes a change only after it has applied an
-//!   entry of its own term. `model.rs` checks all interleavings for a few nodes, with leader crashes between any two steps.
+//!   base must be able to fetch the base from another node.
+//! - **No change makes the cluster lose its quorum.** A majority of the new voters must respond before the first half of the change is
+//!   written. The reason is that from then on, even undoing the change needs a majority of the old voters and a majority of the new voters.
+//! - **No acknowledged write is lost.** Between the two halves of a change, every entry needs a majority of the old voters and a majority
+//!   of the new voters. openraft writes a second change only after the first is committed. This node writes a change only after it has
+//!   applied an entry of its own term. `model.rs` checks all interleavings for a few nodes, with leader crashes between any two steps.
 //!
 //! The caller repeats its request, and each call takes one step (`plan.rs`).
 
@@ -44,8 +44,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of entries by which a learner may lag when it becomes a voter. A busy leader writes that many in a moment. Until the new
-/// voter catches up, the others form the majority.
+/// The maximum number of entries by which a learner may lag when it becomes a voter. A busy leader writes this many entries in a very short
+/// time. Until the new voter catches up, the other voters form the majority.
 const LEARNER_LAG_MAX: u64 = 1000;
 
 /// The progress of a membership change.
@@ -84,7 +84,8 @@ pub(crate) struct MemberChanges {
 }
 
 impl MemberChanges {
-    /// Takes one step towards making `voters` the voters, if the request is addressed to this copy and this copy leads.
+    /// Takes one step towards changing the set of voters to `voters`. The request must be addressed to this copy, and this copy must be the
+    /// leader.
     pub(crate) async fn align(
         &self,
         envelope: Option<&v1::RaftEnvelope>,
@@ -190,7 +191,8 @@ impl MemberChanges {
         Ok(Ok(ChangeProgress::GoesOn(progress_text)))
     }
 
-    /// Makes `voters` the voters, unless that would cost the quorum or the base. `new` is the voter that is added, if any.
+    /// Changes the set of voters to `voters`, but only if a majority of them responds and holds the journal's base. `new` is the voter that
+    /// is added, if any.
     async fn change_voters(
         &self,
         raft: &Raft,
@@ -220,7 +222,8 @@ impl MemberChanges {
                 "{responding_count} of the {voter_count} voters that there would be answer, and no majority: {}",
                 describe_silent_voters(&silent)
             );
-            // An addition can wait for the silent nodes to return. A removal is refused, since it would cost the quorum.
+            // If a voter is being added, wait for the silent nodes to return. If a voter is being removed, refuse, because the cluster
+            // would lose its quorum.
             return match new {
                 Some(_) => in_progress(text),
                 None => Ok(Err(format!("it would cost the quorum: {text}"))),
@@ -255,10 +258,11 @@ impl MemberChanges {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Checks that `new` and a majority of `voters` vouch for the journal's base.
+    /// Checks that the node `new` and a majority of `voters` vouch for the journal's base. A node vouches for a base if the node holds the
+    /// base and the node's log agrees with it.
     ///
     /// # Errors
-    /// When they don't. The message names the nodes that failed to vouch.
+    /// When `new` does not vouch, or no majority does. The message names the nodes that failed to vouch.
     async fn check_base_is_held(&self, new: Option<u64>, voters: &BTreeSet<u64>) -> Result<(), String> {
         let Some(base) = self.consensus.state().admission.base().cloned() else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Opens a copy's directory, which is the part of a start that blocks on the disk.
+//! Opens the directory in which a node keeps its copy of a journal. This step of the copy's startup blocks on the disk.
 
 use super::config::{NodeConfig, NodeError, open_metadata};
 use super::transport::connections::Peers;
@@ -9,7 +9,7 @@ use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::sync::Arc;
 
-/// The identity of a named journal, and the resources that its copy shares with the other named journals.
+/// The identity of a named journal (any journal except `default`), and the resources that all named journals on this node share.
 #[derive(Clone)]
 pub(crate) struct NamedJournal {
     pub(crate) name: JournalName,

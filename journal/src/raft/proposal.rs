@@ -73,12 +73,13 @@ impl Proposer {
     /// Proposes the command that `decide` derives from the current state, and waits for its outcome.
     ///
     /// # Errors
-    /// `Ok(Err(_))` is the refusal of `decide`. `Err(_)` is as for [`Proposer::propose`] and [`PendingProposal::verdict`].
+    /// `Ok(Err(_))` holds the error that `decide` returned. `Err(_)` has the same meaning as in [`Proposer::propose`] and
+    /// [`PendingProposal::verdict`].
     pub(crate) async fn propose_if<R>(
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
     ) -> Result<Result<AdmissionOutcome, R>, ProposeError> {
-        // Wake the Raft group first, so that no wait comes between the decision and the proposal.
+        // Waking an idle Raft group can take time. Do it before the decision, so that the proposal follows the decision without a wait.
         self.heartbeats.wake().await;
         self.consensus.leading()?;
         let command = match decide(&self.consensus.state()) {

@@ -1,16 +1,16 @@
-//! Confirms with a quorum that this node still leads, so that its commit covers every earlier acknowledgement.
+//! Confirms with a quorum that this node still leads, so that its commit index covers every write that was already acknowledged.
 //!
-//! The leader first notes its commit, and then asks every voter for its current vote. A leader of a later term needs a majority's votes in
-//! that term before it commits anything. Suppose that a majority reports votes of the asking leader's term or earlier. Then no later leader
-//! had committed anything when the request began, and the noted commit covers all acknowledgements up to that moment (Ongaro's
-//! dissertation, section 6.4).
+//! The leader first notes its commit index, and then asks every voter for its current vote. A leader of a later term needs a majority's
+//! votes in that term before it commits anything. Suppose that the asking leader has term 7, and a majority reports votes of term 7 or
+//! earlier. Then no later leader had committed anything when the request began. So the noted index covers all writes that were acknowledged
+//! up to that moment (Ongaro's dissertation, section 6.4).
 //!
-//! The noted commit covers the acknowledgements of earlier leaders only once an entry of this leader's own term is committed. Before then,
-//! this leader's commit may be older than theirs. Noting the commit after the responses would work equally well.
+//! The leader must first have committed an entry of its own term. Until then, its commit index may be lower than that of an earlier leader,
+//! and miss writes that the earlier leader acknowledged. It would be equally correct to note the index after the responses arrive.
 //!
-//! openraft's `get_read_log_id` is not used, because it counts responses on the replication stream. In 0.10.0-alpha.37, the response to an
-//! earlier request also settles later requests that carry no entries. openraft would thus count a voter that has since followed another
-//! leader (H8).
+//! openraft's `get_read_log_id` is not used, because it counts responses on the replication stream. In 0.10.0-alpha.37, openraft treats the
+//! response to an earlier request as a response to later requests too, if those carry no entries. openraft could thus count a voter that
+//! has since followed another leader (H8).
 
 use super::config::ProposeError;
 use super::consensus::{Consensus, Raft};
@@ -66,8 +66,8 @@ struct ReadIndex {
 
 /// Runs `read` on Raft's internal state, after all earlier requests to Raft.
 ///
-/// openraft's `with_raft_state` does the same, but logs an error if the caller has gone. That is normal here: a leader drops the remaining
-/// requests once it has its quorum.
+/// openraft's `with_raft_state` does the same, but logs an error if the caller no longer waits for the result. That case is normal here: a
+/// leader drops the remaining requests once it has its quorum.
 ///
 /// # Errors
 /// When Raft has ended.
@@ -112,16 +112,19 @@ impl QuorumReads {
 
     /// Checks that `holder` was still the writer of `epoch` when this call began. Only the leader can check that.
     ///
-    /// This is one quorum round:
+    /// The check takes one round trip to a quorum:
     ///
-    /// 1. The leader notes its commit.
+    /// 1. The leader notes its commit index.
     /// 2. A majority confirms that no other node has led since.
-    /// 3. The leader applies the log up to the noted commit.
-    /// 4. It looks up the writer.
+    /// 3. The leader applies the log up to the noted index.
+    /// 4. The leader looks up the writer.
     ///
-    /// The noted commit includes every epoch that was granted before the call. So if step 4 finds this writer, no later writer acknowledged
-    /// anything before the call. A lookup before step 2, or on a former leader, would prove nothing, since the other nodes' logs may hold a
-    /// newer epoch. An epoch that is granted during the call may cause an early refusal, but never a wrong refusal.
+    /// The log up to the noted index includes every epoch that was granted before the call. So if step 4 finds this writer, no later writer
+    /// acknowledged anything before the call. A lookup before step 2, or on a former leader, would prove nothing, since the other nodes'
+    /// logs may hold a newer epoch.
+    ///
+    /// If a new epoch is granted during the call, step 4 may already see it and refuse `holder`. That refusal is correct, because `holder`
+    /// is no longer the writer.
     ///
     /// # Errors
     /// The outer error: this node does not lead, or no quorum confirms within [`RPC_DEADLINE`]. The inner error: another epoch was granted,
@@ -152,7 +155,7 @@ impl QuorumReads {
             .map_err(|_| ProposeError::NotReady("the node ends".into()))
     }
 
-    /// Returns a log id that covers everything acknowledged before the call. It has no deadline for the peers.
+    /// Returns a log id that covers everything acknowledged before the call. This function sets no deadline for the peers' responses.
     ///
     /// # Errors
     /// When this node does not lead, or no quorum confirms that it does.
@@ -198,8 +201,8 @@ impl QuorumReads {
         Ok(committed)
     }
 
-    /// Waits until the whole log, as of this call, is committed in this node's current term. Returns a log id that covers it, after a
-    /// quorum has confirmed the leadership.
+    /// Waits until every entry that is now in the log is committed in this node's current term. Then confirms with a quorum that this node
+    /// still leads, and returns a log id that covers those entries.
     ///
     /// # Errors
     /// When this node does not lead, loses the leadership, or can't commit within [`RPC_DEADLINE`].
@@ -249,7 +252,7 @@ impl QuorumReads {
         }
     }
 
-    /// Checks that this copy votes, and holds everything that was acknowledged before the call.
+    /// Checks that this copy of the journal is a voter, and that it holds everything that was acknowledged before the call.
     ///
     /// # Errors
     /// When the copy is not ready. The message is for the user.

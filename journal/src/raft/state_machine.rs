@@ -31,9 +31,9 @@ pub struct JournalState {
     checkpoint_every: CheckpointEvery,
     /// The entries and bytes applied since the last checkpoint.
     since_checkpoint: CheckpointEvery,
-    /// The log index after the last checkpoint, and the tail there.
+    /// The log index of the first entry after the last checkpoint, and the journal's tail at that checkpoint.
     last_checkpoint: (u64, Offset),
-    /// The end of the trimmed part of the stream.
+    /// The offset up to which the stream has been trimmed.
     pub(crate) beginning: Offset,
 }
 
@@ -124,7 +124,7 @@ impl JournalState {
         }
     }
 
-    /// Returns the entries and bytes left until the next checkpoint is due. Both are at least 1.
+    /// Returns how many entries and bytes are left until the next checkpoint is due. Both numbers are at least 1.
     pub(crate) fn until_checkpoint(&self) -> CheckpointEvery {
         let (every, since) = (self.checkpoint_every, self.since_checkpoint);
         CheckpointEvery {
@@ -133,8 +133,8 @@ impl JournalState {
         }
     }
 
-    /// Returns a checkpoint of the current state if one is due. None is made inside a transaction, since it would lose that transaction's
-    /// earlier fragments (H3).
+    /// Returns a checkpoint of the current state if one is due. No checkpoint is made in the middle of a transaction, because the
+    /// checkpoint would not hold the transaction's earlier fragments (H3).
     pub(crate) fn checkpoint(&mut self) -> Option<Checkpoint> {
         if self.since_checkpoint.entries < self.checkpoint_every.entries
             && self.since_checkpoint.bytes < self.checkpoint_every.bytes
@@ -190,7 +190,7 @@ pub struct Progress {
     pub(crate) applied_end: u64,
 }
 
-/// A watcher of the writer is woken when one of these values changes.
+/// The values that describe the journal's writer. A task that watches the writer is woken when one of them changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriterSummary {
     epoch: Option<Epoch>,
@@ -277,8 +277,8 @@ impl StateMachine {
     fn publish(&self) {
         let progress = {
             let state = self.state();
-            // The channel holds a reference to the catalog, so `Arc::make_mut` copies it on every change. A different pointer thus shows a
-            // change.
+            // The channel holds a second reference to the catalog, so `Arc::make_mut` copies the catalog on every change. Comparing the
+            // pointers is therefore enough to detect a change.
             if !Arc::ptr_eq(&self.catalog.borrow(), &state.catalog) {
                 self.catalog.send_replace(state.catalog.clone());
             }
@@ -400,7 +400,7 @@ impl StateMachine {
         self.snapshots().next = Some(Arc::new(checkpoint));
     }
 
-    /// Trims the log up to and including `upto`, for which a snapshot must have been built.
+    /// Trims the log up to and including the entry `upto`. A snapshot at that entry must already have been built.
     ///
     /// # Errors
     /// When there is no such snapshot, or it can't be made durable.

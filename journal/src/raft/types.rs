@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 
-/// openraft's async runtime. No other code names it.
+/// openraft's async runtime. All other code refers to the runtime through this alias.
 pub(crate) type Runtime = openraft_rt_tokio::TokioRuntime;
 
 /// An application entry: an encoded [`crate::admission::Command`]. It reaches the disk and the peers without being encoded again.
@@ -71,7 +71,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// Whether `counts` holds for a majority of each of `configs`. There are two sets while the membership changes.
+/// Whether every voter set in `configs` has a majority of voters for which `counts` returns true. `configs` has two sets while the
+/// membership changes.
 pub(crate) fn has_joint_majority(configs: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
     configs
         .iter()

@@ -2,14 +2,15 @@
 
 use super::Survivor;
 
-/// Two terms of one cluster never differ by this much. A recovery always raises the term by more ([`super::TERM_GAP`]).
+/// Elections alone never make two terms of one cluster differ by this much. A recovery always raises the term by more
+/// ([`super::TERM_GAP`]).
 const ELECTIONS_MAX: u64 = 1 << 20;
 
-/// Returns the index of the survivor whose log goes furthest. It has every acknowledged write that any survivor has. The first survivor
-/// wins a tie.
+/// Returns the index of the survivor whose log goes furthest. That log has every acknowledged write that any survivor has. If several logs
+/// go equally far, the first of those survivors is chosen.
 ///
 /// # Errors
-/// When the list is empty, or the logs are of different clusters and so can't be compared.
+/// When the list is empty, or the logs belong to different clusters and so can't be compared.
 pub fn furthest(survivors: &[Survivor]) -> Result<usize, String> {
     let Some(first) = survivors.first() else {
         return Err("no directory was named".to_owned());
@@ -71,7 +72,7 @@ mod tests {
             furthest(&all)
         };
         assert_eq!(furthest_of(&[(3, 10), (3, 12), (3, 11)]), Ok(1));
-        // Records of term 4 replaced those records of term 3 that no majority had.
+        // The longer log has records of term 3 that never reached a majority. Records of term 4 replaced them.
         assert_eq!(furthest_of(&[(3, 900), (4, 20)]), Ok(1));
         assert_eq!(furthest_of(&[(4, 20), (4, 20)]), Ok(0));
         assert!(furthest_of(&[]).is_err());

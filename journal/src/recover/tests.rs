@@ -1,4 +1,5 @@
-//! Tests interrupted recoveries: the log loses nothing, the node never votes alone in the old cluster, and a repeat finishes the recovery.
+//! Tests recoveries that are interrupted. The log must lose nothing, and the node must never become the only voter of the old cluster.
+//! Running the recovery again must finish it.
 
 use super::*;
 use crate::admission::{Acquire, AppendEntry, Genesis};

@@ -1,5 +1,5 @@
-//! Measures how fast a journal grew at the end of a surviving log. That rate is the only basis for estimating how many later writes were
-//! lost. This module is pure.
+//! Measures how fast a journal grew during the last minute of a log that survived a failure. Only this rate lets a recovery estimate how
+//! many later writes were lost. This module does no I/O.
 
 use crate::admission::Position;
 use redoubt_types::WallTime;
@@ -24,10 +24,12 @@ pub struct WriteRate {
 pub(super) struct RecentPositions(VecDeque<(u64, Position)>);
 
 impl RecentPositions {
-    /// Records an append that was captured at `captured` and starts at `before`.
+    /// Records an append. `captured` is the writer's wall clock when it captured the writes, and `before` is the journal's position before
+    /// the append.
     pub(super) fn record_append(&mut self, captured: WallTime, before: Position) {
         let second = captured.ms() / 1000;
-        // Another writer's clock may be behind, so an append never counts as earlier than its predecessor.
+        // A new writer's clock may be behind the previous writer's clock. If an append seems older than the previous append, count it in
+        // the newest second.
         if self.0.back().is_none_or(|(last, _)| second > *last) {
             self.0.push_back((second, before));
         }

@@ -1,11 +1,12 @@
 //! Takes a node out of service while it repairs corruption on its disk.
 //!
-//! Repair needs a directory that nothing writes to. So a running node that finds corruption shuts down cleanly, runs the same repair as at
-//! startup, and rejoins. It leaves only while the other nodes form a quorum without it. Until then it keeps running, and reads of the
-//! corrupt data return an error. A leader hands over its leadership first.
+//! Nothing may write to a directory during its repair. So when a running node finds corruption, the node shuts down cleanly, runs the same
+//! repair as at startup, and rejoins the cluster. The node shuts down only if the other nodes form a quorum without it. Until then it keeps
+//! running, and reads of the corrupt data return an error. A leader hands over its leadership first.
 //!
-//! Two nodes may find corruption at the same time. Each waits a random time and then asks the others, and a node under repair does not
-//! respond. If both leave anyway, the quorum returns once they are repaired, because a repair needs no leader.
+//! Two nodes may find corruption at the same time. So each node waits a random time and then checks which other nodes respond. A node under
+//! repair does not respond, so the second node normally sees that the first has left. If both nodes leave anyway, the quorum returns once
+//! they are repaired, because a repair needs no leader.
 
 use crate::raft::consensus::Consensus;
 use crate::raft::election::leader_transfer::LeaderTransfer;
@@ -21,10 +22,10 @@ use std::time::Duration;
 
 /// The pause between two checks of the other nodes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The node logs why it is still running once per this many checks.
+/// While the node can't leave for its repair, it logs the reason. This is the number of checks from one such log message to the next.
 const LOG_EVERY_CHECKS: u32 = 60;
 
-/// Decides when a copy with a damaged disk closes for its repair.
+/// Decides when this node closes its copy of a journal to repair damage on the disk.
 pub(crate) struct RepairTrigger {
     pub(crate) env: Env,
     pub(crate) consensus: Arc<Consensus>,
@@ -34,7 +35,7 @@ pub(crate) struct RepairTrigger {
 }
 
 impl RepairTrigger {
-    /// Waits until damage is found on this node's disk and the others form a quorum without it.
+    /// Waits until damage is found on this node's disk, and the other nodes can form a quorum without this node.
     pub(crate) async fn must_step_aside(&self) -> Rot {
         let mut found = self.storage.rot();
         let rot = match found.wait_for(Option::is_some).await {
@@ -64,7 +65,7 @@ impl RepairTrigger {
         rot
     }
 
-    /// Checks that the other voters that respond form a quorum.
+    /// Checks that a quorum of voters responds, not counting this node.
     async fn check_quorum_without_self(&self) -> Result<(), String> {
         let raft = self.consensus.raft().map_err(|e| e.to_string())?;
         let membership = raft.metrics().borrow_watched().membership_config.clone();

@@ -29,7 +29,7 @@ impl RepairService {
         let records = salvage
             .read(request.first, request.end, RAFT_BATCH_BYTES_MAX as u64)
             .map_err(|e| e.to_string())?;
-        // Send no last record: the end of a log with gaps proves nothing.
+        // The response does not name this node's last record, because the end of a log with gaps proves nothing.
         fetch_response(records, before, None, salvage.committed_end())
     }
 

@@ -1,4 +1,4 @@
-//! Tests which of a peer's records are accepted as the missing ones.
+//! Tests which records a repair accepts from a peer as replacements for the records that this node lost.
 
 use super::FetchProgress::{Complete, Incomplete};
 use super::*;
@@ -17,7 +17,7 @@ fn record(term: u64, index: u64) -> LogRecord {
     }
 }
 
-/// Returns the gap that the loss of record `lost` leaves in a log of records 0 to 9, which have these terms.
+/// Writes a log of records 0 to 9 with the given `terms`, damages record `lost`, and returns the resulting gap.
 fn gap(terms: [u64; 10], lost: u64) -> Gap {
     let files = SimFiles::new(1);
     let env = Env::real().with_files(Arc::new(files.clone()));
@@ -95,7 +95,7 @@ fn an_uncommitted_record_of_the_known_term_is_accepted() {
 #[test]
 fn h07_only_a_committed_later_term_record_proves_a_truncation() {
     let gap = gap([1; 10], 4);
-    // An isolated leader has this record, and it will be replaced. The record that this node lost is committed.
+    // The peer is an isolated leader, and its uncommitted record of term 2 will be replaced. The record that this node lost is committed.
     for committed_end in [3, 4] {
         let refused = take(gap, response((1, 3), vec![record(2, 4)], committed_end));
         assert!(
@@ -125,7 +125,7 @@ fn h07_another_history_is_not_taken() {
     let mut fetch = GapFetch::new(gap, 0);
     let progress = fetch.accept_response(response((1, 3), vec![record(2, 4)], 10), log(terms));
     assert_eq!(progress, Ok(Incomplete));
-    // This node's records are replaced from the point where both logs agree.
+    // This node's records are replaced, starting after the last record on which both logs agree.
     assert_eq!(fetch.next_index(), 3);
     let result = fetch.accept_response(response((1, 2), vec![record(1, 3), record(2, 4)], 10), log(terms));
     assert_eq!(result, Ok(Complete));
@@ -154,7 +154,8 @@ fn a_shorter_log_shows_where_the_logs_diverge() {
 fn h07_no_truncation_is_assumed_while_an_earlier_record_is_missing() {
     let gap = gap([1; 10], 8);
     let shorter = |index| fetch_response(vec![], None, Some(id(2, index)), 10).unwrap();
-    // Record 4 is missing too. The peer's record there may be the same one, or its replacement after a truncation.
+    // This node has also lost record 4. The peer's record 4 may be the lost record, or may have replaced the lost record after a
+    // truncation.
     let log_with_gap = |index| log([1; 10])(index).filter(|id| id.index != 4);
     for index in [4, 5] {
         let refused = GapFetch::new(gap, 0).accept_response(shorter(index), log_with_gap);
@@ -168,7 +169,8 @@ fn h07_no_truncation_is_assumed_while_an_earlier_record_is_missing() {
 
 #[test]
 fn h07_an_unproven_truncation_is_dropped_for_the_next_peer() {
-    // Records 4 to 6 are missing. One peer has two of them, committed, and then wrote a record of a later term while isolated.
+    // Records 4 to 6 are missing. The first peer has the committed records 4 and 5. That peer then wrote a record 6 of a later term while
+    // it was isolated.
     let mut gap = gap([1; 10], 6);
     gap = gap.stepped_back(4, 1, Some(id(1, 3)));
     let mut fetch = GapFetch::new(gap, 0);
@@ -186,7 +188,7 @@ fn h07_an_unproven_truncation_is_dropped_for_the_next_peer() {
 fn only_unproven_records_are_fetched_from_the_next_peer() {
     let gap = gap([1, 1, 1, 1, 1, 1, 1, 1, 1, 1], 9);
     assert!(gap.is_open_ended(), "only a mark stands behind it");
-    // The gap has space for more records than were lost, so the whole log is fetched.
+    // The damaged bytes could hold more records than were lost, so the repair fetches records up to the end of the peer's log.
     let mut fetch = GapFetch::new(gap, 12);
     let first = response((1, 8), vec![record(1, 9), record(1, 10)], 10);
     let progress = fetch.accept_response(first, EMPTY_LOG);

@@ -12,8 +12,10 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
-/// The maximum bytes that one stream may have proposed without a response. The limit is needed because a follower responds to a heartbeat
-/// only after it has synced all earlier entries. A leader that waits too long for those responses refuses proposals.
+/// The maximum number of bytes that one stream has proposed to Raft and that still await a response.
+///
+/// A follower responds to a heartbeat only after it has synced all earlier entries. So without this limit, a large backlog of entries would
+/// delay the responses to heartbeats. A leader that waits too long for those responses refuses proposals.
 const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
 /// Sends one response for each request, in order.

@@ -1,7 +1,8 @@
-//! Records the administrators' requests that this node serves: one line in its text log, and one entry in memory for `redoubt events`.
+//! Records the administrators' requests that this node serves. Each request gets one line in the node's text log, and one entry in memory
+//! for `redoubt events`.
 //!
-//! These records are not part of the Raft log. An entry of a new kind there would stop nodes of earlier releases, and a read or a refused
-//! request has no Raft entry at all. The node's text log is therefore the durable record.
+//! These records are not part of the Raft log, for two reasons. A new kind of Raft entry would stop nodes that run an earlier release.
+//! Also, reads and refused requests have no Raft entry at all. The node's text log is therefore the durable record.
 
 mod history;
 
@@ -16,7 +17,8 @@ use redoubt_types::JournalName;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tonic::{Request, Status};
 
-/// The longest text of an entry, in characters. The caller chooses parts of these texts.
+/// The maximum length of each text field of an entry, in characters. The limit is needed because parts of these texts come from the
+/// request.
 const TEXT_CHARS_MAX: usize = 300;
 /// The target of the log lines. `redoubt_config` enables it at every `log-level`.
 const LOG_TARGET: &str = "redoubt_journal::audit";
@@ -77,7 +79,8 @@ impl AuditLog {
         Ok(self.begin(request, journal, action)?.with_kind(Kind::Catalog))
     }
 
-    /// Begins the record of a request that cells make too. It records nothing unless an administrator makes the request.
+    /// Begins the record of a kind of request that both cells and administrators make. The request is recorded only if an administrator
+    /// makes it.
     pub(crate) fn begin_if_admin<T>(
         &self,
         request: &Request<T>,

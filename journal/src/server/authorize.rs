@@ -1,7 +1,7 @@
 //! Authorizes requests by the certificate of their connection.
 //!
-//! Without TLS every request is allowed. With TLS a request passes only if the caller's role covers it. This layer can't see which journal
-//! a request names, so the services check that through [`Access`].
+//! Without TLS every request is allowed. With TLS a request passes only if the caller has the role that the request needs. This layer can't
+//! see which journal a request names. So each service uses [`Access`] to check that the caller has the role in that journal.
 
 use super::connection_limits::{Peer, Quotas};
 use super::meter::Meter;
@@ -23,7 +23,8 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
-/// The journal that holds the operator's state. A write there can start servers with any settings on every host, so it needs an admin.
+/// The journal that holds the operator's state. A write to this journal can make the operator start servers with any settings on every
+/// host. Such a write therefore needs the role admin.
 pub(crate) const OPERATOR_JOURNAL: &str = "operator";
 
 /// An accepted connection. If the node uses TLS, the connection has passed the handshake.
@@ -115,7 +116,7 @@ impl AuthorizeLayer {
         AuthorizeLayer(PacedLog::new(env))
     }
 
-    /// Authorizes a call of the method at `path` that does not come by gRPC.
+    /// Authorizes a call that does not arrive through gRPC. `path` names the called method.
     pub(crate) fn admit(&self, peer: &Arc<Peer>, path: &str) -> Result<Access, Status> {
         admit(peer, path, &self.0)
     }
@@ -155,7 +156,7 @@ impl Access {
         request.extensions().get().cloned().ok_or_else(unknown_caller)
     }
 
-    /// The caller's share of the readers' budget.
+    /// The caller's share of the memory budget for readers.
     pub(crate) fn account(&self) -> Arc<Account> {
         self.peer.account.clone()
     }
@@ -181,7 +182,8 @@ impl Access {
         caller.is_none_or(|caller| caller.may_in(self.needed, journal))
     }
 
-    /// Refuses the request unless the caller has the needed role in the journal that the request's field `journal` names.
+    /// Refuses the request unless the caller has the needed role in `journal`. Pass the request's `journal` field, in which an empty name
+    /// means `default`.
     pub(crate) fn require_journal(&self, journal: &str) -> Result<(), Status> {
         let (needed, journal) = match (self.needed, meant(journal)) {
             (Role::Writer, OPERATOR_JOURNAL) => (Role::Admin, OPERATOR_JOURNAL),

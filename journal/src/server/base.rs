@@ -19,11 +19,11 @@ use v1::Reason;
 use v1::get_base_response::Event;
 use v1::put_base_response::Outcome;
 
-/// The maximum length of a message or a replay's name.
+/// The maximum length of a replay's name, and of each other text in a request.
 const TEXT_BYTES_MAX: usize = 1024;
 /// The maximum number of divergent replicas in a replay's report.
 pub(crate) const DIFFERING_MAX: usize = 64;
-/// The number of responses that are queued for the sender of a base.
+/// The maximum number of responses that are queued for a client that uploads a base.
 const RESPONSE_QUEUE_MAX: usize = 16;
 
 pub(crate) type GetBaseStream = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
@@ -85,7 +85,7 @@ pub(crate) fn get(copy: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseR
     stream::unfold(Some((copy, account, name, r.start.unwrap_or(r.from))), next).boxed()
 }
 
-/// Lists this node's bases from which a restore can start.
+/// Lists the bases on this node that a restore can start from.
 pub(crate) async fn list(copy: &JournalCopy, r: &v1::ListBasesRequest) -> v1::ListBasesResponse {
     let (beginning, _) = copy.begins_at();
     let (bases, refused) = match check(copy, &r.cluster_id, &r.journal) {
@@ -99,7 +99,7 @@ pub(crate) async fn list(copy: &JournalCopy, r: &v1::ListBasesRequest) -> v1::Li
     }
 }
 
-/// Receives a base, whose `first` part has been read. The transfer ends when `closed` resolves.
+/// Receives a base. The caller has already read the first part, and passes it as `first`. The transfer ends when `closed` resolves.
 pub(crate) fn put(
     copy: &Arc<JournalCopy>,
     closed: impl Future<Output = ()> + Send + 'static,
@@ -210,7 +210,8 @@ fn decode_base(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
     if base.server.len() > TEXT_BYTES_MAX {
         return Err(invalid_field("base.server", "is too long"));
     }
-    // Readers must pass a base's manifest on unchanged, so they can't escape a line break in it as they do in other text.
+    // Readers escape line breaks in other text. But they must forward a base's manifest unchanged, so the manifest must contain no line
+    // break.
     if base.server.contains('\n') {
         return Err(invalid_field("base.server", "has more than one line"));
     }
@@ -265,8 +266,9 @@ pub(crate) async fn offer(
         v1::FoldState::Done => CompactionState::Done,
         v1::FoldState::Idle | v1::FoldState::Unspecified => CompactionState::Idle,
     };
-    // A replay without a replica (load 0) compares its result with another replay's replica. If that replica listens on loopback, the
-    // serving cell's replay would reach its own master at that address. A replay without a replica is then chosen last.
+    // A replay without a replica reports load 0. It checks the result of a compaction against the replica of another replay. If that
+    // replica listens on loopback, its address means a different server on each host. For example, the replay of the serving cell would
+    // reach its own master there. So in that case, a replay without a replica is chosen last.
     let load = match r.load {
         0 if replica_reports.has_loopback_replica(copy.env()) => Offer::LAST_RESORT,
         load => load,

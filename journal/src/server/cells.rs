@@ -1,7 +1,7 @@
 //! Keeps the cells' latest reports in the leader's memory, and picks the cell that should take over.
 //!
-//! No guarantee depends on this module, since the log decides which cell may write. It only prefers the cell that an administrator named,
-//! or the one whose server is nearest to the tail.
+//! No guarantee depends on this module, because the log decides which cell may write. This module only gives one cell priority: the cell
+//! that an administrator named, or else the cell whose server is nearest to the journal's tail.
 
 use crate::admission::WriterState;
 use redoubt_proto::v1;
@@ -16,11 +16,11 @@ const CELLS_MAX: usize = 64;
 const REPORT_FRESH_FOR: Duration = Duration::from_secs(2);
 /// Age at which a cell is forgotten.
 const FORGET_CELL_AFTER: Duration = Duration::from_secs(60);
-/// How long the successor may take to catch up. The writer serves meanwhile.
+/// How long the successor may take to catch up. The current writer keeps serving during this time.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
-/// How long a planned handover keeps others from taking the lease.
+/// How long a planned handover reserves the lease for the successor.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
-/// How long a free lease is reserved for a cell that is nearer to the tail.
+/// How long a claimant must wait for a free lease if another cell's server is nearer to the tail.
 const NEAREST_CELL_HEAD_START: Duration = Duration::from_millis(150);
 
 /// A requested handover.
@@ -35,18 +35,18 @@ struct HandOver {
 #[derive(Default)]
 struct CellReports {
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
-    /// A handover that begins once the successor's server has reached this offset. If it began earlier, writes would stop for as long as
-    /// the successor's replay stalls.
+    /// A planned handover, and the offset that the successor's server must reach before the handover begins. If the handover began earlier
+    /// and the successor's replay stalled, no cell would accept writes until that replay continued.
     catching_up: Option<(HandOver, Offset)>,
     hand_over: Option<HandOver>,
     /// The epoch whose lease was found free, and when this was first noticed.
     free: Option<(Epoch, BootTime)>,
-    /// The last epoch and holder that reported the end of their service, and the time of that end by the holder's wall clock.
+    /// The latest report that a holder has stopped serving: the epoch, the holder, and the time at which it stopped, by its own wall clock.
     ended: Option<((Epoch, HolderId), WallTime)>,
 }
 
 impl CellReports {
-    /// Begins the waiting handover, if its cell has caught up in time.
+    /// Begins the planned handover, if the successor has caught up in time.
     fn begin_hand_over(&mut self, now: BootTime) {
         let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
             let next = self.cells.get(&planned.to.get());
@@ -72,7 +72,7 @@ impl Cells {
     /// Records a cell's report.
     pub(crate) fn put(&self, cell: v1::Cell, now: BootTime) {
         let mut reports = self.lock_reports();
-        // A restarted proxy is still the same cell.
+        // A restarted proxy has a new holder id, but belongs to the same cell. So the name and the address identify a cell.
         let is_same_cell = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
         reports
             .cells
@@ -99,8 +99,8 @@ impl Cells {
         self.lock_reports().cells.values().map(status).collect()
     }
 
-    /// Plans a handover from `from`, the writer of `epoch`, and returns the successor. That is the cell named `to`, or else the one nearest
-    /// to the tail. The handover begins once the successor's server has reached `tail`.
+    /// Plans a handover away from the holder `from`, which is the writer of `epoch`. Returns the successor: the cell named `to`, or the
+    /// cell nearest to the tail if `to` is `None`. The handover begins once the successor's server has reached `tail`.
     ///
     /// # Errors
     /// When no cell can take over.
@@ -167,7 +167,8 @@ impl Cells {
         (known == (epoch, holder)).then_some(at)
     }
 
-    /// Returns how long `claimant` must wait before it takes the free lease of `writer`, because another cell is preferred.
+    /// Returns how long `claimant` must wait before it takes the lease that `writer` no longer holds. A claimant waits only if another cell
+    /// has priority.
     pub(crate) fn must_wait_for(
         &self,
         claimant: HolderId,
@@ -193,7 +194,7 @@ impl Cells {
         };
         let until = since.plus(NEAREST_CELL_HEAD_START);
         let is_nearer = |(cell, at): &(v1::Cell, BootTime)| {
-            // Ignore the last writer: its server's bytes beyond the tail are not in the journal.
+            // Ignore the last writer. Its server may report an offset beyond the tail, but those extra bytes are not in the journal.
             cell.holder != claimant.get()
                 && cell.holder != writer.holder.get()
                 && cell.unfit.is_empty()
@@ -238,7 +239,7 @@ mod tests {
         }
     }
 
-    /// How long the cell `claimant` must wait for the first epoch's lease at the time `ms`.
+    /// Returns how long the cell `claimant` must wait for the first epoch's lease, if it asks at the time `ms`.
     fn wait_of(cells: &Cells, claimant: u64, ms: u64) -> Option<Duration> {
         cells.must_wait_for(id(claimant), &writer(Epoch::FIRST), at(ms))
     }
@@ -306,7 +307,7 @@ mod tests {
         assert!(wait_of(&cells, 2, 100).is_some());
         assert_eq!(wait_of(&cells, 3, 100), None);
         assert_eq!(wait_of(&cells, 2, 250), None);
-        // A writer that is not a cell waits for no cell.
+        // A claimant that has sent no report does not wait for any cell.
         assert_eq!(wait_of(&cells, 4, 100), None);
         // A cell without a recent report delays no other cell.
         assert_eq!(

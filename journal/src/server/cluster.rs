@@ -29,7 +29,7 @@ pub(crate) struct ClusterService {
     copy: Arc<JournalCopy>,
     replica_reports: Arc<ReplicaReports>,
     cells: Arc<Cells>,
-    /// The counts of disk damage and repairs from before this copy was last opened.
+    /// The counts of disk damage and repairs that had accumulated before this copy was last opened.
     earlier_counters: DiskTally,
     /// A lock that allows one check at a time.
     checking: Arc<Mutex<()>>,

@@ -1,4 +1,4 @@
-//! Adapts the connections of the network interface to tonic.
+//! Wraps the connections that a node accepts, so that tonic's gRPC server can use them.
 
 use super::authorize::Accepted;
 use super::connection_limits::Peer;
@@ -15,21 +15,23 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, watch};
 use tonic::transport::server::Connected;
 
-/// The bytes that every HTTP/2 client sends first: the preface and the header of its settings.
+/// The size of the greeting that every HTTP/2 client sends first: the connection preface, and the header of the SETTINGS frame.
 const GREETING_BYTES: usize = 24 + 9;
 const _: () = assert!(GREETING_BYTES <= frames::GREETING.len());
 
 /// An accepted connection, which breaks in three cases:
 ///
 /// - The node that accepted it stops. The server's tasks outlive the server, and would otherwise respond for a node that has stopped.
-/// - The peer sends no greeting in time. This needs its own deadline, because HTTP/2's keepalives begin only after the greeting.
-/// - It is evicted while it is still unauthenticated, or it is closed to keep the readers within their memory budget.
+/// - The peer sends no greeting in time. The greeting needs its own deadline, because HTTP/2's keepalives begin only after the greeting.
+/// - The node enforces a limit. It may evict a connection that has not authenticated yet. It may also close a connection to keep the
+///   readers within their memory budget.
 pub(crate) struct Incoming {
     conn: Box<dyn Conn>,
     peer: Arc<Peer>,
     aborted: BoxFuture<'static, ()>,
     greeting: Option<Greeting>,
-    /// Receives the connection if its first byte announces the nodes' own frame protocol instead of gRPC. `None` after that byte.
+    /// The connection is handed over to this channel if its first byte announces the nodes' own frame protocol instead of gRPC. The field
+    /// is `None` once the first byte has been read.
     to_frames: Option<mpsc::Sender<Framed>>,
 }
 
@@ -87,7 +89,8 @@ impl Incoming {
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 
-    /// Fails a blocked write if the connection is broken. HTTP/2 may stop reading while a write is blocked, so no read would notice.
+    /// Fails a blocked write if the connection is broken. HTTP/2 may stop reading while a write is blocked, so the check in the read path
+    /// is not enough.
     fn fail_if_aborted<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -99,7 +102,7 @@ impl Incoming {
         written
     }
 
-    /// Takes the connection out, and leaves a broken one behind.
+    /// Moves the connection into the returned value, and replaces `self` with a placeholder that acts as a broken connection.
     fn take(&mut self) -> Incoming {
         let broken = Incoming {
             conn: Box::new(tokio::io::empty()),

@@ -1,7 +1,8 @@
 //! Limits the connections that a node admits.
 //!
-//! Each role has its own quota, so readers can't lock out the writer or other nodes. A new connection waits until one of its requests gets
-//! a slot in a quota. The connection's role comes from its certificate. Without TLS, it is the role that the request needs.
+//! Each role has its own quota, so readers can't lock out the writer or other nodes. A new connection counts as waiting until it gets a
+//! slot in a quota. It tries to get that slot when it makes a request. The connection's role comes from its certificate. Without TLS, the
+//! connection has the role that its request needs.
 
 use crate::budget::Account;
 use redoubt_env::Env;
@@ -12,7 +13,7 @@ use redoubt_security::{Caller, Role};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The lower bound of a connection limit that is derived from the limit on open files.
+/// Some connection limits are derived from the limit on open files. Such a limit is never lower than this value.
 const LIMIT_MIN: usize = 128;
 
 /// The limits on a node's nonessential connections: those of readers, and those that wait to be admitted.
@@ -42,7 +43,7 @@ impl ConnectionLimits {
         }
     }
 
-    /// The same limits with this much memory for all readers together.
+    /// Returns the same limits, but with `bytes` of memory for all readers together.
     #[must_use]
     pub fn with_reader_memory(self, bytes: u64) -> Self {
         ConnectionLimits {
@@ -148,8 +149,8 @@ impl Peer {
         let role = certificate_role.unwrap_or(required_role);
         match self.quotas.limiter_for(role).admit(&self.address) {
             Ok(slot) => *state = ConnectionState::Admitted { _slot: slot },
-            // Writers, nodes and admins begin with these calls, and without TLS they look like readers at that point. So serve these calls
-            // even when the readers' quota is full. The connection keeps waiting for a slot.
+            // Writers, nodes and admins begin with these calls. The calls need only the reader role, so without TLS these callers look like
+            // readers. So serve these calls even when the readers' quota is full. The connection keeps waiting for a slot.
             Err(_)
                 if certificate_role.is_none()
                     && matches!(

@@ -9,13 +9,13 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::health_reporter;
 use tonic_reflection::server::{Builder, Error, v1, v1alpha};
 
-/// The service name for a health check of whether this node can read and write the journal.
+/// The service name that a health check uses to ask whether this node can read and write the journal.
 const JOURNAL_SERVICE: &str = "redoubt.v1.Journal";
 /// The interval between health checks, and also the deadline for a quorum's confirmation.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns `grpc.health.v1.Health` and the task that updates it, which the caller must keep. The node is healthy while any journal is open.
-/// The journal service is healthy while a quorum confirms `default`.
+/// Returns `grpc.health.v1.Health` and the task that updates it. The caller must keep the task. The node is healthy while any journal is
+/// open. The journal service is healthy while a quorum confirms the leader of the journal named `default`.
 pub(crate) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) {
     let (reporter, health) = health_reporter();
     let (env, host) = (&host.env, host.clone());

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use v1::Reason;
 
-/// The maximum number of replicas in one report. It exceeds a replay's limit of connections.
+/// The maximum number of replicas in one report. It is higher than the number of connections that a replay accepts.
 const REPLICAS_MAX: usize = 1024;
 /// The maximum number of warnings in one replay's report, and the maximum length of each.
 const WARNINGS_MAX: usize = 8;
@@ -242,7 +242,8 @@ impl JournalService {
         if let Ok(Command::Release { epoch, holder }) = &command
             && r.ended_wall_ms > 0
         {
-            // Record the end time before the lease is released, so that the next writer gets it with the lease.
+            // Record when the writer stopped serving. Do so before the lease is released, so that the next writer receives this time
+            // together with the lease.
             self.cells
                 .record_end(*epoch, *holder, WallTime::from_ms(r.ended_wall_ms));
         }
@@ -349,7 +350,7 @@ impl JournalService {
         if refused.is_none() {
             let (env, mut schedule) = (self.copy.env(), self.copy.compaction_schedule());
             for replica in &r.differing {
-                // Ignore a replay that no longer feeds this replica.
+                // Ignore the reported difference if another replay now feeds this replica.
                 if !self.replica_reports.is_fed_by_another(env, &r.replay, replica) {
                     schedule.heard_differing(replica);
                 }

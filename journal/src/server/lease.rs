@@ -1,4 +1,5 @@
-//! Handles requests for the writer's lease on the leader. The final decision on whether the lease is free is made in log order.
+//! Handles, on the leader, the requests for the writer's lease. The leader proposes a request as a log entry. The final decision on whether
+//! the lease is free is made when the entries are applied, in log order.
 
 use super::journal::JournalService;
 use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check_length};
@@ -14,9 +15,10 @@ use v1::Reason;
 const LEASE_MAX: Duration = Duration::from_secs(600);
 /// The shortest lease that is granted. No writer could renew a shorter lease in time over a network.
 const LEASE_MIN: Duration = Duration::from_millis(100);
-/// How long a request for the lease waits if it comes from the cell that takes over in a handover. It is less than the request's deadline.
+/// In a handover, the cell that takes over may ask for the lease before the lease is free. Its request then waits for at most this time,
+/// which is shorter than the request's deadline.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(1);
-/// How often a node checks that it still leads while such a request waits.
+/// How often a node checks that it is still the leader, while a request for the lease waits for a handover.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum length of one message in a cell's report.
 const MESSAGE_BYTES_MAX: usize = 1024;
@@ -33,7 +35,7 @@ impl JournalService {
             return Err(invalid_field("lease_ms", why));
         }
         check_length("holder_name", &r.holder_name, NAME_BYTES_MAX).map_err(invalid)?;
-        // The name, a tab and the address must together fit in the log entry.
+        // The name, a tab and the address are stored as one string, and that whole string must fit in the log entry.
         check_length("holder_address", &r.holder_address, NAME_BYTES_MAX - 1).map_err(invalid)?;
         self.wait_for_handover(requester).await;
         let claim = |state: &JournalState| self.claim(state, requester, r, lease);
@@ -82,12 +84,13 @@ impl JournalService {
         }
     }
 
-    /// Returns how long `writer` may have served after its last renewal, by its own wall clock (H10). This is the whole lease, unless the
-    /// writer reported when it stopped.
+    /// Returns how long `writer` may have served clients after its last renewal, measured by the writer's wall clock (H10). The result is
+    /// the full duration of the lease, unless the writer reported when it stopped.
     fn served_after_renewal(&self, writer: &WriterState) -> Duration {
         let ended = self.cells.end_time(writer.epoch, writer.holder);
         let ended = ended.filter(|_| writer.released);
-        // If the stop time is earlier than the renewal time, the renewal time came from another cell whose clock was ahead.
+        // The recorded renewal time never decreases, even when the writer changes. So if it is later than the stop time, it came from an
+        // earlier writer whose clock was ahead.
         let served_ms = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
         served_ms.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))
     }
@@ -129,7 +132,7 @@ impl JournalService {
         }
     }
 
-    /// Records a cell's report. Returns the cell's epoch if it must hand over now.
+    /// Records a cell's report. If the cell is the writer and must hand over now, returns the cell's epoch.
     pub(crate) fn record_cell_report(
         &self,
         cluster: &str,
@@ -168,7 +171,7 @@ impl JournalService {
     }
 }
 
-/// Checks the size limits of a cell's report, since it is kept in memory.
+/// Checks the size limits of a cell's report. The limits are needed because the node keeps the report in memory.
 fn check_cell(cell: &v1::Cell) -> Result<(), InvalidField> {
     holder("cell.holder", cell.holder)?;
     check_length("cell.name", &cell.name, NAME_BYTES_MAX)?;

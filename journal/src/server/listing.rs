@@ -6,7 +6,7 @@ use crate::raft::JournalCopy;
 use redoubt_proto::v1;
 use redoubt_types::JournalName;
 
-/// Lists the catalog of `default`, with this node's copies.
+/// Lists the journal `default` and all journals in its catalog, and describes this node's copy of each.
 pub(crate) fn list_journals(host: &Host, default: &JournalCopy) -> v1::ListJournalsResponse {
     let catalog = default.state().catalog.clone();
     let describe_journal = |name: &JournalName, number, handle: Option<&CopyHandle>| {

@@ -1,8 +1,8 @@
-//! Charges the memory that readers' calls use to the node's [budget](crate::budget).
+//! Counts the memory for calls from readers against the node's [budget](crate::budget).
 //!
-//! A connection is *privileged* once it has made a call that needs the writer, admin or node role. After that, only its tails and base
-//! downloads are charged. Redoubt's programs open a separate connection for each tail or download, so the budget never closes a connection
-//! that carries appends or Raft messages.
+//! A connection is *privileged* once it has made a call that needs the writer, admin or node role. After that, only its `Tail` and
+//! `GetBase` calls are charged to the budget. Redoubt's programs open a separate connection for each of these calls, so the budget never
+//! closes a connection that carries appends or Raft messages.
 
 use super::connection_limits::Peer;
 use crate::budget::{BufferCharge, CallCharge, Exhausted};
@@ -61,7 +61,7 @@ impl Meter {
         }))
     }
 
-    /// Charges each part of a response until it is sent, and the call until the response ends.
+    /// Charges each part of a response until that part is sent. The call itself stays charged until the response ends.
     pub(crate) fn charge_response(mut self, body: Body) -> Body {
         Body::new(body.map_frame(move |frame| frame.map_data(|bytes| self.charge_part(bytes))))
     }

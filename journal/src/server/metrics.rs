@@ -1,6 +1,7 @@
-//! Builds a node's metrics page, with the facts of `redoubt status` as numbers. docs/reference/metrics.md lists them.
+//! Builds a node's metrics page, which gives the information of `redoubt status` as numbers. docs/reference/metrics.md lists the metrics.
 //!
-//! A repair closes a copy and opens it again. The page stays available, and shows whichever copy is current.
+//! A repair closes this node's copy of a journal and opens it again. The page stays available during a repair, and always describes the
+//! current copy.
 
 use super::authorize::is_open_to_all;
 use super::replicas::ReplicaReports;
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The roles of a node. The first is for a node that is not open.
+/// The roles of a node. The first role is shown while the node has not yet opened its copy of the journal.
 const ROLES: [&str; 7] = [
     "opening",
     "not bootstrapped",
@@ -78,7 +79,7 @@ async fn journal_page(handle: &CopyHandle) -> Page {
     add_disk_metrics(&mut page, copy, open.earlier_counters);
     add_replica_metrics(&mut page, copy, &open.replica_reports, tail);
     add_quota_metrics(&mut page, copy);
-    // One journal's slow disk must not hold up the page, so named journals report their last measurement.
+    // A slow disk measurement for one journal must not delay the whole page. So a named journal reports the size that was last measured.
     let editlogs = match handle.name.is_default() {
         true => copy.editlogs_bytes().await.ok(),
         false => Some(copy.usage().editlogs_bytes),
@@ -228,7 +229,7 @@ fn add_replica_metrics(page: &mut Page, copy: &JournalCopy, replica_reports: &Re
         copy.state().admission.base().is_none()
             && adopting.into_iter().any(|report| report.state == ADOPTING),
     );
-    // Emit one series for each pair of replay and replica, even if the pair was reported twice.
+    // Emit only one series for each combination of replay service and replica, even if that combination was reported twice.
     let lags: BTreeMap<_, _> = reports
         .into_iter()
         .filter_map(|status| Some((status.replay, status.report?)))

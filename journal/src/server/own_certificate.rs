@@ -1,6 +1,7 @@
 //! Checks that peers will accept this node's own certificate.
 //!
-//! A problem is logged but is not fatal: the node rereads its certificate while it runs, and callers may use another host name for it.
+//! A problem is logged but is not fatal, for two reasons. The node rereads its certificate while it runs, so an operator can fix the
+//! problem without a restart. Also, callers may reach the node by another host name than the one that is checked here.
 
 use crate::host::Host;
 use redoubt_env::files::read_small;
@@ -16,7 +17,7 @@ pub(crate) fn check(host: &Host) {
     };
     let read = read_small(&**host.env.files(), file, PEM_BYTES_MAX)
         .and_then(|pem| Ok((Caller::of_pem(&pem)?, Caller::hosts_of_pem(&pem)?)));
-    // The TLS layer reports a file that it can't read.
+    // If the file can't be read, the TLS layer reports the error.
     let Ok((caller, names)) = read else { return };
     let address = member_address(host).unwrap_or_else(|| host.config.address.clone());
     if let Some(problem) = problem(&caller, &names, host_of(&address)) {

@@ -33,7 +33,8 @@ use tower::layer::util::{Identity, Stack};
 
 /// How long a connection may be silent before the node pings it.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// How long the node waits for the response to a ping. It is long enough for a briefly paused program to keep its connections.
+/// How long the node waits for the response to a ping. The wait is long enough that a program does not lose its connections when it is
+/// paused briefly.
 const PING_DEADLINE: Duration = Duration::from_secs(20);
 /// The maximum number of concurrent calls on one connection. A proxy may make one call for each Sentinel client, and its lease renewals
 /// must not wait behind those calls.
@@ -122,8 +123,8 @@ fn server(authorizer: AuthorizeLayer) -> Server<Stack<AuthorizeLayer, Identity>>
         .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
         .max_frame_size(GRPC_FRAME_BYTES_MAX)
         .max_concurrent_streams(CALLS_MAX)
-        // A leader cancels its request to one follower once another follower has responded. With many journals, a slow node therefore finds
-        // many calls that were cancelled before it accepted them.
+        // A leader cancels its request to one follower once another follower has responded. So a slow node with many journals receives many
+        // calls that are cancelled before the node accepts them. This limit must allow for those calls.
         .http2_max_pending_accept_reset_streams(Some(CALLS_MAX as usize))
         .layer(authorizer)
 }

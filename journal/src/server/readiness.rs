@@ -1,7 +1,7 @@
-//! Answers `GET /ready` on the metrics port: whether another node may stop now.
+//! Answers `GET /ready` on the metrics port. The answer says whether this node is ready, so that another node may now be stopped.
 //!
-//! A node is ready when it votes in every journal, has caught up in each, and hears the leader of `default`. No node is ready without a
-//! quorum. So the nodes must be able to find each other while they are not ready.
+//! A node is ready when it is a voter in every journal, has caught up in each journal, and hears from the leader of `default`. No node is
+//! ready without a quorum. So the nodes must be able to find each other before they are ready, or they could never form a quorum.
 
 mod outage;
 
@@ -18,8 +18,8 @@ const CHECKS_MAX: usize = 16;
 
 pub(crate) struct Readiness {
     host: Arc<Host>,
-    /// The copies of named journals that have passed the check, by journal number. A check costs a round trip to a quorum, so a copy needs
-    /// to pass only once after it is opened.
+    /// The copies of named journals that have passed the check, by journal number. A check costs a round trip to a quorum, so a copy that
+    /// has passed is not checked again until it is reopened.
     passed: Mutex<BTreeMap<u64, Weak<OpenCopy>>>,
 }
 

@@ -14,7 +14,7 @@ const REPLAYS_MAX: usize = 64;
 /// The age at which a report is outdated.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The age at which a cell's report no longer shows the role of its server. Cells report twice a second.
+/// A cell's report that is older than this is too old to show the current role of the cell's server. Cells report twice a second.
 const UPSTREAM_AGE_MAX_MS: u64 = 2000;
 
 /// Returns the servers of the cells that reported recently.
@@ -69,8 +69,12 @@ impl ReplicaReports {
         }
     }
 
-    /// Whether any replica is reachable only from its own host. A replica that is still catching up counts too. The replay that feeds it
-    /// waits for it, but another replay of an earlier release would fail at once.
+    /// Whether any replica has a loopback address, and so is reachable only from its own host. The caller uses this to choose which replay
+    /// runs a compaction. A replay that has no replica of its own compares its result with another replay's replica, and must be able to
+    /// reach that replica.
+    ///
+    /// A replica that is still catching up counts too. The replay that feeds such a replica waits until the replica has caught up. But
+    /// another replay that runs an earlier release of Redoubt would fail at once.
     pub(crate) fn has_loopback_replica(&self, env: &Env) -> bool {
         let statuses = self.recent_reports(env).into_iter();
         let mut reports = statuses.filter_map(|status| status.report);

@@ -1,4 +1,5 @@
-//! Checks that a request names this copy's journal and cluster, and that its texts are not too long.
+//! Checks that a request names the journal and the cluster of the journal copy that handles it. Also checks that the request's text fields
+//! are not too long.
 
 use super::responses::{proposal_refusal, refusal};
 use crate::raft::{JournalCopy, ProposeError};
@@ -40,8 +41,10 @@ pub(crate) fn check(copy: &JournalCopy, cluster: &str, journal: &str) -> Result<
     }
 }
 
-/// Builds the refusal for a request that names `journal` but reached another journal. A cell stops when its journal is reported as unknown.
-/// A node that may only be lagging must therefore give another reason.
+/// Builds the refusal for a request that names `journal` but reached another journal.
+///
+/// A cell stops when it receives `UnknownJournal`. But a node that lags may not have learned of `journal` yet. A node that may be lagging
+/// must therefore refuse with another reason, such as `NotReady`.
 fn wrong_journal_refusal(copy: &JournalCopy, journal: &str) -> v1::Refusal {
     let (ours, catalog) = (copy.journal().as_str(), copy.state().catalog.clone());
     let mut entries = catalog.journals().values();

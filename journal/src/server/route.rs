@@ -1,6 +1,7 @@
-//! Implements the gRPC services of a process. They pass each request to its journal's copy, if the caller may use that journal.
+//! Implements the gRPC services of a process. The services pass each request to this node's copy of the requested journal, if the caller
+//! may use that journal.
 //!
-//! A wrong route can't mix journals: the copy checks the request's journal and cluster id again.
+//! Even a routing mistake can't apply a request to the wrong journal, because the copy checks the request's journal and cluster id again.
 
 mod audit;
 mod catalog;

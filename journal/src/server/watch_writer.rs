@@ -30,7 +30,7 @@ impl WriterWatch {
         loop {
             changes.mark_unchanged();
             let now = self.copy.env().now();
-            // Confirm the first event too, since the watcher may send clients to that writer.
+            // The first event also needs a quorum's confirmation, because the watcher may send clients to the writer that the event names.
             let is_due = now >= self.confirm_at;
             if is_due && let Err(error) = self.copy.confirm().await {
                 self.has_ended = true;
@@ -91,7 +91,8 @@ pub(crate) fn events(
                 if has_ended {
                     return None;
                 }
-                // Only a one-time listing needs a confirmation. With `follow`, later events arrive as they are applied.
+                // Only a one-time listing needs a quorum to confirm that this node is up to date. With `follow`, the watcher gets any
+                // missing events later, when this node applies them.
                 if !follow && let Err(error) = copy.confirm().await {
                     ready.push_back(Event::Refused(proposal_refusal(error)));
                 }

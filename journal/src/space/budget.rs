@@ -1,8 +1,9 @@
 //! Divides a node's disk between the log and the bases (H4).
 //!
 //! Only a new base (an RDB snapshot) lets the node trim its log, but that base needs space first. So the log leaves space for the next
-//! base, if the disk has that much, and compaction becomes due before the log would have to stop. The disk is *short* when little more than
-//! that space is free. For example, on a disk of 100 MB with a base of 20 MB:
+//! base, if the disk has that much. Compaction, which makes the new base, becomes due before the log would have to stop growing. The disk
+//! is *short* when the free space is only a little larger than the space for the next base. For example, on a disk of 100 MB with a base of
+//! 20 MB:
 //!
 //! ```text
 //! free   written since the base
@@ -28,7 +29,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Compaction is due when fewer than this many editlogs would fit beside the next base.
 const EARLY_EDITLOGS: u64 = 4;
-/// A compaction that only frees space is worthwhile once the stream after the base has `1 / GAIN_DIVISOR` of the base's size.
+/// A compaction whose only purpose is to free space must gain enough. The stream after the base must be at least `1 / GAIN_DIVISOR` of the
+/// base's size.
 const GAIN_DIVISOR: u64 = 8;
 /// An allowance for the small files beside a base's RDB.
 const BASE_OVERHEAD_BYTES: u64 = 1024 * 1024;
@@ -76,13 +78,14 @@ fn shortage_threshold(next_base: NextBase, editlog: u64) -> u64 {
 pub(crate) struct DiskBudget {
     /// The space that is kept free for the next base.
     next_base: NextBase,
-    /// Whether little more than `next_base` is free, or the quota is nearly used up. The node then drops the history for restores, and
-    /// compaction is due if the new base fits.
+    /// Whether the free space is only a little larger than `next_base`, or the quota is nearly used up. The node then drops the history
+    /// that it keeps for restores. Compaction is then due if the new base fits.
     pub(crate) is_short: bool,
     /// Whether the free space covers the next base's minimum size.
     fits: bool,
-    /// The bases that seem abandoned: they have been complete for a while, this node hears from its leader, and another base didn't fit.
-    /// Without that last condition, a base that is still being uploaded to other nodes would look the same.
+    /// The bases that seem abandoned. A base seems abandoned if three conditions hold: it has been complete for a while, this node hears
+    /// from its leader, and another base didn't fit on the disk. Without the last condition, a base that is still being uploaded to other
+    /// nodes would also seem abandoned.
     pub(crate) abandoned_bases: BTreeSet<BaseName>,
 }
 
@@ -101,7 +104,8 @@ impl DiskBudget {
     /// `compact_at_bytes` is the usual threshold for compaction.
     ///
     /// A dataset rarely grows by more than the bytes written, and most writes overwrite existing data. So the expected growth is capped.
-    /// Otherwise a node that has long gone without compaction would stop at half of a large disk.
+    /// Without the cap, a node that has not compacted for a long time would reserve as much space as its log uses. It would then stop
+    /// accepting data when a large disk is only half full.
     fn forecast(
         bases: BaseSizes,
         bytes_since_base: u64,
@@ -127,8 +131,9 @@ impl DiskBudget {
     }
 }
 
-/// Returns the `settled` bases that may be removed. Removal needs two conditions: another base was refused for lack of space, and this node
-/// would know if a settled base had become the journal's base.
+/// Returns the `settled` bases that may be removed. A base is settled when it has been complete for a while. Removal needs two conditions.
+/// First, another base was refused for lack of space. Second, this node hears of new commits, so it would know if a settled base had become
+/// the journal's base.
 fn abandoned_bases(settled: BTreeSet<BaseName>, refused: u64, hears_of_commits: bool) -> BTreeSet<BaseName> {
     match refused > 0 && hears_of_commits {
         true => settled,
@@ -153,8 +158,8 @@ impl DiskSpace {
     pub(crate) async fn check_free_space(&self) -> std::io::Result<()> {
         let editlog = u64::from(self.config.storage.segment_bytes);
         let lacks_space = self.storage.is_refused();
-        // A new base must not take space that a healthy log still needs. If the log is short of space already, the base may take
-        // everything, because it lets the node trim the log.
+        // A new base must not take space that a healthy log still needs. If the log is short of space already, the base may take all free
+        // space, because the new base lets the node trim the log.
         let min_free_bytes = match lacks_space || self.conditions.disks().disk_budget.is_short {
             true => 0,
             false => 2 * editlog,
@@ -191,7 +196,8 @@ impl DiskSpace {
     }
 
     /// Whether this leader should compact to free space, with `bytes_since_base` bytes of stream after the base. Compaction is due at once
-    /// if data is waiting for space. It is also due when a disk will soon lack space for a base, but only if there is enough to gain.
+    /// if data is waiting for space. Compaction is also due when a disk will soon lack space for a base, but only if the compaction would
+    /// free enough space.
     pub(crate) fn should_compact_for_space(&self, bytes_since_base: u64) -> bool {
         let Ok((raft, term)) = self.consensus.leading() else {
             return false;
@@ -206,7 +212,8 @@ impl DiskSpace {
         is_nearly_full && bytes_since_base >= base / GAIN_DIVISOR
     }
 
-    /// Returns the size of the stream after the base: in bytes, and as a multiple of this node's editlog size.
+    /// Returns the size of the stream after the base as two numbers: the bytes, and how many whole editlogs of this node those bytes would
+    /// fill.
     pub(crate) fn since_base(&self) -> (u64, u64) {
         let (at, tail) = {
             let state = self.consensus.state();
@@ -325,7 +332,8 @@ mod tests {
             "a fold would come to nothing"
         );
         assert!(budget_in_mb(94, 1, 100).is_short && budget_in_mb(94, 1, 100).fits);
-        // A long time without compaction does not cost half of a large disk.
+        // After a long time without compaction, the space reserved for the next base stays capped. It does not grow to half of a large
+        // disk.
         assert_eq!(budget_in_mb(0, 200_000, 9).next_base.at_most, mb(4097));
     }
 

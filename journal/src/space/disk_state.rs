@@ -1,12 +1,12 @@
-//! Tracks the condition of each node's disk, which decides whether data is admitted and which node should lead (H4).
+//! Tracks the condition of each node's disk. The conditions decide whether data is admitted and which node should lead (H4).
 //!
-//! A node reports its condition in every response to the leader. The leader admits data only while a majority of the nodes, which may
-//! include the leader, has space for it. So admitted data can always be committed, and a node that is low on space keeps its reserve for
-//! control entries such as elections and leases.
+//! A node reports its condition in every response to the leader. The leader admits data only while a majority of the nodes has space for
+//! the data. The leader may be part of that majority. So admitted data can always be committed, and a node that is low on space keeps its
+//! reserve for control entries such as elections and leases.
 //!
-//! Days later, when a majority is completely full, control entries stop too. The remaining space is kept for the entry of the next base,
-//! since only that entry frees space. A full node accepts that entry, and any earlier entries that it lacks, as long as it can write at
-//! all.
+//! Control entries take days to use up that reserve. Once a majority of the nodes is full, the leader stops accepting control entries too.
+//! The remaining space is kept for the entry that records the next base, because only that entry frees space. As long as a full node can
+//! write at all, it accepts that entry and any earlier entries that it lacks.
 
 use super::budget::DiskBudget;
 use crate::raft::types::has_joint_majority;
@@ -89,11 +89,11 @@ impl Conditions {
     }
 }
 
-/// The latest report of each follower. It is pure.
+/// The latest report of each follower. This type does no I/O and reads no clock.
 #[derive(Debug, Default)]
 pub(crate) struct FollowerDisks {
     last_report: BTreeMap<u64, (Condition, BootTime)>,
-    /// The term that this node leads in, and since when.
+    /// The term in which this node leads, and the time at which it began to lead.
     leading_since: Option<(u64, BootTime)>,
     /// The forecast of the space on this node's disk.
     pub(crate) disk_budget: DiskBudget,
@@ -136,8 +136,8 @@ impl FollowerDisks {
         })
     }
 
-    /// Whether a majority accepts control entries such as leases, according to the latest reports. If not, the remaining space is for the
-    /// next base.
+    /// Whether a majority accepts control entries such as leases, according to the latest reports. If no majority does, the remaining space
+    /// is kept for the entry that records the next base.
     pub(crate) fn accepts_control_entries(
         &self,
         (me, own_condition): (u64, Condition),

@@ -1,5 +1,5 @@
-//! Tracks a journal's use of its quota. The leader decides alone, by its own disk and clock, since a quota only refuses or delays
-//! proposals.
+//! Tracks a journal's use of its quota. The leader enforces the quota alone, by its own disk and clock. The nodes need not agree, because a
+//! quota only refuses or delays proposals.
 
 use crate::base::BaseStore;
 use crate::raft::config::ProposeError;
@@ -12,14 +12,16 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// After an idle period, a journal may append at once as many bytes as its rate quota allows in this time.
+/// The size of a burst, expressed as time at the rate quota. For example, with a quota of 1000 bytes per second, a journal that was idle
+/// may append 250 bytes without waiting.
 const BURST: Duration = Duration::from_millis(250);
-/// The pause between two measurements of the disk use, as a multiple of a measurement's duration. A long log has thousands of files.
+/// The pause between two measurements of the disk use is this many times as long as the last measurement took. A measurement can be slow,
+/// because a long log has thousands of files.
 const MEASURE_PAUSE_FACTOR: u32 = 50;
-/// The longest such pause.
+/// The longest pause between two measurements of the disk use.
 const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A journal's quota and its use. It is pure.
+/// A journal's quota, and how much of the quota is used. This type does no I/O.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     /// The limits.
@@ -30,11 +32,11 @@ pub struct Usage {
     pub editlogs_bytes: u64,
     /// The size of the editlogs and bases, as last measured.
     measured_bytes: u64,
-    /// The journal's pending end when the last measurement began.
+    /// The end of the journal's admitted bytes when the last measurement began.
     measured_end: Option<Offset>,
     tail: Offset,
     measure_at: BootTime,
-    /// When everything proposed so far would have been appended at the quota's rate.
+    /// The time at which all appends proposed so far would be finished, if they ran at exactly the quota's rate.
     rate_due_at: BootTime,
 }
 
@@ -45,13 +47,13 @@ impl Usage {
         self.measured_bytes.saturating_add(added.unwrap_or(0))
     }
 
-    /// Returns the usage at the point where the stream reaches `tail`. The check of an append thus also counts the appends in flight before
-    /// it.
+    /// Returns the usage that the journal will have when the stream reaches `tail`. With this value, the quota check for an append also
+    /// counts the earlier appends that are still in flight.
     pub(crate) fn with_tail(self, tail: Offset) -> Usage {
         Usage { tail, ..self }
     }
 
-    /// Refuses data at the disk quota. Leases and bases are never refused: a new base is what frees space.
+    /// Refuses data once the disk quota is reached. Leases and bases are never refused, because the journal needs a new base to free space.
     pub(crate) fn admits_data(&self) -> Result<(), ProposeError> {
         match self.quota.disk_bytes {
             Some(bytes) if self.disk_bytes() >= bytes => Err(ProposeError::OverQuota { bytes }),
@@ -59,8 +61,8 @@ impl Usage {
         }
     }
 
-    /// Whether the journal has used half of the quota that remains beside its newest base. The other half takes the writes during a
-    /// compaction.
+    /// Whether the journal has used half of the space that the quota leaves after the newest base. For example, with a quota of 100 and a
+    /// base of 20, this is true from a total use of 60. The other half is for the writes that arrive during a compaction.
     pub(crate) fn is_short(&self, base_bytes: u64) -> bool {
         self.quota
             .disk_bytes
@@ -91,7 +93,7 @@ pub(crate) struct QuotaMeter {
 }
 
 impl QuotaMeter {
-    /// The journal's quota, and its use of it.
+    /// Returns the journal's quota, and how much of the quota is used.
     pub(crate) fn usage(&self) -> MutexGuard<'_, Usage> {
         let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
         usage.tail = self.machine.progress().borrow().tail;

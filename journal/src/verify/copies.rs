@@ -1,6 +1,7 @@
 //! Finds and locks the named journals of a stopped node.
 //!
-//! A running node locks `DIR/journals` as a whole, and not each copy. A copy must therefore be opened only with [`NamedCopy::env`].
+//! A running node locks `DIR/journals` as a whole, so a lock on the directory of one copy would not keep the node out. A copy must
+//! therefore be opened only with [`NamedCopy::env`], which holds the lock on `DIR/journals`.
 
 use crate::host::catalog::{JOURNALS, parse_copy_dir};
 use crate::storage::{Metadata, OpenError, SharedDisk};

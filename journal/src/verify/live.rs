@@ -1,5 +1,5 @@
-//! Checks the data of a running node. It rereads every file. It then reads the journal up to an agreed offset, as a reader would, and
-//! recomputes its chain.
+//! Checks the data of a running node. The check first rereads every file. It then reads the journal as a reader would, up to an offset that
+//! the caller gives, and recomputes the journal's chain.
 
 use crate::raft::JournalCopy;
 use crate::tail::{Cursor, TailEvent};
@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How long the check waits for the node to reach the agreed offset.
+/// How long the check waits for the node to reach the offset that the caller gave.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a trim may take to announce the log's new beginning, and how often a check polls for that.
+/// After a failed read, the check waits this long for the node's state to show that the log was trimmed. The next constant says how often
+/// the check polls that state.
 const TRIM_TIMEOUT: Duration = Duration::from_secs(5);
 const TRIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval between progress reports.
@@ -112,7 +113,7 @@ impl LiveCheck {
         Ok(())
     }
 
-    /// Reads the journal up to `until` as a tail does, and computes its chain.
+    /// Reads the journal up to `until` as an ordinary reader does, and computes the journal's chain.
     async fn compute_chain(&mut self, until: Offset) -> Result<Chain, Found> {
         let mut progress = self.copy.progress();
         let reached = async { progress.wait_for(|p| p.tail >= until).await.is_ok() };
@@ -137,7 +138,8 @@ impl LiveCheck {
         }
     }
 
-    /// Whether a trim explains a failed read. Records disappear before the node's state shows the new beginning, so this waits a while.
+    /// Whether the log was trimmed beyond `from`, which would explain a failed read. A trim removes records before the node's state shows
+    /// the log's new beginning, so this function waits up to `TRIM_TIMEOUT` for the state to change.
     async fn is_trimmed_beyond(&self, from: Offset) -> bool {
         let env = self.copy.env();
         let trimmed = async {

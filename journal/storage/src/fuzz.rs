@@ -1,7 +1,7 @@
 //! Defines the fuzz targets for the code that reads a disk (`tests/fuzz/`).
 //!
-//! Decoders ignore checksums during fuzzing. A checksum would stop almost every changed input, and the code behind it
-//! must not rely on it. A target panics or hangs if it finds a fault.
+//! Decoders ignore checksums during fuzzing. Otherwise the checksums would reject almost every mutated input. Also, the code that runs
+//! after a checksum has matched must still cope with bad data. A target panics or hangs if it finds a fault.
 
 use super::files::log_end::Witness;
 use super::files::merged::{Member, MergeTable};

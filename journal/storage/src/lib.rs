@@ -2,15 +2,15 @@
 //!
 //! The storage decides which data is durable, where it is stored, and what survives a crash. It gives four guarantees (H5, H7, H8):
 //!
-//! - Data that it acknowledged as durable is found again.
+//! - Data that the storage acknowledged as durable is never lost.
 //! - Truncated records never come back.
 //! - The vote never reverts to an earlier one.
 //! - No damaged byte is returned.
 //!
-//! It knows no consensus library, so terms and indexes are plain numbers here. docs/internals/disk-format.md has the byte tables and
-//! the reasoning.
+//! The storage does not depend on a consensus library, so terms and indexes are plain numbers here. docs/internals/disk-format.md has the
+//! byte tables and the reasoning.
 
-// Each of these five uses only those above it.
+// The next five modules are layers. Each layer uses only the layers that are declared before it.
 mod record;
 
 mod files;

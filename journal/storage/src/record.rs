@@ -1,4 +1,4 @@
-//! Defines the bytes of records and editlogs, and the types that they encode.
+//! Defines the byte format of records and editlogs, and the types that are stored in that format.
 
 pub(crate) mod batch;
 pub(crate) mod error;

@@ -20,8 +20,8 @@ use std::time::Duration;
 /// The interval between checks for unused files. A file is closed after it was unused for one to two intervals.
 const CLOSE_UNUSED_EVERY: Duration = Duration::from_secs(3);
 
-/// The directory of the named journals. Cheap to clone. The directory stays locked while a clone exists, or any value that `files` or
-/// `metadata` returned.
+/// The directory of the named journals. Cheap to clone. The directory stays locked until all clones are dropped, and all values that
+/// `files` or `metadata` returned are dropped too.
 #[derive(Clone)]
 pub struct SharedDisk {
     dir: PathBuf,
@@ -51,7 +51,7 @@ impl SharedDisk {
         self.files.clone()
     }
 
-    /// Returns the metadata of journal `number`. It is a part of the shared store, which opens at its first use.
+    /// Returns the metadata of journal `number`. The metadata of all named journals is in one store, which is opened when it is first used.
     pub fn metadata(&self, number: u64) -> Arc<dyn Metadata> {
         let disk = self.clone();
         Arc::new(JournalMetadata { disk, number })

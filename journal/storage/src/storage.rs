@@ -53,7 +53,7 @@ struct PartialRead {
 }
 
 impl PartialRead {
-    /// Adds `part` if it fits or is the first part. Returns whether more may follow.
+    /// Adds `part` if it fits or is the first part. Returns whether there is space for another part.
     fn add(&mut self, part: Vec<LogRecord>) -> bool {
         let bytes: u64 = part.iter().map(|r| r.payload.len() as u64).sum();
         if bytes > self.bytes_left && !self.records.is_empty() {
@@ -125,8 +125,8 @@ impl Storage {
         Ok((Storage { handle }, recovered))
     }
 
-    /// Rereads all files to find corruption, and records it as if a reader had found it. A damaged copy of the vote or the identity is
-    /// repaired at once. `on_progress` gets the size of each read and returns whether to continue.
+    /// Rereads all files to find corruption, and records any corruption as if a reader had found it. A damaged copy of the vote or the
+    /// identity is repaired at once. `on_progress` gets the size of each read and returns whether to continue.
     ///
     /// The call blocks. Do not use it with [`Execution::Manual`], where nothing would process the queue.
     pub fn check(&self, on_progress: &mut dyn FnMut(u64) -> bool) -> Checked {
@@ -157,7 +157,7 @@ impl Storage {
         lock(&self.handle.core.sync_times).is_slow(self.handle.env.now())
     }
 
-    /// Returns a receiver that follows how much space the log has.
+    /// Returns a receiver that reports how much free space the log has.
     pub fn space(&self) -> watch::Receiver<FreeSpace> {
         self.handle.core.space.free_space()
     }
@@ -177,12 +177,12 @@ impl Storage {
         self.handle.core.space.reserve_for_next_base(next_base);
     }
 
-    /// Prepares for closing: calls that wait for space on a full disk now fail at once, so that they delay nothing else.
+    /// Prepares for closing. From now on, calls that wait for space on a full disk fail at once, so that they delay nothing else.
     pub fn hurry(&self) {
         self.handle.core.space.shut_down();
     }
 
-    /// Returns a receiver that becomes `Some` with the first corruption found. The next start repairs it.
+    /// Returns a receiver whose value becomes `Some` when corruption is first found. The node repairs the corruption at its next start.
     pub fn rot(&self) -> watch::Receiver<Option<Rot>> {
         self.handle.core.rot.subscribe()
     }
@@ -227,10 +227,11 @@ impl Storage {
         self.process_if_immediate();
     }
 
-    /// Trims the log so that it begins after `trimmed`. `state` is the state machine at that record, and [`Recovered::beginning`] returns
-    /// it from now on. A log that ends earlier becomes empty, and continues after `trimmed`.
+    /// Trims the log so that it begins after the record `trimmed`. `state` is the state of the state machine at that record. From now on,
+    /// [`Recovered::beginning`] returns `state`. If the log ends before `trimmed`, the log becomes empty, and its next record follows
+    /// `trimmed`.
     ///
-    /// When `done` is called, the trim is durable and readers no longer see the records. Their files are removed later.
+    /// When `done` is called, the trim is durable and readers no longer see the trimmed records. Their files are removed later.
     pub fn trim_through(&self, trimmed: LogId, state: Vec<u8>, done: Done) {
         self.submit(Op::Trim { trimmed, state, done });
     }
@@ -240,13 +241,13 @@ impl Storage {
         lock(&self.handle.core.shared).ids.before
     }
 
-    /// Returns the first index of each file. The log can be trimmed to begin at any of them.
+    /// Returns the index of the first record in each file. The log can be trimmed to begin at any of these indexes.
     pub fn starts(&self) -> Vec<u64> {
         let starts = lock(&self.handle.core.shared).file_starts();
         starts.into_iter().map(|(_, first)| first).collect()
     }
 
-    /// Removes the files of trimmed editlogs, as a worker does with [`Execution::Threads`]. Returns their number. Blocks.
+    /// Removes the files of trimmed editlogs, as a worker does with [`Execution::Threads`]. Returns how many were removed. The call blocks.
     pub fn remove_trimmed(&self) -> usize {
         background::remove_trimmed(&self.handle.core, &mut |_| true)
     }
@@ -258,7 +259,8 @@ impl Storage {
         self.process_if_immediate();
     }
 
-    /// Stores `value` under `key` in the metadata. It may be lost at any time, so it must be rebuildable from the log.
+    /// Stores `value` under `key` in the metadata. The value may be lost at any time, so the caller must be able to rebuild it from the
+    /// log.
     pub fn keep(&self, key: Vec<u8>, value: Vec<u8>) {
         self.submit(Op::PutMetadata { key, value });
     }
@@ -268,13 +270,13 @@ impl Storage {
         self.submit(Op::RemoveMetadata { key });
     }
 
-    /// Removes all metadata keys from `from` to `to`, inclusive. It is queued like a write, and does not block.
+    /// Removes all metadata keys from `from` to `to`, inclusive. The removal is queued like a write, so the call does not block.
     pub fn forget_between(&self, from: Vec<u8>, to: Vec<u8>) {
         self.submit(Op::RemoveMetadataRange { from, to });
     }
 
-    /// Returns the last metadata key from `from` to `to`, inclusive, with its value. The value may be of any age, so the caller must check
-    /// it. Blocks for a disk read.
+    /// Returns the last metadata key in the inclusive range `from..=to`, with its value. The value may be out of date, so the caller must
+    /// check it. The call blocks while it reads the disk.
     pub fn kept(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {
         self.handle.core.last_metadata(from, to)
     }
@@ -289,8 +291,9 @@ impl Storage {
         self.submit(Op::Identity(Box::new(identity), done));
     }
 
-    /// Closes the storage cleanly. When `done` is called, all submitted operations are durable and the directory is unlocked. The log then
-    /// ends with a mark (a record that states that it is durable), unless the disk is full. Later operations fail.
+    /// Closes the storage cleanly. When `done` is called, all submitted operations are durable and the directory is unlocked. Unless the
+    /// disk is full, the log then ends with a mark. A mark is a record which states that the log before it is durable. Later operations
+    /// fail.
     pub fn close(&self, done: Done) {
         self.hurry();
         self.submit(Op::Close(done));
@@ -306,7 +309,8 @@ impl Storage {
             records: Vec::new(),
             bytes_left: max_bytes,
         };
-        // The range may continue from the files into the cache, and the cache may evict records while the files are read.
+        // The first part of the range may be in the files and the rest in the cache. The cache may also evict records while the files are
+        // read. So look up the next record again in each iteration.
         loop {
             let next = read.records.last().map_or(start, |r| r.id.index + 1);
             let files_end = {
@@ -323,7 +327,7 @@ impl Storage {
                     read.add(cached);
                     return Ok(read.records);
                 }
-                // Read the files only up to the cache, because cached records may not be in a file yet.
+                // Read from the files only up to the first cached record, because cached records may not be in a file yet.
                 log.cache.first_index().map_or(end, |from| end.min(from))
             };
             let part = match self.read_files(next, files_end, read.bytes_left).await {
@@ -380,19 +384,20 @@ impl Storage {
         self.handle.core.failed.subscribe()
     }
 
-    /// Processes one batch of submitted operations, for [`Execution::Manual`]. Returns their number, or 0 if the queue was empty.
+    /// Processes one batch of submitted operations, for [`Execution::Manual`]. Returns the number of operations, or 0 if the queue was
+    /// empty.
     pub fn turn(&self) -> usize {
         self.handle.core.process_batch()
     }
 
-    /// Writes and syncs the records of an idle log's durable end: a mark in the log, and the file `end`. Use it with
-    /// [`Execution::Immediate`] and [`Execution::Manual`], which have no timers.
+    /// Records how far an idle log is durable. The function writes and syncs a mark in the log, and also the file `end`. Use it with
+    /// [`Execution::Immediate`] and [`Execution::Manual`], which have no timers to do this.
     pub fn idle(&self) {
         self.handle.core.write_mark();
         self.handle.core.update_end_file(Duration::ZERO);
     }
 
-    /// Does one step of making spares, as a worker does with [`Execution::Threads`].
+    /// Does one step of preallocating spare files, as a worker does with [`Execution::Threads`].
     #[cfg(test)]
     pub(crate) fn make_spare_step(&self) -> io::Result<bool> {
         self.handle.core.space.allocate_step()

@@ -48,8 +48,8 @@ impl Node {
     }
 
     pub(super) fn with_files(files: SimFiles) -> Self {
-        // Use small sizes, so that a few records are enough to fill an editlog, to overflow the cache and to go beyond the zeros written
-        // ahead.
+        // Use small sizes, so that a few records fill an editlog, overflow the cache, and pass the end of the zeros that the storage writes
+        // in advance.
         let options = Options {
             segment_bytes: 16 * 1024,
             cache_bytes: 1024,
@@ -86,7 +86,7 @@ impl Node {
         Env::real().with_files(Arc::new(self.files.clone()))
     }
 
-    /// Returns a node with the same disk and other metadata.
+    /// Returns a node that has the same disk as this one, but uses `metadata`.
     pub(super) fn with_metadata(&self, metadata: Arc<MapMetadata>) -> Node {
         Node {
             files: self.files.clone(),
@@ -95,14 +95,14 @@ impl Node {
         }
     }
 
-    /// Empties the metadata in place, so that an open storage loses it too.
+    /// Removes every key from the shared metadata, so that a storage that is already open also loses the keys.
     pub(super) fn clear_metadata(&self) {
         for (key, _) in self.metadata.all() {
             self.metadata.remove(&key).unwrap();
         }
     }
 
-    /// Flips a bit of an editlog that has its own file.
+    /// Flips a bit in an editlog. The editlog must not be part of a merged file.
     pub(super) fn flip_bit(&self, editlog: u32, byte: u32, bit: u8) {
         self.files.flip_bit(&self.editlog(editlog), byte.into(), bit);
     }
@@ -129,7 +129,7 @@ impl Node {
         self.files.paths().iter().filter_map(last).max().unwrap_or(0)
     }
 
-    /// Returns an editlog's location, in a merged file or in its own.
+    /// Returns an editlog's location, which is either a part of a merged file or a separate file.
     pub(super) fn location(&self, number: u32) -> layout::EditlogLocation {
         let dir = Path::new(DIR);
         let paths = self.files.paths().into_iter();
@@ -204,7 +204,7 @@ pub(super) fn append(storage: &Storage, records: Vec<LogRecord>) {
     assert!(completion.is_ok());
 }
 
-/// Appends records `from` up to `end`, one batch each.
+/// Appends the records with the indexes `from..end`. Each record is a separate batch.
 pub(super) fn fill(storage: &Storage, term: u64, from: u64, end: u64, bytes: usize) {
     for i in from..end {
         append(storage, vec![sized_record(term, i, bytes)]);

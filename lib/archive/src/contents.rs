@@ -19,7 +19,8 @@ pub struct Contents {
     pub beginning: Place,
     /// The header of the newest object.
     pub last: Span,
-    /// The bases from which the archived stream continues, oldest first.
+    /// The bases (snapshots) that can be combined with the archived stream, oldest first. Their offsets lie within that stream, and not in
+    /// a gap.
     pub bases: Vec<Base>,
 }
 
@@ -44,7 +45,7 @@ impl Contents {
         })
     }
 
-    /// Lists the archive now, and returns a task that keeps the list up to date until it is dropped.
+    /// Lists the archive now, and returns a task that keeps the list up to date. Dropping the task stops the updates.
     pub(crate) async fn follow(
         env: &Env,
         archive: &JournalArchive,
@@ -89,7 +90,8 @@ impl Contents {
     }
 }
 
-/// Returns the bases from which the archived stream continues. `cached` holds manifests that were read earlier, and are not read again.
+/// Returns the bases whose offsets lie within the archived stream, and not in a gap. `cached` holds the bases whose manifests were read
+/// earlier. This function does not read those manifests again.
 async fn bases(
     archive: &JournalArchive,
     beginning: &Place,

@@ -43,7 +43,7 @@ fn session_from(s: &v1::Session) -> Result<Session, InvalidField> {
     })
 }
 
-/// Converts a piece to its message.
+/// Converts a piece to its message. A piece is one of the objects that hold a span too large for a single object.
 pub(crate) fn piece(p: &Piece) -> v1::ArchivedPiece {
     v1::ArchivedPiece {
         name: p.name.clone(),
@@ -51,7 +51,7 @@ pub(crate) fn piece(p: &Piece) -> v1::ArchivedPiece {
     }
 }
 
-/// Converts a header to its message.
+/// Converts a span, the header of an object that holds a part of the stream, to its message.
 pub(crate) fn span(s: &Span) -> v1::ArchivedSpan {
     let gap = |gap: &Gap| v1::ArchivedGap {
         from: gap.from.get(),
@@ -70,7 +70,7 @@ pub(crate) fn span(s: &Span) -> v1::ArchivedSpan {
     }
 }
 
-/// Converts a message to a header.
+/// Converts a message to a span.
 pub(crate) fn span_from(s: &v1::ArchivedSpan) -> Result<Span, InvalidField> {
     let journal =
         JournalName::parse(&s.journal).map_err(|e| InvalidField::new("span.journal", e.to_string()))?;

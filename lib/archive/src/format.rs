@@ -1,8 +1,8 @@
-//! Encodes and decodes archive objects. docs/guides/archive.md has the byte table.
+//! Encodes and decodes archive objects. docs/guides/archive.md describes their byte layout.
 //!
-//! A *span* is a part of the stream that is normally stored as one object. If it is too large for that, its entries go into further
-//! objects, called *pieces*. Damage to any byte is detected, and a header can be read without the rest of its object. A span's entries are
-//! stored as the API's own messages, so a reader of the archive gets them without conversion.
+//! A *span* is a part of the stream that is normally stored as one object. If a span is too large for one object, its entries go into
+//! further objects, called *pieces*. Damage to any byte is detected, and a header can be read without the rest of its object. A span's
+//! entries are stored as the protobuf messages of the journal's API, so a reader of the archive gets them without conversion.
 //!
 //! This module is pure.
 
@@ -15,7 +15,7 @@ use redoubt_types::{Base, BaseChecksum, Offset, payload_crc};
 
 /// The format's version.
 const VERSION: u32 = 1;
-/// The version of a span that is stored in pieces. A program that knows only version 1 would mistake such a span for an empty one.
+/// The format version for a span that is stored in pieces. A program that knows only version 1 would mistake such a span for an empty one.
 const VERSION_IN_PIECES: u32 = 2;
 /// Bytes before the header's message: magic, version and length.
 const FIXED_BYTES: usize = 16;
@@ -96,7 +96,8 @@ impl From<prost::DecodeError> for FormatError {
 #[derive(Clone, Debug)]
 pub(crate) struct StreamChunk {
     pub(crate) span: Span,
-    /// The entries in order. If the span is in pieces, these are the entries of one piece, and the list is empty until a piece is read.
+    /// The entries in order. If the span is stored in pieces, the list holds the entries of only one piece. It is then empty until the
+    /// first read of a piece.
     pub(crate) entries: Vec<v1::TailEntry>,
 }
 

@@ -1,10 +1,11 @@
 //! Keeps the journal's stream and bases in an object store, so that any moment can be restored even if all journal nodes are lost.
 //!
 //! [`write()`] reads the journal like any other reader and stores what it reads. [`serve`] presents an archive as a read-only journal node.
-//! [`verify()`] checks an archive for damage. The module `format` and docs/guides/archive.md define the objects, and `store` names them.
+//! [`verify()`] checks an archive for damage. The module `format` and docs/guides/archive.md define the stored objects. The module `store`
+//! gives the objects their names.
 //!
-//! This crate never writes to a journal, and it archives only bytes that a quorum has committed. An object never changes. Concurrent
-//! writers know nothing of each other.
+//! This crate never writes to a journal, and it archives only bytes that a quorum has committed. A stored object never changes. Processes
+//! that write to one archive at the same time do not coordinate with each other.
 
 mod contents;
 mod convert;

@@ -3,8 +3,11 @@
 use redoubt_types::{Base, Offset, WallTime};
 use std::time::Duration;
 
-/// Returns the offset from which the archive must be kept, so that any moment within the last `keep` can be restored. That is the offset of
-/// the newest base older than this period, or zero if there is no such base. If the clock steps back, more is kept.
+/// Returns the offset from which the archive must be kept, so that any moment of the retention period can be restored. The period has the
+/// length `keep` and ends at `now`.
+///
+/// The result is the offset of the newest base that was captured before the period, or zero if there is no such base. If the clock steps
+/// back, more history is kept.
 pub(crate) fn needed_from<'a>(
     bases: impl Iterator<Item = &'a Base>,
     keep: Duration,

@@ -1,7 +1,7 @@
 //! Serves an archive as a read-only journal node.
 //!
-//! Any reader of a journal can read an archive. The reader gets an environment whose network has an in-process node at [`ENDPOINT`]. No
-//! socket is opened, so no other process on the machine can read the data.
+//! So code that reads a journal can also read an archive. That code gets an `Env` in which connections to [`ENDPOINT`] reach a node inside
+//! this process. No socket is opened, so no other process on the machine can read the data.
 
 mod fetch;
 mod open;
@@ -26,7 +26,7 @@ pub const ENDPOINT: &str = "archive:1";
 /// The state that all readers of an archive share.
 struct ArchiveView {
     env: Env,
-    /// The contents at the last listing.
+    /// The archive's contents, as of the last time that its objects were listed.
     contents: watch::Receiver<Arc<Contents>>,
     fetcher: Fetcher,
     open: OpenObjects<StreamChunk>,
@@ -39,7 +39,8 @@ impl ArchiveView {
     }
 }
 
-/// Returns a copy of `env` in which the archive is the journal node at [`ENDPOINT`]. Objects that are archived later appear after a delay.
+/// Returns a copy of `env` in which a journal node at [`ENDPOINT`] serves the archive. If objects are added to the archive later, readers
+/// see them after a delay.
 ///
 /// # Errors
 /// When the archive is empty or can't be read.

@@ -8,7 +8,7 @@ use redoubt_types::{Base, Chain, ClusterId, Db, JournalName, Lineage, Offset, Wa
 pub struct Place {
     /// Its offset.
     pub at: Offset,
-    /// The chain of the stream up to this place.
+    /// The chain (the running checksum) of the stream up to this place.
     pub chain: Chain,
     /// The number of transactions before this place.
     pub groups: u64,
@@ -46,7 +46,7 @@ pub struct Gap {
 }
 
 impl Gap {
-    /// Whether the byte after `at` is missing.
+    /// Whether the byte at offset `at` lies in this gap.
     pub fn holds(&self, at: Offset) -> bool {
         self.from <= at && at < self.to
     }
@@ -65,7 +65,7 @@ pub struct Span {
     pub end: Place,
     /// The latest capture time of any archived entry before the end.
     pub captured: WallTime,
-    /// The lineage at the end.
+    /// The stream's history of replication ids, as of the span's end.
     pub lineage: Lineage,
     /// The newest session record. It names the server version that wrote the stream.
     pub session: Option<Session>,
@@ -76,7 +76,8 @@ pub struct Span {
 }
 
 impl Span {
-    /// Returns the piece that holds the byte after `at`, or else the first piece. Returns `None` if the span is not in pieces.
+    /// Returns the piece that holds the byte at offset `at`, or the first piece if `at` is before all pieces. Returns `None` if the span is
+    /// not split into pieces.
     pub(crate) fn piece(&self, at: Offset) -> Option<&Piece> {
         let holds = |piece: &&Piece| piece.start <= at;
         self.pieces.iter().rev().find(holds).or(self.pieces.first())

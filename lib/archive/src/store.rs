@@ -1,11 +1,11 @@
 //! Names, lists, reads and writes the objects of an archive.
 //!
-//! An object of the stream is called a *span*. Its name is the offset at which the archive ended when the object was written. The next
-//! object therefore has only one possible name, and only one of several concurrent writers can create it. As a result, the objects form one
-//! sequence even if different writers wrote them. A span that is too large for one object keeps its entries in further objects, called
-//! *pieces*. A base's manifest is written after its RDB, so a partial base is never visible.
+//! An object that holds a part of the journal's stream is called a *span*. A span's name is the offset at which the archive ended before
+//! the span was written. The next span therefore has only one possible name, and only one of several concurrent writers can create it. As a
+//! result, the spans form one sequence even if different writers wrote them. A span that is too large for one object keeps its entries in
+//! further objects, called *pieces*. A base's manifest is written after its RDB, so a partial base is never visible.
 //!
-//! This module knows nothing about the journal.
+//! This module only handles the objects. It never talks to the journal's nodes.
 
 mod find;
 
@@ -105,8 +105,8 @@ impl Archive {
             url: redact(url),
             why: redact(&why),
         })?;
-        // Redact only if there is a secret. The URL also identifies the archive, and redacting would remove an Azure URL's container name,
-        // which stands before an `@`.
+        // Redact the URL only if it contains a secret, because the URL also identifies the archive. Redacting would remove the container
+        // name from an Azure URL, since that name stands before an `@`.
         let has_secret =
             url::Url::parse(url).is_ok_and(|url| url.password().is_some() || url.query().is_some());
         Ok(Archive {
@@ -212,7 +212,8 @@ impl JournalArchive {
         }
     }
 
-    /// Reads a whole object. If it is in pieces, reads its header and the piece that holds the byte after `at`.
+    /// Reads the whole span `name`. If the span keeps its entries in pieces, this reads only the span's header and the piece that holds the
+    /// byte after offset `at`.
     pub(crate) async fn read_chunk(&self, name: Offset, at: Offset) -> Result<StreamChunk, ArchiveError> {
         let path = self.span_path(name);
         let chunk = format::open_span(&self.read_object(&path).await?).map_err(|e| format_error(&path, e))?;
@@ -234,8 +235,8 @@ impl JournalArchive {
         Ok(all.freeze())
     }
 
-    /// Streams an object from byte `from`, in chunks as they arrive. Each request reads at most [`READ_BYTES`], so that none takes long
-    /// enough to be abandoned.
+    /// Streams an object from byte `from`, in chunks as they arrive. Each request reads at most [`READ_BYTES`]. A single request for a
+    /// large object could take so long that it would be abandoned.
     fn stream_bytes(&self, path: Path, from: u64) -> BoxStream<'static, Result<Bytes, ArchiveError>> {
         let store = self.store.clone();
         let requests = stream::try_unfold(Some(from), move |from| {
@@ -302,7 +303,8 @@ impl JournalArchive {
         Ok(!put(PutPolicy::CreateOnly).await?)
     }
 
-    /// Writes a piece of the span `name`, whose first entry begins at `start`. `writer` is unique to this attempt to write the span.
+    /// Writes a piece of the span `name`. The piece's first entry begins at `start`. `writer` is a number that is unique to this attempt to
+    /// write the span.
     pub(crate) async fn put_piece(
         &self,
         name: Offset,
@@ -324,7 +326,8 @@ impl JournalArchive {
         &self,
         first: Offset,
     ) -> Result<BTreeMap<Offset, BTreeSet<String>>, ArchiveError> {
-        // A piece's name is longer than this prefix, so the listing includes all pieces of `first`.
+        // The listing returns only names that sort after `before`. Each piece of `first` has a name that starts with `before` and is
+        // longer, so the listing includes all these pieces.
         let before = self.pieces.clone().join(format!("{:020}", first.get()));
         let listed = self.store.list_with_offset(Some(&self.pieces), &before);
         let listed: Vec<_> = listed.try_collect().await.map_err(list_error(&self.pieces))?;

@@ -1,4 +1,4 @@
-//! Tests that archive a journal which is itself served from an archive. They cover the whole crate and need no other process.
+//! Tests the whole crate without any other process. The tests serve one archive as a journal, and copy that journal into a second archive.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -86,8 +86,8 @@ fn command(words: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Returns a stream from offset 0, with one transaction for each item of `seed`. Some transactions share an entry, some are split into
-/// fragments, and some select a database.
+/// Returns a stream from offset 0, with one transaction for each item of `seed`. Some transactions share an entry, some are split across
+/// several entries, and some select a database.
 pub(crate) fn entries(seed: &[(u8, u16)]) -> Vec<TailedEntry> {
     let mut payloads: Vec<Vec<u8>> = Vec::new();
     for (i, (kind, len)) in seed.iter().enumerate() {
@@ -155,7 +155,7 @@ async fn source(seed: &[(u8, u16)]) -> (tempfile::TempDir, JournalArchive) {
     (dir, archive)
 }
 
-/// Writes an object under `name`, which must be free.
+/// Writes an object under `name`. No object may have that name yet.
 async fn put(archive: &JournalArchive, name: Offset, (span, entries): (Span, Bytes)) {
     let object = format::seal_span(&span, entries);
     let created = archive.put_span(name, &object, PutPolicy::CreateOnly).await;
@@ -273,7 +273,8 @@ async fn race(bytes_max: usize) -> Verified {
     let env = serve(&Env::real(), archive).await.unwrap();
     let journal = client(&env).describe(DEADLINE).await.unwrap();
     let (dir, copy) = empty();
-    // A piece left by a writer that was killed.
+    // A transaction that is too large for one object is stored in pieces. Add a piece that no object refers to, as a killed writer would
+    // leave it.
     let orphan = (Offset::ZERO, Bytes::from_static(b"x"));
     copy.put_piece(Offset::ZERO, 7, orphan).await.unwrap();
     let writers = ["a", "b", "c"].map(|name| start_writer(&env, &dir, name, bytes_max));
@@ -339,7 +340,7 @@ fn objects(entries: &[TailedEntry]) -> Vec<(Span, Bytes)> {
     objects
 }
 
-/// Returns the base of an empty dataset at `place`, and its RDB.
+/// Returns a base at `place` whose dataset is empty, and the RDB of that base.
 fn base_at(place: &Place) -> (Base, Bytes) {
     let rdb = Bytes::from_static(empty_rdb());
     let mut reader = RdbReader::new();
@@ -367,7 +368,8 @@ async fn bytes_trimmed_before_archiving_are_reported_as_a_gap() {
     let (first, second, third) = (&objects[0], &objects[1], &objects[2]);
     let (copied_to, copy) = empty();
     let base = base_at(&third.0.start);
-    // The first round archives the journal's first object. In the second round archiving resumes, but the second object has been trimmed.
+    // The first round archives the journal's first object. Archiving resumes in the second round, but by then the journal has trimmed the
+    // bytes of the second object.
     for (object, base) in [(first, None), (third, Some(base))] {
         let (_dir, archive) = empty();
         put(&archive, Offset::ZERO, object.clone()).await;
@@ -411,7 +413,7 @@ async fn verify_finds_damaged_missing_and_inconsistent_objects() {
     let (dir, archive) = source(&seed).await;
     let found = verify_intact(&archive).await;
     assert_eq!((found.spans, found.bases), (1, 0));
-    // A base whose RDB is invalid and whose place disagrees with the stream.
+    // This base has two faults: its RDB is invalid, and its recorded position disagrees with the stream.
     let wrong_base = Base {
         name: BaseName {
             at: found.end,

@@ -1,7 +1,7 @@
-//! Gives requests to a store as much time as a slow connection needs.
+//! Sets the timeouts of requests to an object store, so that the requests also succeed over a slow connection.
 //!
-//! One fixed timeout would limit the size of objects and demand a minimum speed: many connections can't carry 16 MiB in 30 s. A download
-//! may therefore take any time while bytes keep arriving, and an upload's timeout depends on its size.
+//! One fixed timeout would limit the size of objects and demand a minimum speed. For example, many connections can't carry 16 MiB in 30 s.
+//! A download therefore has no time limit as long as bytes keep arriving. An upload has a timeout that grows with its size.
 
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -29,8 +29,8 @@ pub(crate) struct TimeoutConnector {
 impl HttpConnector for TimeoutConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let connector = ReqwestConnector::default();
-        // The HTTP client's read timeout also runs while a request is being sent, so it would abort a long upload. Use it only for requests
-        // with a small body.
+        // The HTTP client's read timeout also runs while a request is being sent, so it would abort a long upload. Set the read timeout
+        // only for requests with a small body.
         let small_request_options = match options.get_config_value(&ClientConfigKey::ReadTimeout) {
             Some(_) => options.clone(),
             None => options.clone().with_read_timeout(self.silence_max),

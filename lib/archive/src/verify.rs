@@ -2,8 +2,8 @@
 //!
 //! It reads the whole archive and checks that:
 //! - each object's checksum matches;
-//! - the stream continues from object to object without missing a byte, and its counts are right;
-//! - each base has the same chain, transaction count and database as the stream at that offset;
+//! - the stream continues from object to object without missing a byte, and the recorded offsets and transaction counts are right;
+//! - each base has the same chain, transaction count and database as the stream has at the base's offset;
 //! - each RDB matches its manifest.
 
 use crate::format::StreamChunk;
@@ -72,7 +72,7 @@ struct Verifier<'a, F> {
 }
 
 impl<F: FnMut(u64) + Send> Verifier<'_, F> {
-    /// Reports the total of bytes read, and waits until the rate allows that total.
+    /// Reports how many bytes have been read so far. Then sleeps if that is needed to stay within the rate limit.
     async fn report_and_wait(&mut self) {
         (self.on_progress)(self.found.bytes);
         let delay = self.limit.delay_for_total(self.found.bytes, self.env.now());
@@ -146,13 +146,15 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
         Ok(())
     }
 
-    /// Whether an object was removed because it expired. In that case no older object remains.
+    /// Whether the missing object `name` was removed because it expired. The object counts as expired if only newer objects remain in the
+    /// archive.
     async fn has_expired(&self, name: Offset) -> Result<bool, ArchiveError> {
         let names = self.archive.spans(None).await?;
         Ok(names.first().is_some_and(|first| *first > name))
     }
 
-    /// Checks an object and its pieces, one piece at a time, and returns the problem if there is one. `first` is the part already read.
+    /// Checks a stream object, and returns the problem if there is one. If the object is stored in several pieces, the function reads one
+    /// piece at a time. `first` is the part that the caller has already read.
     async fn check_span(&mut self, name: Offset, first: StreamChunk) -> Result<Option<String>, ArchiveError> {
         let (start, end, is_in_pieces) = (first.span.start, first.span.end, !first.span.pieces.is_empty());
         compare_bases(&self.bases, &mut self.found.damage, &start);
@@ -180,7 +182,8 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
         Ok((!is_whole).then(|| format!("it ends at {position:?}, and its header says {end:?}")))
     }
 
-    /// Advances `position` through the entries of an object, and compares each base on the way with the stream.
+    /// Advances `position` through the entries of `chunk`. Whenever a transaction ends at the offset of a base, the function compares that
+    /// base with the stream.
     fn check_entries(
         &mut self,
         chunk: &StreamChunk,
@@ -258,7 +261,7 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
     }
 }
 
-/// Records damage for each base at this offset that disagrees with the stream's `place`.
+/// Compares `place`, which is the stream's state at one offset, with each base at that offset. Records damage for each base that differs.
 fn compare_bases(bases: &BTreeMap<Offset, Vec<Base>>, damage: &mut Vec<String>, place: &Place) {
     for base in bases.get(&place.at).into_iter().flatten() {
         let (name, claimed) = (base.name, Place::at_base(base));

@@ -2,8 +2,9 @@
 //! removes expired objects.
 //!
 //! The stream is stored as a sequence of objects, called *spans*. A span that is too large keeps its entries in further objects, called
-//! *pieces*. Any number of writers may run at once without knowing of each other. An object is created only if its name is free. A writer
-//! that loses the race continues from the end of the winner's object.
+//! *pieces*. Each writer of the archive runs in a replay process. Any number of writers may run at once without knowing of each other. An
+//! object is created only if no object has its name yet. So when two writers race to create the same object, only one wins. The loser
+//! continues from the end of the winner's object.
 
 mod bases;
 pub(crate) mod batch;
@@ -149,7 +150,7 @@ struct ArchiveWriter {
     trimmed_since: Option<BootTime>,
     /// The write mode, once the store has been tested.
     put: Option<PutPolicy>,
-    /// Orphaned pieces before this offset have been removed.
+    /// The orphaned pieces before this offset have been removed. A piece is orphaned if no span refers to it.
     swept_to: Offset,
 }
 
@@ -203,8 +204,8 @@ impl ArchiveWriter {
     async fn stand_by(&self) {
         let mut last_logged = String::new();
         loop {
-            // The pause gives a replay that started at the same time a chance to report, and lets the last uploads of a stopped replay
-            // arrive.
+            // During the pause, another replay that started at the same time can report itself to the nodes. The pause also lets the last
+            // uploads of a stopped replay arrive.
             self.env.sleep(STANDBY_PAUSE).await;
             let responses = self.client.status().await;
             let statuses = Vec::from_iter(responses.iter().filter_map(|(_, node)| node.as_ref().ok()));
@@ -228,8 +229,8 @@ impl ArchiveWriter {
         }
     }
 
-    /// Removes orphaned pieces, left by a writer that was killed or lost a race. Keeps the pieces from `end` on, because their span may
-    /// still be written.
+    /// Removes orphaned pieces, which no span refers to. A writer leaves such pieces when it is killed or loses a race. Keeps the pieces
+    /// from `end` on, because a writer may yet write their span.
     async fn remove_orphaned_pieces(&mut self, end: Offset) -> Result<(), WriteError> {
         for (name, mut pieces) in self.archive.pieces(self.swept_to).await? {
             if name >= end {
@@ -257,7 +258,8 @@ impl ArchiveWriter {
         }
         let mut next = self.choose().await?;
         if next.leaves_gap() {
-            // A gap is permanent. A node that is briefly away may still have the bytes that the others have trimmed.
+            // A gap in the archive is permanent, so wait before leaving one. A node that is briefly unreachable may still have the bytes
+            // that the other nodes have trimmed.
             let since = *self.trimmed_since.get_or_insert(self.env.now());
             if self.env.now().since(since) < GAP_WAIT_MAX && !self.all_nodes_respond().await {
                 return Err(WriteError::Trimmed);
@@ -368,8 +370,8 @@ impl ArchiveWriter {
         }
     }
 
-    /// Gathers enough entries for an object, and writes oversized content as pieces on the way. Returns `None` if another writer wins
-    /// meanwhile.
+    /// Gathers enough entries for a span. If the entries grow too large for one object, writes them as pieces while it gathers. Returns
+    /// `None` if another writer wins the race meanwhile.
     async fn gather(
         &self,
         tail: &mut Tailer,
@@ -377,7 +379,8 @@ impl ArchiveWriter {
     ) -> Result<Option<(FinishedSpan, Vec<Piece>)>, WriteError> {
         let (mut bytes_max, mut age_max) = (self.config.bytes_max, self.config.age_max);
         if self.lost_last_race {
-            // Raise the limits, so that the other writer keeps winning for as long as it runs.
+            // Raise this writer's size and age limits. The other writer then finishes each object first, and keeps winning for as long as
+            // it runs.
             bytes_max += bytes_max / 4;
             age_max += age_max / 4;
         }
@@ -420,7 +423,7 @@ impl ArchiveWriter {
 
 /// Verifies the whole archive periodically and logs the result.
 async fn verify_periodically(env: Env, archive: JournalArchive, every: Duration) {
-    // Start early. Otherwise a replay that restarts every day would never verify.
+    // Run the first verification early. Otherwise a replay that restarts every day would never verify the archive.
     env.sleep(every / 24).await;
     let rate = NonZeroU64::new(VERIFY_BYTES_PER_SECOND);
     loop {

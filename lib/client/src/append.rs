@@ -27,7 +27,8 @@ use tokio::sync::mpsc;
 pub struct Appender {
     pushes: mpsc::Sender<PushedEntry>,
     responses: mpsc::Receiver<Result<Appended, AppendError>>,
-    /// The lengths of the entries whose responses the caller has not taken yet. The limit on their number keeps both channels from filling.
+    /// The length of each entry whose response the caller has not taken yet. The number of these entries is limited, so neither channel can
+    /// overflow.
     outstanding: VecDeque<usize>,
     outstanding_bytes: usize,
     end: Offset,
@@ -55,8 +56,8 @@ impl Appender {
         }
     }
 
-    /// Whether another entry may be pushed. The window of outstanding entries holds [`APPEND_WINDOW_ENTRIES`] entries and
-    /// [`APPEND_WINDOW_BYTES`] bytes; the last entry may cross the byte limit. [`Appender::next`] frees space.
+    /// Whether another entry may be pushed. At most [`APPEND_WINDOW_ENTRIES`] entries and [`APPEND_WINDOW_BYTES`] bytes may be outstanding,
+    /// but the last entry may cross the byte limit. These limits are called the window. [`Appender::next`] frees space in the window.
     pub fn has_space(&self) -> bool {
         self.outstanding.len() < APPEND_WINDOW_ENTRIES && self.outstanding_bytes < APPEND_WINDOW_BYTES
     }
@@ -79,7 +80,8 @@ impl Appender {
         self.outstanding.push_back(len);
         self.outstanding_bytes += len;
         self.end = self.end.advance(len as u64);
-        // The channel is as long as the window, so it is never full. It closes after a final error, which `next` returns.
+        // The channel's capacity equals the window's limit on entries, so the send always finds space. The channel closes after a final
+        // error, and `next` returns that error.
         let _ = self.pushes.try_send(PushedEntry { payload, captured });
     }
 

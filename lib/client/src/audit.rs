@@ -12,7 +12,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use std::collections::BTreeMap;
 use tonic::{Code, Response};
 
-/// A request of an administrator. Its texts have their control characters escaped.
+/// A request of an administrator. Control characters in the text fields are escaped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AdminAction {
@@ -47,7 +47,7 @@ pub struct AuditBatch {
 /// Reads the administrators' actions, and returns each action only once.
 pub struct AuditReader {
     client: Client,
-    /// The number of the last action that was read, for each run (process lifetime) of a node.
+    /// For each run (process lifetime) of a node, the sequence number of the last action that was read.
     seen: BTreeMap<u64, u64>,
 }
 

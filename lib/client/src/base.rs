@@ -1,4 +1,5 @@
-//! Downloads a base from any node that holds it, uploads a base to a node, and commits a base.
+//! Downloads, uploads and commits a base, which is a snapshot of the dataset as an RDB file. A download can use any node that holds the
+//! base.
 
 pub(crate) mod upload;
 
@@ -44,7 +45,7 @@ impl BaseReader {
     ///
     /// # Errors
     /// [`ClientError::Unavailable`] when no node sent a byte within the deadline, or the whole RDB has the wrong checksum.
-    /// [`ClientError::Refused`] when every node refused permanently. Errors are final.
+    /// [`ClientError::Refused`] when every node refused permanently. Don't call this method again after an error.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         if self.at == self.base.bytes {
             let expected = self.base.name.checksum;
@@ -155,11 +156,11 @@ impl Client {
         }
     }
 
-    /// Returns the starting points for restores: the bases that any node holds, oldest first, and the lowest offset from which any node has
-    /// the stream.
+    /// Returns the two things from which a restore can start. The first is the list of all bases that at least one node holds, oldest
+    /// first. The second is the lowest offset of the stream that at least one node still holds.
     ///
     /// # Errors
-    /// When every node fails or refuses. The error is that of one node.
+    /// When every node fails or refuses. Only one node's error is returned.
     pub async fn bases(&self) -> Result<(Vec<Base>, Offset), ClientError> {
         let nodes = &self.inner.nodes;
         let responses = join_all((0..nodes.len()).map(|node| async move {
@@ -192,8 +193,9 @@ impl Client {
         Ok((all.into_values().collect(), beginning))
     }
 
-    /// Uploads the missing part of `base`'s RDB to the node at `endpoint`. Calls `open` once, with the first byte that the node lacks. On
-    /// success, the node has the whole RDB on disk and has verified its checksum. After a failure, another call resumes the upload.
+    /// Uploads the missing part of `base`'s RDB to the node at `endpoint`. Calls `open` once, with the position of the first byte that the
+    /// node lacks. On success, the node has the whole RDB on disk and has verified its checksum. After a failure, another call resumes the
+    /// upload.
     ///
     /// # Errors
     /// [`ClientError::Unavailable`] when the node does not respond or the chunks can't be read. [`ClientError::Refused`] when the node
@@ -277,7 +279,8 @@ impl Client {
                                 bytes,
                             };
                             *from += chunk.bytes.len() as u64;
-                            // This does not wait: the slot reserved above is free again.
+                            // This send does not wait. The code above waited for a free slot in the channel, and then released that slot
+                            // without using it.
                             send(put_base_request::Part::Chunk(chunk)).await;
                         }
                         // The node has closed the stream. Its last response says why.
@@ -288,8 +291,8 @@ impl Client {
         }
     }
 
-    /// Makes `base` the journal's base in place of `previous`. A majority of the nodes must hold it. Repeating a successful call succeeds
-    /// again.
+    /// Makes `base` the journal's base in place of `previous`. A majority of the nodes must already hold `base`. If a successful call is
+    /// repeated, it succeeds again.
     ///
     /// # Errors
     /// [`WriterError::Refused`] when the journal refuses the base. After [`WriterError::Unavailable`] the base may still have been
@@ -304,8 +307,8 @@ impl Client {
         self.commit(base, previous, None, deadline).await
     }
 
-    /// Starts an empty journal from `base`, the dataset of an existing server. A majority of the nodes must hold the base, and `epoch` must
-    /// be the writer's. Repeating a successful call succeeds again.
+    /// Makes `base`, the dataset of an existing server, the starting point of a journal that is still empty. A majority of the nodes must
+    /// already hold `base`, and `epoch` must be the current writer's epoch. If a successful call is repeated, it succeeds again.
     ///
     /// # Errors
     /// The same as for [`Client::commit_base`].
@@ -336,10 +339,11 @@ impl Client {
         self.call_leader(deadline, send_request).await.map(drop)
     }
 
-    /// Reports to the leader that `replay` can compact, or how its compaction is going. Returns whether this replay may compact now.
+    /// Reports to the leader that `replay` is available for a compaction, or reports the progress of its compaction. A replay is a process
+    /// that feeds replicas from the journal. Returns whether this replay may compact now.
     ///
-    /// `load` is the number of replicas that the replay feeds. `differing` lists replicas of other replays that it found to differ from the
-    /// journal; report each only once.
+    /// `load` is the number of replicas that this replay feeds. `differing` lists replicas that other replays feed, and whose data this
+    /// replay found to differ from the journal. Report each such replica only once.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.

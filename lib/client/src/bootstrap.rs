@@ -1,8 +1,8 @@
 //! Creates a cluster from empty nodes (H6).
 //!
-//! Every node gets the same membership and first replid, whichever client runs the bootstrap and however often it is interrupted. A second
-//! cluster is never created where one exists. A node that lost its disk does not become a voter under its old name. Every node must
-//! respond, because an unreachable node may hold a cluster.
+//! Every node gets the same membership and the same first replid. This holds even if several clients run the bootstrap, or if the bootstrap
+//! is interrupted many times. A second cluster is never created on nodes that already hold one. A node that lost its disk does not become a
+//! voter under its old name. Every node must respond, because an unreachable node may hold a cluster.
 
 use crate::client::Client;
 use crate::convert;
@@ -179,8 +179,8 @@ impl Client {
         }
     }
 
-    /// Sends the seed to its members in the order of their ids, so that only one of two concurrent bootstraps gets past the first node. If
-    /// a node refuses, returns the refusal and the number of nodes that had already accepted the seed.
+    /// Sends the seed to its members in the order of their ids. So if two bootstraps run at once, both start with the same node, and that
+    /// node accepts only one seed. If a node refuses, returns the refusal and the number of nodes that had already accepted the seed.
     async fn send_seed(
         &self,
         seed: &Seed,
@@ -194,7 +194,8 @@ impl Client {
         };
         let nodes = &self.inner.nodes;
         let index_of = |node: NodeId| found.iter().position(|f| f.identity.node == node);
-        // A member that is not among the endpoints gets the seed only from another call. Members that joined later need no seed.
+        // Skip the members that are not among this client's endpoints. Another bootstrap call must send them the seed. Members that joined
+        // the cluster later need no seed.
         for (accepted, node) in seed.members.iter().filter_map(|m| index_of(m.node)).enumerate() {
             let send = async |timeout| {
                 let mut cluster = nodes.cluster(node)?;

@@ -41,7 +41,8 @@ impl Client {
         Client::with_user_agent(self.inner.env.clone(), config, nodes.user_agent)
     }
 
-    /// Explains a final refusal which means that this client's named journal does not exist. Returns `None` for all other refusals.
+    /// If `reason` is a final refusal because this client's named journal does not exist, returns an explanation for the user. Returns
+    /// `None` for all other refusals.
     pub fn why_gone(&self, reason: Reason) -> Option<String> {
         let name = Some(self.journal()).filter(|name| !name.is_default())?;
         match (reason, self.inner.cluster.get()) {

@@ -1,14 +1,15 @@
 //! Decides when a follower of the journal has caught up with the tail (H29).
 //!
 //! A busy journal's tail keeps moving, so a follower may never be exactly at the tail. The follower therefore gets a goal: a tail that a
-//! quorum has confirmed. It has caught up if it reaches the goal within [`GOAL_AGE_MAX`]. If it takes longer, the current tail becomes its
-//! next goal.
+//! quorum has confirmed. The follower has caught up if it reaches the goal within [`GOAL_AGE_MAX`]. If the follower takes longer, the
+//! current tail becomes its next goal.
 
 use crate::client::Client;
 use redoubt_types::{BootTime, Offset};
 use std::time::Duration;
 
-/// How long a follower may take to reach its goal. A replica acknowledges its offset only once a second.
+/// How long a follower may take to reach its goal. This time must exceed one second, because a Redis replica acknowledges its offset only
+/// once a second.
 const GOAL_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// One follower's progress towards the tail. Create a new one when the follower loses its link.

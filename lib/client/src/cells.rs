@@ -10,7 +10,8 @@ use redoubt_types::Epoch;
 use std::time::Duration;
 
 impl Client {
-    /// Reports a cell's state to the leader. Returns an epoch if the cell must end that epoch to hand over to another cell.
+    /// Reports a cell's state to the leader. If the leader wants this cell to hand over to another cell, the result is the epoch that this
+    /// cell must end.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
@@ -32,8 +33,8 @@ impl Client {
         self.call_leader(deadline, send_request).await
     }
 
-    /// Requests a handover to the cell named `to`. Without a name, the leader chooses the cell nearest to the tail. Returns the chosen
-    /// cell, and does not wait until it has taken over.
+    /// Requests a handover to the cell named `to`. Without a name, the leader chooses the cell that is least behind the journal's end.
+    /// Returns the chosen cell, and does not wait until that cell has taken over.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.

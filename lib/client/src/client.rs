@@ -48,12 +48,12 @@ pub(crate) struct ClientShared {
     pub(crate) cluster: OnceLock<ClusterId>,
     /// The cluster ids that configured nodes have reported before the client was bound to a cluster.
     candidates: Mutex<Vec<ClusterId>>,
-    /// A counter that selects the first node of the next tail.
+    /// A counter that selects the node that the next tail stream asks first.
     tail_counter: AtomicUsize,
 }
 
 impl ClientShared {
-    /// Returns the first node for a new tail. The choice rotates, so that a process spreads its tails over the nodes.
+    /// Returns the node that a new tail stream asks first. The choice rotates, so that a process spreads its tail streams over the nodes.
     pub(crate) fn node_for_tail(&self) -> usize {
         self.tail_counter.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1)
     }
@@ -65,10 +65,12 @@ impl ClientShared {
 
     /// Records the cluster id from a response of `node`, and returns whether the response counts as confirmed (H26).
     ///
-    /// Only a confirmed response binds the client to a cluster, because a single node may be left over from a cluster that was recovered,
-    /// or may still hold a deleted journal. A node that is not configured can bind the client only to an id that a configured node has also
-    /// reported. The reason is that the client knows such a node only from a leader hint, and another cluster may listen at that address by
-    /// now.
+    /// Only a response that a quorum has confirmed binds the client to a cluster. A single node is not enough: it may be left over from
+    /// before a recovery of the cluster, or it may still hold a deleted journal.
+    ///
+    /// A node that is not among the configured endpoints can bind the client only to an id that a configured node has also reported. The
+    /// client knows such a node only because another node named its address as the leader's. A node of another cluster may listen at that
+    /// address by now.
     ///
     /// # Errors
     /// When another cluster is expected.
@@ -133,8 +135,8 @@ impl Client {
         Client::with_user_agent(env, config, None)
     }
 
-    /// Like [`Client::new`], for an administrator's command. The nodes add this client's reads to their audit records, whatever its
-    /// certificate, and also without TLS.
+    /// Like [`Client::new`], for an administrator's command. The nodes add this client's reads to their audit records. They do so whichever
+    /// certificate the client has, and even if it does not use TLS.
     pub fn for_admin(env: Env, config: ClientConfig) -> Self {
         Client::with_user_agent(env, config, Some(redoubt_proto::ADMIN_USER_AGENT))
     }
@@ -152,7 +154,7 @@ impl Client {
         Client {
             read_ahead: ReadAhead::LARGE,
             inner: Arc::new(ClientShared {
-                // A random start spreads the tails of many processes over the nodes.
+                // The counter starts at a random value, so that different processes open their first tail streams at different nodes.
                 tail_counter: AtomicUsize::new(env.random_nonzero() as u32 as usize),
                 env,
                 nodes,
@@ -210,8 +212,8 @@ impl Client {
         Appender::new(Arc::clone(&self.inner), start)
     }
 
-    /// Opens a verified tail at `from`. With `follow` it never ends; otherwise it ends at the confirmed tail. Dropping the tailer ends its
-    /// task.
+    /// Opens a stream that reads and verifies the journal from offset `from`. With `follow`, the stream never ends. Otherwise it ends at
+    /// the journal's tail, as confirmed by a quorum. Dropping the tailer ends its task.
     pub fn tail(&self, from: Offset, follow: bool) -> Tailer {
         Tailer::new(self.clone(), self.inner.node_for_tail(), from, follow)
     }
@@ -224,7 +226,8 @@ impl Client {
         Tailer::new(self.clone(), first, from, false)
     }
 
-    /// Returns a clone whose tails and base readers each buffer about a tenth as much. They are slower when round trips are long.
+    /// Returns a clone whose tail streams and base readers each buffer about a tenth of the usual amount. They are slower when round trips
+    /// are long.
     pub fn with_small_buffers(&self) -> Client {
         Client {
             inner: Arc::clone(&self.inner),
@@ -266,7 +269,7 @@ impl Client {
                 newest = (leads, status.members);
             }
         }
-        // The client may reach a member at another address than the member advertises.
+        // The address at which the client reaches a member may differ from the address that the member advertises.
         let index_of = |m: &Member| match reached.get(&m.node) {
             Some(node) => Some(*node),
             None => nodes.find_or_learn(&m.address),

@@ -164,7 +164,7 @@ pub(crate) fn description(d: &v1::Description) -> Result<Description, InvalidFie
     })
 }
 
-/// Converts a grant message. `sent_at` is when the granted attempt was sent.
+/// Converts a grant message. `sent_at` is the time at which the client sent the request that obtained this grant.
 pub(crate) fn grant(g: &v1::Grant, sent_at: BootTime) -> Result<Grant, InvalidField> {
     Ok(Grant {
         epoch: redoubt_proto::epoch("grant.epoch", g.epoch)?,

@@ -1,4 +1,4 @@
-//! Defines one small error type for each kind of operation. Each variant is final for the call that returned it.
+//! Defines one small error type for each kind of operation. A call that returns one of these errors has stopped retrying.
 
 use crate::reason::Reason;
 use crate::types::Position;
@@ -28,7 +28,7 @@ pub enum ClientError {
 /// A writer operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriterError {
-    /// A higher epoch exists. Final for this epoch.
+    /// A higher epoch exists. No later operation of this epoch can succeed.
     #[error("fenced: {0}")]
     Fenced(String),
     /// Another holder's lease has not ended.
@@ -49,7 +49,8 @@ pub enum WriterError {
         reason: Reason,
         /// A human-readable explanation.
         message: String,
-        /// The journal's position, if the refusal named it. A writer must never release a reply because of this position (H2).
+        /// The journal's position, if the refusal named it. A writer must never take this position as proof that its write is committed,
+        /// because the bytes there may be another writer's (H2).
         position: Option<Position>,
     },
     /// The deadline passed. Whether the operation took effect is not known.
@@ -57,7 +58,7 @@ pub enum WriterError {
     Unavailable(String),
 }
 
-/// An append stream ended for good. An unavailable journal is not an error, because the stream waits for it.
+/// An append stream has ended permanently. An unavailable journal is not an error, because the stream waits for the journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
     /// A higher epoch exists.
@@ -73,10 +74,11 @@ pub enum AppendError {
     },
 }
 
-/// A tail ended for good. A failing, silent or damaged node is not an error while another node may serve the tail.
+/// A tail (a continuous read of the journal) has ended permanently. A failing, silent or damaged node is not an error if another node may
+/// still serve the read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TailError {
-    /// The wanted offset lies beyond the quorum-confirmed tail.
+    /// The wanted offset lies beyond the journal's end, as a quorum has confirmed that end.
     #[error("the offset lies beyond the journal's confirmed tail {tail}")]
     BeyondEnd {
         /// The confirmed tail.
@@ -95,7 +97,7 @@ pub enum TailError {
         node: String,
         /// The offset at which the difference was found.
         at: Offset,
-        /// The chain of the bytes read before `at`, if it is known.
+        /// The chain (the running checksum) of the bytes read before `at`, if it is known.
         chain: Option<Chain>,
         /// A human-readable description of both values.
         what: String,

@@ -1,11 +1,11 @@
 //! Decides which node to ask next.
 //!
-//! The order is: the presumed leader, the node that responded last, then the rest in turn. A node names the leader in a *hint*. The client
-//! backs off from a node that failed, for a time that doubles with each further failure. After that time it may try the node again, and the
-//! first response resets the backoff.
+//! The client first asks the presumed leader, then the node that responded last, then the other nodes in turn. When a response names the
+//! leader, that name is called a *hint*. After a node fails, the client skips it for a time (the backoff), which doubles with each further
+//! failure. After that time the client may try the node again, and the first response resets the backoff.
 //!
-//! This module is pure: it knows no socket, clock or endpoint name. A node is an index. The configured nodes come first, followed by nodes
-//! that other nodes have named.
+//! This module does no I/O and reads no clock. It identifies a node by an index, not by an endpoint name. The configured nodes have the
+//! lowest indexes, followed by the nodes that other nodes have named.
 
 use redoubt_types::BootTime;
 use redoubt_types::limits::{NODE_BACKOFF_MAX, NODE_BACKOFF_MIN, ROUND_PAUSE_MAX, ROUND_PAUSE_MIN};
@@ -24,7 +24,7 @@ struct NodeHealth {
 #[derive(Clone, Debug)]
 pub(crate) struct Health {
     nodes: Vec<NodeHealth>,
-    /// The presumed leader. It was named *after* its last failure, so the hint is newer than its backoff.
+    /// The presumed leader. A failure of that node clears this field, so the hint is always newer than the node's last failure.
     leader: Option<usize>,
     /// The node that responded last.
     preferred: usize,
@@ -49,7 +49,7 @@ impl Health {
         self.nodes.push(NodeHealth::default());
     }
 
-    /// Records that the node responded, even if it refused.
+    /// Records that the node responded. A refusal also counts as a response.
     pub(crate) fn record_response(&mut self, node: usize) {
         self.nodes[node] = NodeHealth {
             reached: true,
@@ -100,7 +100,7 @@ impl Health {
 /// The kind of node that a search needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SearchTarget {
-    /// The leader. Any other node can name it.
+    /// The search needs the leader. Any other node can say which node leads.
     Leader,
     /// Any node.
     Any,
@@ -119,7 +119,8 @@ pub(crate) enum SearchStep {
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSearch {
     target: SearchTarget,
-    /// The number of configured nodes. Other nodes come last, because a leader hint may be an address that only nodes can reach.
+    /// The number of configured nodes. Nodes that are known only from a hint are asked last, because a hint may hold an address that other
+    /// nodes can reach but this client cannot.
     configured: usize,
     tried: Vec<bool>,
     rounds: u32,

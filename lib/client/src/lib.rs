@@ -1,8 +1,8 @@
 //! The journal's client library.
 //!
-//! It decides which node to ask, and what a broken stream or a refusal means. An [`Appender`]'s bytes are admitted exactly once and in
-//! order, and a [`Tailer`] returns only bytes that it has verified. This crate knows nothing about RESP, Redis or Raft. The modules are
-//! listed in data-path order.
+//! The library decides which node to ask, and how to react to a broken stream or a refusal. The journal admits the bytes of an [`Appender`]
+//! exactly once and in order. A [`Tailer`] returns only bytes that it has verified. This crate knows nothing about RESP, Redis or Raft. The
+//! modules are listed in the order in which data passes through them.
 
 mod address;
 mod client;

@@ -13,7 +13,8 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::time::Duration;
 
-/// How long the leader may take for one step of a change. Before it writes the step, it polls all members and has to wait for dead ones.
+/// How long the leader may take for one step of a change. Before the leader writes the step, it polls all members, and each poll of a dead
+/// member must time out.
 const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
 
 /// The progress of a membership change.
@@ -56,7 +57,8 @@ impl MemberChange {
 }
 
 impl Client {
-    /// Prepares the empty node at `endpoint` to be added to `cluster`, whose journal began with `replid`. `node` is the expected node id.
+    /// Prepares the empty node at `endpoint` to be added to `cluster`. `replid` is the first replid of the cluster's journal, and `node` is
+    /// the expected node id.
     ///
     /// # Errors
     /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Refused`] when it belongs to another cluster or has
@@ -86,10 +88,11 @@ impl Client {
         }
     }
 
-    /// Takes the next step of replacing the voter named `old` with `new`, which has joined. Call it again until it is done.
+    /// Takes the next step of replacing the voter named `old` with the node `new`. That node must have joined already. Call this method
+    /// again until the replacement is done.
     ///
     /// # Errors
-    /// [`WriterError::Refused`] when the replacement is not possible. After [`WriterError::Unavailable`], call it again.
+    /// [`WriterError::Refused`] when the replacement is not possible. After [`WriterError::Unavailable`], call this method again.
     pub async fn replace_member(
         &self,
         old: &str,

@@ -1,5 +1,5 @@
-//! Keeps the connections to the nodes, and their health. There is one HTTP/2 channel for each node, and one more for each tail. A channel
-//! connects on first use, through the environment's network interface.
+//! Keeps the connections to the nodes, and tracks the nodes' health. There is one HTTP/2 channel for each node. Each tail (a request that
+//! follows the journal's stream) gets an additional channel. A channel connects on first use, through the environment's network interface.
 
 use crate::health::{Health, NodeSearch, SearchStep, SearchTarget};
 use crate::printable::printable;
@@ -21,7 +21,8 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, ConnectError, Response, Status};
 
-/// The prefix of a fault that every node would repeat: the certificate's role does not permit the request.
+/// An error text begins with this prefix if the certificate's role does not permit the request. Every other node would refuse the request
+/// too.
 pub(crate) const FORBIDDEN: &str = "forbidden: ";
 
 const TLS_REQUIRED: &str = "the node requires TLS: set REDOUBT_CLUSTER_CA, REDOUBT_CLUSTER_CERT and REDOUBT_CLUSTER_KEY, or \
@@ -34,7 +35,7 @@ pub(crate) struct NodeFault(pub(crate) String);
 impl From<Status> for NodeFault {
     fn from(status: Status) -> Self {
         let mut text = printable(status.message());
-        // tonic often says no more than "transport error"; the cause is at the end of the chain.
+        // tonic often says no more than "transport error". The real cause is the last error in the chain of sources.
         let cause = std::iter::successors(status.source(), |e| (*e).source()).last();
         let cause = cause.map(ToString::to_string);
         if let Some(cause) = cause.filter(|cause| !text.contains(cause)) {
@@ -65,10 +66,11 @@ impl From<redoubt_proto::InvalidField> for NodeFault {
     }
 }
 
-/// The most unconfigured nodes that a client remembers. These are members that joined or moved after the client started.
+/// The maximum number of nodes that a client remembers in addition to its configured nodes. These are members that joined or moved after
+/// the client started.
 const LEARNED_MAX: usize = 32;
 
-/// The configured nodes, and the nodes that they have named.
+/// The configured nodes, and the learned nodes. The client learns a node when another node reports its address.
 pub(crate) struct Nodes {
     env: Env,
     endpoints: Vec<String>,
@@ -76,7 +78,7 @@ pub(crate) struct Nodes {
     channels: Vec<OnceLock<Channel>>,
     health: Mutex<Health>,
     pub(crate) user_agent: Option<&'static str>,
-    /// Whether the latest connection was answered in TLS, although this program does not use TLS.
+    /// Whether a node replied with TLS on the latest connection, although this program does not use TLS.
     saw_tls_alert: Arc<AtomicBool>,
 }
 
@@ -111,7 +113,7 @@ impl Nodes {
         }
     }
 
-    /// Returns the number of known nodes. The learned nodes follow the configured ones.
+    /// Returns the number of configured and learned nodes together. The learned nodes are numbered after the configured nodes.
     pub(crate) fn known_count(&self) -> usize {
         self.endpoints.len() + self.learned.iter().map_while(OnceLock::get).count()
     }
@@ -126,8 +128,9 @@ impl Nodes {
         configured.or_else(learned)
     }
 
-    /// Returns the node at `endpoint`, which a node of the cluster has named, and adds it if it is new. The cluster may have grown, or a
-    /// member may have moved, since this client started. Returns `None` if too many nodes have been learned.
+    /// Returns the node at `endpoint`, and adds the node if it is new. `endpoint` is an address that a node of the cluster has reported.
+    /// The address may be new because the cluster has grown, or a member has moved, since this client started. Returns `None` if too many
+    /// nodes have been learned.
     pub(crate) fn find_or_learn(&self, endpoint: &str) -> Option<usize> {
         // The lock serializes concurrent callers that add nodes.
         let mut health = self.health();
@@ -178,7 +181,8 @@ impl Nodes {
         let mut health = self.health();
         health.record_response(node);
         health.record_not_leader(node);
-        // Do not ask the named leader first if it is not configured and has never responded. It is then tried after the other nodes.
+        // Remember the reported leader only if it is a configured node or has responded before. Otherwise the client tries it after the
+        // other nodes.
         if let Some(leader) = hint.filter(|h| *h < self.len() || health.was_reached(*h)) {
             health.set_leader(leader);
         }
@@ -241,8 +245,8 @@ impl Nodes {
         }
     }
 
-    /// Whether the request failed because the node requires TLS. Two other failures do not count: an error that the node sent, which has no
-    /// source, and a failure to connect, which means that the node is down.
+    /// Whether the request failed because the node requires TLS. Two kinds of failure never count as such. The first is an error that the
+    /// node itself sent; such an error has no `source()`. The second is a failure to connect, which means that the node is down.
     fn is_tls_required(&self, status: &Status) -> bool {
         let mut causes = std::iter::successors(status.source(), |e| (*e).source());
         self.saw_tls_alert.load(Ordering::Relaxed)

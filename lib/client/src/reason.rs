@@ -40,19 +40,19 @@ reasons! {
     NotReady = "not ready",
     /// The disks of the nodes are full. Ask again.
     NoRoom = "no room",
-    /// A higher epoch exists: final.
+    /// A higher epoch exists. This refusal is final for the request's epoch.
     Fenced = "fenced",
     /// Another holder's lease has not ended.
     LeaseHeld = "lease held",
     /// The lease was renewed while the request was in flight.
     LeaseRenewed = "lease renewed",
-    /// The offset or the chain does not match the pending end.
+    /// The append's offset or chain does not match the journal's end, which includes the appends that are still pending.
     Mismatch = "mismatch",
-    /// The payload is neither whole transactions nor a fragment of one.
+    /// The payload consists neither of whole transactions nor of a fragment of one transaction.
     Framing = "framing",
     /// The payload's CRC-32 is wrong.
     Checksum = "checksum",
-    /// The replid is not the lineage's last, or a step does not begin at the tail.
+    /// The replid is not the last replid in the journal's lineage, or a new lineage record does not begin at the tail.
     Lineage = "lineage",
     /// The request names another cluster.
     WrongCluster = "wrong cluster",
@@ -64,7 +64,7 @@ reasons! {
     BeyondEnd = "beyond the end",
     /// The offset lies before the first editlog.
     BeforeBeginning = "before the beginning",
-    /// The node's copy is damaged there.
+    /// The node's copy of the requested data is damaged.
     Damaged = "damaged",
     /// The node is in no cluster yet.
     NotBootstrapped = "not bootstrapped",

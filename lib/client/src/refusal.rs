@@ -18,7 +18,8 @@ pub(crate) struct Refusal {
     /// The journal's position, if the refusal named it. A malformed position becomes `None`, because the refusal is still valid without it.
     pub(crate) position: Option<Position>,
     pub(crate) retry_after: Option<Duration>,
-    /// Whether a change of the catalog was refused. Such a refusal comes from the leader of `default`, which knows all journals.
+    /// Whether the refused request was a change to the catalog of journals. Such a refusal comes from the leader of the journal `default`,
+    /// and that leader knows all journals.
     pub(crate) is_from_catalog: bool,
 }
 
@@ -108,7 +109,8 @@ impl From<Refusal> for WriterError {
 #[derive(Clone, Debug)]
 pub(crate) struct NodeFailures {
     nodes: Vec<NodeFailure>,
-    /// The number of configured nodes. The rest were named by other nodes.
+    /// The number of nodes in the client's configuration. They come first in `nodes`. The client learned of the remaining nodes from other
+    /// nodes.
     configured: usize,
 }
 
@@ -177,8 +179,9 @@ impl NodeFailures {
         self.set_failure(node, failure);
     }
 
-    /// Returns the refusal if it is permanent on all nodes. Silent nodes are ignored in one case: the journal counts as gone when they are
-    /// a minority, and all other nodes lack the journal or have another journal of the same name.
+    /// Returns the refusal if all nodes have refused permanently. Normally a node that did not answer prevents this result. There is one
+    /// exception, in which the journal counts as gone: the silent nodes are a minority, and each other node lacks the journal or has a
+    /// different journal of the same name.
     pub(crate) fn permanent_refusal(&self) -> Option<Refusal> {
         let (mut last, mut silent) = (None::<Refusal>, 0);
         for (node, failure) in self.nodes.iter().enumerate() {

@@ -10,7 +10,7 @@ use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use std::path::Path;
 
-/// A cell's server, as its proxy reaches it.
+/// Describes a cell's Redis server, and how the cell's proxy connects to that server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Upstream {
     /// The proxy's setting `upstream`: `host:port` or `unix:PATH`.
@@ -28,7 +28,7 @@ pub struct Upstream {
 /// The leader's response to a replay's report. It is empty if no leader responds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayResponse {
-    /// The reported replicas that another replay found to differ from the journal.
+    /// The replicas in this report that differ from the journal, according to another replay.
     pub differing: Vec<String>,
     /// The servers that cells reported lately.
     pub upstreams: Vec<Upstream>,
@@ -47,7 +47,8 @@ pub fn own_network(env: &Env) -> String {
 }
 
 impl Client {
-    /// Calls [`Client::report_replay`] without warnings. Returns the replicas that another replay found to differ.
+    /// Calls [`Client::report_replay`] with an empty list of warnings. Returns the replicas that differ from the journal, according to
+    /// another replay.
     pub async fn report_replicas(
         &self,
         replay: &str,
@@ -58,8 +59,8 @@ impl Client {
         response.differing
     }
 
-    /// Reports to every node the progress of a replay's replicas, the replicas that differ from the journal, and unsafe settings. Ignores
-    /// failures.
+    /// Sends a replay's report to every node, and ignores failures. The report lists the progress of the replay's replicas, the replicas
+    /// that differ from the journal, and warnings about unsafe settings.
     pub async fn report_replay(
         &self,
         replay: &str,

@@ -20,15 +20,15 @@ use redoubt_types::{Lineage, Offset};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 
-/// The most events that are read ahead, whatever their size.
+/// The maximum number of events that are read ahead, whatever their size.
 const EVENTS_AHEAD_MAX: usize = 1024;
 
 /// How far a reader may get ahead of its consumer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadAhead {
-    /// The HTTP/2 window of its connection.
+    /// The HTTP/2 window of the reader's connection.
     pub(crate) window_bytes: u32,
-    /// The most verified bytes that a tail queues.
+    /// The maximum number of verified bytes that a tail queues.
     prefetch_bytes: usize,
 }
 
@@ -51,8 +51,9 @@ impl ReadAhead {
     }
 }
 
-/// A verified tail. It checks each payload's CRC and the continuity of offsets and chains, also across nodes. It backs off from failing,
-/// silent and damaged nodes, and continues at the same offset on another node. If no node can serve, it retries for ever.
+/// A verified tail. It checks each payload's CRC. It also checks that each entry's offset and chained checksum continue those of the
+/// previous entry, even after a switch to another node. It backs off from failing, silent and damaged nodes, and continues at the same
+/// offset on another node. If no node can serve, it retries for ever.
 #[derive(Debug)]
 pub struct Tailer {
     items: mpsc::Receiver<TailItem>,

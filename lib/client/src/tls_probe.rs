@@ -1,6 +1,7 @@
-//! Notices that a node answers a plain connection in TLS.
+//! Detects that a node expects TLS although the client connected without TLS.
 //!
-//! Such a node sends an alert and closes. HTTP/2 reports a broken pipe, a reset or a bad frame, depending on the timing.
+//! Such a node sends a TLS alert and closes the connection. HTTP/2 does not show this cause: it reports a broken pipe, a reset or a bad
+//! frame, depending on the timing.
 
 use redoubt_env::net::Conn;
 use std::io::{self, IoSlice};
@@ -10,13 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The first byte of a TLS alert. An HTTP/2 server begins with a short frame, whose first byte is zero.
+/// The first byte of a TLS alert. A server without TLS can't be mistaken for one with TLS, because it begins with a short HTTP/2 frame,
+/// whose first byte is zero.
 const TLS_ALERT: u8 = 21;
 
 /// A connection that records whether its first incoming byte begins a TLS alert.
 pub(crate) struct TlsProbe {
     conn: Box<dyn Conn>,
-    /// The flag to set when the first byte arrives. It is `None` afterwards.
+    /// The flag that records whether the first incoming byte begins a TLS alert. The field is `None` once that byte has arrived.
     saw_alert: Option<Arc<AtomicBool>>,
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub struct Position {
     /// The end of the last whole transaction. Replicas read up to here.
     pub tail: Offset,
-    /// The chain of the stream before the tail.
+    /// The chain (the running checksum) of the stream up to the tail.
     pub tail_chain: Chain,
     /// The end of the admitted bytes, including the fragments of an unfinished transaction.
     pub pending_end: Offset,
@@ -30,7 +30,7 @@ pub struct Session {
     pub epoch: Epoch,
     /// The server's process.
     pub run_id: RunId,
-    /// The tail at which it is promoted.
+    /// The journal's tail at the time when the server is promoted.
     pub at: Offset,
     /// The server's product and version, such as `redis 7.0.15`.
     pub server: String,
@@ -62,7 +62,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Whether the current epoch has recorded its session and not released its lease. Its server then serves, or is about to.
+    /// Whether the writer of the current epoch has recorded its session and still has not released its lease. If so, the writer's server is
+    /// serving clients, or is about to.
     pub fn serves(&self) -> bool {
         !self.released && self.session.as_ref().is_some_and(|s| Some(s.epoch) == self.epoch)
     }
@@ -79,11 +80,11 @@ pub struct Cell {
     pub address: String,
     /// Its server's offset.
     pub offset: Offset,
-    /// Why it can't take over; empty if it can.
+    /// The reason why this cell can't take over as the master. Empty if it can.
     pub unfit: String,
     /// Its server's product, version and capabilities, in the format of [`Session::server`].
     pub server: String,
-    /// Its server's settings that the stream does not carry, each as `name=value`.
+    /// The server's settings that are not replicated through the stream, each as `name=value`.
     pub settings: Vec<String>,
     /// The `host:port` at which it serves the Sentinel protocol; empty if it does not.
     pub sentinel: String,
@@ -95,14 +96,15 @@ pub struct Cell {
     pub tls_sentinel: String,
     /// The TLS counterpart of [`Cell::stale_reads`].
     pub tls_stale_reads: String,
-    /// Its unsafe settings, and other problems that don't keep it from serving. Each item is one sentence.
+    /// The cell's unsafe settings, and any other problems that are too minor to stop it from serving. Each item is one sentence.
     pub warnings: Vec<String>,
-    /// Its server, while that is the master or a replica whose link is up.
+    /// The cell's server. It is set only while that server is the master, or is a replica whose replication link is up.
     pub upstream: Option<crate::Upstream>,
 }
 
 impl Cell {
-    /// The value of [`Cell::unfit`] while the server loads a dataset. The operator uses it to distinguish such a cell from a hung one.
+    /// The value of [`Cell::unfit`] while the server loads a dataset. The Kubernetes operator uses this value to distinguish a loading cell
+    /// from a cell that hangs.
     pub const LOADING: &str = "its server is loading its data";
 }
 
@@ -111,7 +113,7 @@ impl Cell {
 pub struct JournalEvent {
     /// The event's sequence number. The journal's first event is 1.
     pub number: u64,
-    /// The writer's wall clock, as of its last renewal.
+    /// The writer's wall-clock time when it last renewed its lease.
     pub at: WallTime,
     /// The writer's epoch; `None` before the first.
     pub epoch: Option<Epoch>,
@@ -133,7 +135,7 @@ pub enum EventKind {
         /// Whether the previous writer had released its lease. Otherwise the lease had expired.
         given_back: bool,
     },
-    /// The writer of this name released its lease.
+    /// The writer released its lease. The string is the writer's name.
     Released(String),
     /// The writer's server is about to serve.
     Serves {
@@ -144,11 +146,11 @@ pub enum EventKind {
         /// Whether the server was already the master. Otherwise it was a replica until now.
         goes_on: bool,
     },
-    /// A new base of this many bytes was committed.
+    /// A new base was committed. The number is its size in bytes.
     Base(u64),
     /// The journal began with the dataset of an existing server.
     Adopted,
-    /// An event that only a later version of the journal knows.
+    /// An event from a newer version of the journal, which this client does not recognize.
     Unknown,
 }
 
@@ -175,26 +177,27 @@ pub struct Description {
     pub beginning: Offset,
     /// The journal's base, as the node knows it; `None` before the first.
     pub base: Option<Base>,
-    /// Whether the node holds its RDB.
+    /// Whether the node holds the RDB file of that base.
     pub holds_base: bool,
 }
 
-/// The right to write. Its values describe the journal at the log entry that granted it, so no earlier epoch can extend this tail.
+/// The right to write. The fields describe the journal at the log entry that granted the new epoch. After that entry, no writer of an
+/// earlier epoch can append to the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The new epoch.
     pub epoch: Epoch,
-    /// The journal's position; the pending end is the tail.
+    /// The journal's position. Its `pending_end` equals its `tail`.
     pub position: Position,
     /// The replids so far.
     pub lineage: Lineage,
-    /// The newest session record, of an earlier epoch.
+    /// The newest session record. It belongs to an earlier epoch.
     pub session: Option<Session>,
     /// The previous holder's wall clock at its newest renewal (H10).
     pub previous_wall: WallTime,
     /// The previous holder's lease; zero if there was none.
     pub previous_lease: Duration,
-    /// When the granted attempt was sent. The holder counts its lease from this time.
+    /// The time when the client sent the request that was granted. The holder's lease starts at this time.
     pub sent_at: BootTime,
 }
 
@@ -219,11 +222,11 @@ pub enum CheckFound {
 /// A renewed lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// When the successful attempt was sent. The holder counts its lease from this time.
+    /// The time when the client sent the renewal that succeeded. The holder's lease starts again at this time.
     pub sent_at: BootTime,
 }
 
-/// The progress of one replica of a replay.
+/// The progress of one replica, as reported by the replay (the process that feeds the replica from the journal).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaReport {
     /// `host:port` as the replica announced it.
@@ -234,8 +237,8 @@ pub struct ReplicaReport {
     pub sent: Offset,
     /// The replid that its link was opened under.
     pub replid: ReplId,
-    /// `waiting`, then `sync` until it has caught up with the tail, then `online`. A running server that is being adopted has
-    /// [`crate::ADOPTING`] or [`crate::ADOPTED`].
+    /// The replica's state. It is `waiting` at first, then `sync` until the replica has caught up with the tail, then `online`. For a
+    /// running server that is being adopted, the state is [`crate::ADOPTING`] or [`crate::ADOPTED`].
     pub state: String,
     /// The number of full syncs sent to this address since the replay started.
     pub full_syncs: u64,
@@ -276,7 +279,7 @@ pub struct NodeStatus {
     pub role: String,
     /// `host:port` of the leader, if known.
     pub leader: Option<String>,
-    /// The journal's state, confirmed or not; `None` before bootstrap.
+    /// The journal's state, which a quorum may not have confirmed; `None` before bootstrap.
     pub description: Option<Description>,
     /// The cluster's members.
     pub members: Vec<Member>,
@@ -286,11 +289,11 @@ pub struct NodeStatus {
     pub disk: DiskStatus,
     /// The state of compaction; `None` unless the node is the leader.
     pub fold: Option<CompactionStatus>,
-    /// The leader's view of each member; empty from other nodes.
+    /// The leader's view of each member. Empty unless this node is the leader.
     pub standings: Vec<MemberStanding>,
-    /// Each cell's last report to the leader, with its age; empty from other nodes.
+    /// Each cell's last report to the leader, with the report's age. Empty unless this node is the leader.
     pub cells: Vec<(Cell, Duration)>,
-    /// Whether anyone who can reach the node has full access, because it listens beyond its machine without TLS.
+    /// Whether the node accepts connections from other machines without TLS. Anyone who can reach the node then has full access.
     pub is_open_to_all: bool,
     /// Unsafe settings that replays reported lately. Each sentence begins with the replay's name.
     pub replay_warnings: Vec<String>,
@@ -311,7 +314,7 @@ pub struct MemberStanding {
 
 /// A member counts as missing after this long without a response to the leader.
 const MISSING_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(12);
-/// A member counts as lagging when it lacks this many log entries. That is more than a busy journal has in flight.
+/// A member counts as lagging when it lacks at least this many log entries. Even a busy journal has fewer entries in flight.
 const LAG_ENTRIES_MIN: u64 = 5000;
 
 /// How well a member follows the leader.
@@ -368,7 +371,7 @@ pub struct CompactionStatus {
     pub differing: Vec<String>,
 }
 
-/// The state of a node's disk. The counters start with the node's process.
+/// The state of a node's disk. The counters start at zero when the node's process starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskStatus {
     /// `well`, `slow`, `low` (no space for data) or `full` (no space at all); empty if the node doesn't report it.

@@ -43,8 +43,8 @@ impl Client {
         }
     }
 
-    /// Streams the writer and base events after event number `after` from one node. With `follow` it also streams future events. Calls
-    /// `on_event` for each event, and stops when `on_event` returns `false`.
+    /// Streams the journal's events about writers and bases from one node, starting after event number `after`. If `follow` is true, also
+    /// streams future events. Calls `on_event` for each event, and stops when `on_event` returns `false`.
     ///
     /// # Errors
     /// When no node can serve the events, or the serving node fails. To resume without duplicates, call again with the last event's number.
@@ -99,8 +99,8 @@ impl Client {
                         let refused = Refusal::from_wire(&refused);
                         match refused.scope() {
                             RefusalScope::Everywhere => return Err(refused.into()),
-                            // A removed node finds no quorum, but the other nodes may. If all nodes refuse, return this temporary refusal,
-                            // so that the caller retries.
+                            // A node that was removed from the cluster refuses because it finds no quorum, so try the other nodes. If all
+                            // nodes refuse, return this temporary refusal, so that the caller retries.
                             RefusalScope::Temporary => refusal = Some(refused.into()),
                             RefusalScope::ThisNode | RefusalScope::ThisNodeTemporary => {
                                 refusal = refusal.or(Some(refused.into()));
@@ -147,7 +147,8 @@ impl WriterWatch {
             let message = tokio::select! {
                 biased;
                 message = self.client.inner.env.timeout(TAIL_SILENCE_MAX, stream.message()) => message,
-                // A hung leader sends nothing, so it can't report that it was replaced.
+                // A hung leader sends nothing, so it can't report that it was replaced. Leave its stream as soon as the client knows of
+                // another leader.
                 () = wait_for_other_leader(&self.client, node) => {
                     self.stream = None;
                     continue;
@@ -178,8 +179,8 @@ impl WriterWatch {
 
     async fn open(&mut self) {
         let inner = &self.client.inner;
-        // All nodes refuse during an election, and this watch's backoff from them lasts long after the election. The client's other
-        // requests find the new leader sooner, so use the leader that they found.
+        // During an election all nodes refuse, so this watch backs off from them. That backoff lasts until long after the election. The
+        // client's other requests find the new leader sooner, so use the leader that those requests found.
         if let Some(leader) = inner.nodes.configured_leader() {
             self.health.set_leader(leader);
         }

@@ -1,8 +1,9 @@
-//! Sends the writer's requests to the leader: acquire, renew, release, and the two records of a promotion.
+//! Sends the writer's requests to the leader. The requests acquire, renew and release the lease, and record the session and the new replid
+//! when a server is promoted.
 //!
-//! Every operation looks for the leader, and retries until it gets a response or its deadline passes. All are safe to repeat. Renewing,
-//! releasing and recording are idempotent. A second acquisition by the same holder grants a newer epoch, and the caller sees only that
-//! epoch.
+//! Every operation looks for the leader, and retries until it gets a response or its deadline passes. All operations are safe to repeat.
+//! Renewing, releasing and recording are idempotent. If an acquisition is retried, the leader may grant the same holder a second, newer
+//! epoch. The caller sees only the newer epoch.
 
 use crate::client::{Client, NodeResponse};
 use crate::convert;
@@ -34,7 +35,7 @@ impl Client {
         self.acquire_at(holder, (name, ""), lease, deadline).await
     }
 
-    /// Like [`Client::acquire`], for a cell with this name and this `host:port` for clients.
+    /// Like [`Client::acquire`], but also sends `address`, the `host:port` at which the cell serves clients.
     ///
     /// # Errors
     /// The same as for [`Client::acquire`].
@@ -56,7 +57,8 @@ impl Client {
                 sent_wall_ms: self.inner.env.wall().ms(),
                 holder_address: address.to_owned(),
             };
-            // Read the clock before sending. Counting the lease from too early a time only makes it shorter, which is safe.
+            // Read the clock before sending, because the lease is counted from `sent_at`. An earlier start only makes the lease end sooner
+            // for this client, which is safe.
             let sent_at = self.inner.env.now();
             let rpc = journal.acquire_writer(request);
             match self.inner.nodes.call(timeout, rpc).await?.outcome {
@@ -68,7 +70,8 @@ impl Client {
         self.call_leader(deadline, send).await
     }
 
-    /// Extends the lease of `epoch`. Only a successful attempt extends it, counted from when that attempt was sent.
+    /// Extends the lease of `epoch`. Only a successful attempt extends the lease. The new lease starts at the time when that attempt was
+    /// sent.
     ///
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
@@ -96,8 +99,8 @@ impl Client {
             .await
     }
 
-    /// Asks a quorum to confirm that no other writer has taken over. The confirmation is valid up to the time when the successful attempt
-    /// was sent. It does not renew the lease or write to disk.
+    /// Asks a quorum to confirm that no other writer has taken over. Success proves this only up to the time when the successful attempt
+    /// was sent. The call does not renew the lease or write to disk.
     ///
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
@@ -148,7 +151,8 @@ impl Client {
         self.release_ended(epoch, holder, None, deadline).await
     }
 
-    /// Like [`Client::release`], and records that the epoch served clients until `ended` by this machine's wall clock (H10).
+    /// Like [`Client::release`], but also records `ended`, the time at which the writer stopped serving clients. The time comes from this
+    /// machine's wall clock (H10).
     ///
     /// # Errors
     /// The same as for [`Client::release`].
@@ -174,7 +178,7 @@ impl Client {
         self.call_leader(deadline, send).await.map(drop)
     }
 
-    /// Records which server process an epoch is about to promote, and at which offset.
+    /// Records which server process the writer of an epoch is about to promote, and at which offset.
     ///
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
@@ -210,14 +214,14 @@ impl Client {
         self.call_leader(deadline, send).await.map(drop)
     }
 
-    /// Awaits a response that is only a success or a refusal. On success, returns when the request was sent.
+    /// Awaits a response that carries no data other than a possible refusal. On success, returns the time at which the request was sent.
     pub(crate) async fn await_outcome<T>(
         &self,
         timeout: Duration,
         rpc: impl Future<Output = Result<Response<T>, Status>>,
         refused: impl FnOnce(T) -> Option<v1::Refusal>,
     ) -> Result<NodeResponse<BootTime>, NodeFault> {
-        // `rpc` is a lazy future that has sent nothing yet, so this time lies before the sending.
+        // `rpc` is a lazy future that has sent nothing yet, so `sent_at` is never later than the real time of sending.
         let sent_at = self.inner.env.now();
         let response = self.inner.nodes.call(timeout, rpc).await?;
         Ok(match refused(response) {
@@ -275,7 +279,8 @@ impl Client {
         Err(WriterError::Unavailable(failures.summary(nodes)))
     }
 
-    /// Learns the cluster's id through `node`, unless it is known. Writers and tails name their cluster in every request.
+    /// Asks `node` for the cluster's id, unless the client already knows the id. Every request that writes or tails the journal must name
+    /// the cluster.
     pub(crate) async fn ensure_cluster_known(
         &self,
         node: usize,

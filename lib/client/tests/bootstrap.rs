@@ -35,7 +35,7 @@ async fn h06_no_cluster_is_created_while_a_node_is_unreachable() {
 async fn h06_a_bootstrap_cut_midway_is_completed_by_the_next() {
     let fake = FakeCluster::empty(3).await;
     let first = fake.client().bootstrap(DEADLINE).await.unwrap();
-    // Simulate a first call that died after the first node.
+    // Simulate a first call that was interrupted after it had bootstrapped only one node.
     for node in &fake.nodes[..2] {
         node.disk().seed = None;
     }

@@ -215,7 +215,7 @@ async fn h26_a_client_is_bound_only_to_a_cluster_that_a_quorum_confirms() {
     fake.nodes[0].faults().foreign = Some(ClusterId::new([0xee; 16]));
     fake.nodes[0].faults().unconfirmed = true;
     fake.nodes[0].faults().fork = true;
-    // A client picks its first node at random.
+    // Repeat the check, because a client picks its first node at random.
     for _ in 0..20 {
         let (asking, writing, reading) = (fake.client(), fake.client(), fake.client());
         asking.describe_node(&fake.nodes[0].address, true).await.unwrap();
@@ -259,7 +259,7 @@ async fn h26_a_leader_hint_binds_a_client_only_to_the_cluster_of_a_configured_no
 
 #[tokio::test]
 async fn a_node_of_an_earlier_release_is_reported_as_lacking_admin_actions() {
-    // The fake has no audit service.
+    // The fake cluster has no audit service, like the nodes of an earlier release.
     let fake = FakeCluster::cluster(3).await;
     let batch = fake.client().audit().read().await;
     assert!(batch.actions.is_empty() && !batch.is_forbidden);

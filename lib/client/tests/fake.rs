@@ -1,6 +1,6 @@
 //! A fake journal for the client's tests. The nodes speak real gRPC, share one state behind a mutex, and fail on demand.
 //!
-//! Each node has its own thread and runtime, so killing it closes every connection, like the death of a process.
+//! Each node has its own thread and runtime. So killing a node closes all its connections, as if its process had died.
 
 mod cluster;
 mod service;
@@ -83,7 +83,7 @@ impl SharedJournal {
         Ok(false)
     }
 
-    /// Admits `payload` as written by the current epoch.
+    /// Admits `payload` as an entry of the current epoch.
     pub(crate) fn write(&mut self, payload: &[u8]) {
         let entry = v1::Entry {
             epoch: self.epoch.max(1),
@@ -121,15 +121,15 @@ pub(crate) struct Faults {
     pub(crate) response_delay: Duration,
     /// Breaks an append stream after this many admitted entries. The last of them gets no response.
     pub(crate) lose_response_after: Option<usize>,
-    /// Breaks a tail after this many entries.
+    /// Breaks a `Tail` stream after this many entries.
     pub(crate) cut_tail_after: Option<usize>,
-    /// Goes silent on a tail after this many entries.
+    /// Stops sending on a `Tail` stream after this many entries, but leaves the stream open.
     pub(crate) mute_tail_after: Option<usize>,
     /// Flips a bit of the entry that holds this byte.
     pub(crate) rot_at: Option<u64>,
     /// Refuses the entry that holds this byte as damaged.
     pub(crate) damaged_at: Option<u64>,
-    /// Lacks the journal from this byte on, and is unaware of that.
+    /// Lacks the journal from this byte on, and does not know that it is behind.
     pub(crate) cut_off_at: Option<u64>,
     /// Has trimmed the journal before this offset.
     pub(crate) beginning: u64,
@@ -216,7 +216,7 @@ impl FakeCluster {
             nodes: Vec::new(),
         };
         for index in 0..count {
-            // Ids fall as indexes rise, so that a test can see whether members were sorted by id.
+            // A node with a higher index gets a lower id, so that a test can see whether members were sorted by id.
             let disk = Disk {
                 node_id: 100 - index as u64,
                 seed: None,
@@ -247,7 +247,7 @@ impl FakeCluster {
         self.shared.lock().unwrap()
     }
 
-    /// Changes the journal, and wakes its tails.
+    /// Changes the journal, and wakes the `Tail` streams that follow it.
     pub(crate) fn change<T>(&self, f: impl FnOnce(&mut SharedJournal) -> T) -> T {
         let result = f(&mut self.shared());
         self.changed.send_modify(|n| *n += 1);

@@ -1,4 +1,5 @@
-//! A tail returns only verified bytes, and continues on another node when its node can't serve.
+//! Tests the `Tailer`, which reads the journal. It must return only verified bytes, and must switch to another node when its current node
+//! can't serve.
 
 use crate::fake::{FakeCluster, offset, replid};
 use redoubt_client::{Client, TailError, TailEvent, Tailer};
@@ -95,7 +96,8 @@ async fn a_tail_that_does_not_follow_ends_at_the_confirmed_tail() {
 #[tokio::test]
 async fn h07_a_rotten_record_is_read_from_another_node() {
     let fake = journal(3, 50).await;
-    // Each node is corrupt at another offset, so the tail meets corruption wherever it starts. One node also reports damage itself.
+    // Each node is corrupt at a different offset, so the tailer meets corruption on whichever node it starts. One node also detects damage
+    // in its own copy, and reports it.
     fake.nodes[0].faults().rot_at = Some(100);
     fake.nodes[1].faults().rot_at = Some(200);
     fake.nodes[2].faults().rot_at = Some(300);
@@ -162,7 +164,7 @@ async fn a_silent_node_is_left() {
 #[tokio::test]
 async fn a_tail_leaves_a_node_that_is_unaware_of_being_cut_off() {
     let fake = journal(3, 20).await;
-    // Two nodes have only the first half of the journal. If the tail starts at either of them, it must switch nodes.
+    // Two nodes have only the first half of the journal. If the tailer starts on either of them, it must switch nodes.
     fake.nodes[0].faults().cut_off_at = Some(80);
     fake.nodes[1].faults().cut_off_at = Some(80);
     let mut tailer = tail(&fake.client(), 0);
@@ -252,7 +254,7 @@ async fn bytes_trimmed_on_some_nodes_are_read_from_another_node() {
     for _ in 0..5 {
         assert_reads(&mut tail(&fake.client(), 0), 2).await;
     }
-    // The tail does not wait for a minority that is down.
+    // Stop the only node that still has the bytes. The tailer fails instead of waiting for that node, because a majority has answered.
     fake.nodes[2].kill().await;
     let error = failure(&mut tail(&fake.client(), 0)).await;
     let beginning = offset(end);

@@ -1,7 +1,7 @@
-//! Parses a configuration file into keys, values and line numbers. It does not know what the keys mean.
+//! Parses a configuration file into keys, values and line numbers. It does not interpret the keys.
 //!
-//! It accepts the unambiguous variations that editors and copied text introduce: a byte order mark, Windows line endings, `Lease_MS` for
-//! `lease-ms`, and comments in Latin-1. It rejects everything else, and reports the line.
+//! Editors and copied text introduce variations. The parser accepts those that are unambiguous: a byte order mark, Windows line endings,
+//! `Lease_MS` for `lease-ms`, and comments in Latin-1. It rejects all other variations, and reports the line.
 
 use crate::keys::is_shared;
 use redoubt_env::files::read_through;
@@ -13,7 +13,8 @@ use toml::de::{DeTable, DeValue};
 /// The maximum size of a file. A file with every key and its comments has about 40 KB.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Error messages never quote the value of a key that contains one of these words. A user may have invented a key such as `password`.
+/// If a key's name contains one of these words, error messages never quote the key's value. A user may have invented a key such as
+/// `password`.
 const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "auth", "into"];
 
 /// The content of a configuration file.
@@ -59,7 +60,7 @@ impl File {
         let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
         let text = String::from_utf8_lossy(bytes);
         let is_utf8 = matches!(text, std::borrow::Cow::Borrowed(_));
-        // Normalize the line endings, because line numbers count them.
+        // Convert all line endings to `\n`, because line numbers are computed by counting that character.
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let (root, errors) = DeTable::parse_recoverable(&text);
         if !errors.is_empty() {

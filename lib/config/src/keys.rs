@@ -1,4 +1,4 @@
-//! Decides which flags are also keys of the configuration file, which table each key belongs to, and the name of its environment variable.
+//! Decides which flags are also keys of the configuration file. It also decides the TOML table and the environment variable of each key.
 
 use crate::file::{Entry, File};
 use clap::builder::Resettable;
@@ -39,7 +39,8 @@ const SHARED: [&str; 10] = [
     "redis-module",
 ];
 
-/// The CLI flags that choose how a command works rather than what it does. Only these and the shared flags are keys for the CLI.
+/// The CLI flags that are lasting preferences, such as the output format, rather than arguments of one command. For the CLI, only these
+/// flags and the shared flags are keys of the configuration file.
 const CLI_KEYS: [&str; 1] = ["output"];
 
 /// The flags that are not settings, and so are not keys.
@@ -125,7 +126,8 @@ fn hide_secret_variable(arg: Arg) -> Arg {
     }
 }
 
-/// Returns the name of a flag's variable. For a renamed flag, this is the variable of the older name if only that variable is set.
+/// Returns the name of a flag's environment variable. A renamed flag also has a variable for its old name. The function returns the old
+/// variable if that variable is set and the new one is not.
 fn variable_for(arg: &Arg, program: Program) -> Option<String> {
     let key = program.key(arg)?;
     let names = std::iter::once(key).chain(arg.get_all_aliases().unwrap_or_default());
@@ -201,7 +203,7 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
     problems
 }
 
-/// Reports an entry whose table has already set the same flag under another name.
+/// Returns a problem if an earlier entry in the same table has already set the same flag under another name.
 fn check_duplicate(file: &File, entry: &Entry, arg: &Arg) -> Option<String> {
     let is_same = |other: &&Entry| other.table == entry.table && is_named(arg, &other.key);
     let first = file.entries.iter().find(is_same).filter(|e| *e != entry)?;
@@ -252,7 +254,7 @@ fn check_entry(entry: &Entry, arg: &Arg) -> Option<String> {
     }
     values.iter().find_map(|value| {
         let why = check_value(arg, value).or_else(|| check_address(arg, value))?;
-        // A value that the help hides may be secret.
+        // If `--help` hides this flag's value, the value may be secret. So the message must not show it.
         let value = if arg.is_hide_env_values_set() {
             "what it is".to_owned()
         } else {
@@ -262,8 +264,8 @@ fn check_entry(entry: &Entry, arg: &Arg) -> Option<String> {
     })
 }
 
-/// Checks the form of an address. Otherwise the program would notice the mistake only when it binds or connects. The flag's value name
-/// lists the allowed forms, such as `HOST:PORT|none`.
+/// Checks the form of an address. Without this check, the program would notice a malformed address only when it binds or connects. The
+/// placeholder that `--help` shows for the flag's value lists the allowed forms, such as `HOST:PORT|none`.
 fn check_address(arg: &Arg, value: &str) -> Option<String> {
     let forms = arg.get_value_names()?.first();
     let forms = forms.filter(|name| name.starts_with("HOST:PORT"))?;

@@ -1,7 +1,7 @@
 //! Merges the sources of settings. The precedence is: flag, environment variable, file, default.
 //!
-//! clap handles all except the file. This module appends the file's keys to the command line as flags. It omits a key if a flag or a
-//! variable already sets it or conflicts with it. For example:
+//! clap handles all sources except the file. This module appends the file's keys to the command line as flags. It omits a key if a flag or
+//! a variable already sets that key or conflicts with that key. For example:
 //!
 //! ```text
 //! the file        [replay] listen = "0.0.0.0:7301", name = "west", archive = "/backup"
@@ -10,7 +10,8 @@
 //! what clap sees  redoubt-replay --from-archive /backup --listen=0.0.0.0:7301
 //! ```
 //!
-//! `--archive` conflicts with `--from-archive`, so it is omitted. A user must not need a different file to use a flag.
+//! `--archive` conflicts with `--from-archive`, so the key `archive` is omitted. A user can therefore pass any flag without editing the
+//! file first.
 
 use crate::FILE_VARIABLE;
 use crate::file::{Entry, File};
@@ -99,8 +100,8 @@ impl ExplicitSettings {
             command = without_variable(command, &self.path, arg.get_id());
         }
         let mut added = Vec::new();
-        // clap also checks a global flag's variable at the parent command, where it does not see the other flags and keys that the flag
-        // requires. So pass the variable's value as a flag instead.
+        // clap also checks a global flag's environment variable at the parent command. The flag may require other flags or keys, but clap
+        // does not see those at the parent command. So pass the variable's value as a flag instead.
         let is_inherited =
             |arg: &&&Arg| !self.path.is_empty() && arg.is_global_set() && arg.get_action().takes_values();
         for arg in variables.iter().filter(is_inherited) {
@@ -142,7 +143,8 @@ impl ExplicitSettings {
     }
 }
 
-/// Reads a flag's variable directly. clap can't be asked, because it ignores all variables after the first invalid one.
+/// Reads a flag's environment variable directly. clap can't supply the value, because clap ignores all variables after the first invalid
+/// one.
 fn variable(arg: &Arg) -> Option<OsString> {
     arg.get_env().and_then(std::env::var_os)
 }
@@ -162,7 +164,8 @@ pub(crate) fn entry_for<'a>(arg: &Arg, program: Program, file: &'a File) -> Opti
     find_in_table(Some(program.table())).or_else(|| find_in_table(None))
 }
 
-/// Converts an entry to flags. A default value yields no flag, so it neither requires nor conflicts with other flags.
+/// Converts an entry to flags. An entry that has the default value yields no flag. Such an entry therefore requires no other flag, and
+/// conflicts with none.
 fn flags(arg: &Arg, entry: &Entry) -> Vec<OsString> {
     let defaults = arg.get_default_values();
     let values = entry.values.iter().map(|value| Some(value.as_str()));
@@ -178,7 +181,8 @@ fn flags(arg: &Arg, entry: &Entry) -> Vec<OsString> {
     entry.values.iter().filter_map(flag).map(OsString::from).collect()
 }
 
-/// Removes the variable from the flag `id`. The flag belongs to the subcommand at `path`, or to a parent if it is global.
+/// Makes the flag `id` ignore its environment variable. The flag belongs to the subcommand at `path`. A global flag may belong to a parent
+/// of that subcommand.
 fn without_variable(command: Command, path: &[String], id: &Id) -> Command {
     let has_flag = command.get_arguments().any(|arg| arg.get_id() == id);
     match path {

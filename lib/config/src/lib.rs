@@ -1,5 +1,5 @@
-//! Reads a program's settings. The precedence is: flags, environment variables, a configuration file that all programs of a host share, and
-//! defaults.
+//! Reads a program's settings. Flags have the highest precedence. Then come environment variables, the configuration file and the defaults,
+//! in that order. All programs of a host share one configuration file.
 //!
 //! ```toml
 //! endpoints = ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"]   # for every program
@@ -10,8 +10,8 @@
 //! ```
 //!
 //! A key is the long name of a flag. The keys, their types and their defaults come from the program's own [`clap::Command`], so a new flag
-//! is automatically a key and a variable. This crate reads the file, and passes the keys that no flag or variable overrides to clap as
-//! further flags. Each value is therefore parsed and checked in only one place.
+//! is automatically a key and a variable. This crate reads the file and passes each key to clap as an extra flag, unless a flag or a
+//! variable overrides that key. Each value is therefore parsed and checked in only one place.
 
 mod file;
 mod keys;
@@ -142,7 +142,7 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<RequestedAct
         }
         None => File::default(),
     };
-    // `--check-config` checks only the file for the CLI, because the CLI's required flags depend on the subcommand.
+    // For the CLI, `--check-config` checks the file but not the flags, because the CLI's required flags depend on the subcommand.
     if !(is_check && program == Program::Cli) {
         let args = explicit
             .merge_file(command.clone(), line, program, &file)

@@ -41,8 +41,8 @@ impl Level {
         }
     }
 
-    /// Returns the level as a filter. The results of SIGHUP and a node's admin actions are logged at every level. Libraries never log at
-    /// `debug` or `trace`, because they show raw traffic there.
+    /// Returns the level as a filter. Two kinds of message are logged at every level: the result of a SIGHUP, and a node's admin actions.
+    /// The filter never enables `debug` or `trace` for libraries, because they log raw traffic at those levels.
     pub(crate) fn directives(self) -> String {
         match self {
             Level::Error | Level::Warn => format!(

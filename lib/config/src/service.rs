@@ -1,6 +1,6 @@
-//! Starts a service's log, and reloads its files on SIGHUP.
+//! Starts a service's logging, and reloads the service's settings and credential files on SIGHUP.
 //!
-//! Each file is reloaded separately. A bad file leaves its old content in effect and does not stop the others.
+//! Each file is reloaded separately. If a file is invalid, its old content stays in effect, and the other files are still reloaded.
 
 use crate::log::{self, LOG_LEVEL};
 use crate::{Program, Source};

@@ -15,7 +15,7 @@ pub struct Source {
     /// The file's content at startup.
     pub(crate) file: File,
     pub(crate) command: Command,
-    /// The log filter of a flag or a variable, which overrides the file.
+    /// The log filter that a flag or an environment variable has set. It overrides the file.
     pub(crate) fixed_filter: Option<String>,
 }
 
@@ -30,7 +30,7 @@ impl Source {
         }
     }
 
-    /// Returns the log level that a checked file sets.
+    /// Returns the log level that `file` sets. The caller must have validated the file.
     pub(crate) fn level(&self, file: &File) -> Level {
         let value = entry_for(&Level::flag(), self.program, file).and_then(|entry| entry.values.first());
         value

@@ -1,6 +1,6 @@
 //! Parses durations and sizes with units: `250ms`, `30s`, `1h 30m`, `64MiB`, `1GB`.
 //!
-//! Many flags take a plain number of milliseconds, seconds or bytes, as their names or descriptions say. They accept both that number and a
+//! Many flags take a plain number of milliseconds, seconds or bytes. The flag's name or description says which. Such a flag also accepts a
 //! value with a unit.
 
 use bytesize::ByteSize;
@@ -57,7 +57,7 @@ enum Unit {
 }
 
 impl Unit {
-    /// Converts `text` to a number of this unit.
+    /// Parses `text` and returns its value in this unit. For example, `2s` gives 2000 for `Millisecond`.
     fn count(self, text: &str) -> Result<u64, String> {
         let nanoseconds_each = match self {
             Unit::Millisecond => 1_000_000,

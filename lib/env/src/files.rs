@@ -1,4 +1,5 @@
-//! Defines the interface to the file system, and implements it for the real machine. All calls block, so only storage threads make them.
+//! Defines the interface to the file system, and implements it for the real machine. All calls block, so only storage threads may use this
+//! interface.
 
 pub use crate::compat::in_files::*;
 use redoubt_types::limits::PASSWORD_BYTES_MAX;
@@ -96,7 +97,8 @@ pub trait Files: Send + Sync {
     /// Opens `path`.
     ///
     /// # Errors
-    /// `NotFound` or `AlreadyExists` when the file does not fit `mode`, or another error when the system call fails.
+    /// `NotFound` when `mode` needs an existing file and there is none. `AlreadyExists` when `mode` needs a new file and one exists.
+    /// Another error when the system call fails for another reason.
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>>;
 
     /// Returns the sorted names of the entries of `dir`.
@@ -105,8 +107,8 @@ pub trait Files: Send + Sync {
     /// `NotFound` when `dir` is missing, or another error when the system call fails.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Creates `dir` and any missing parents, and makes them durable. This includes directories that an interrupted call or another process
-    /// has just created.
+    /// Creates `dir` and any missing parents, and makes them durable. It also makes these directories durable if they exist already,
+    /// because an interrupted call or another process may have just created them.
     ///
     /// # Errors
     /// When a system call fails.
@@ -150,8 +152,8 @@ pub trait Files: Send + Sync {
     /// `WouldBlock` when another process holds it.
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>>;
 
-    /// Locks the file at `path` against other processes, and creates it if it is missing. Also returns its device and inode numbers. They
-    /// identify the file while it is open, and a copy of the file has different numbers.
+    /// Locks the file at `path` against other processes, and creates the file if it is missing. Returns the lock, and the file's device and
+    /// inode numbers. These numbers identify the file while it is open. A copy of the file has different numbers.
     ///
     /// # Errors
     /// `WouldBlock` when another process holds the lock. `Unsupported` if this implementation has no such numbers.
@@ -203,7 +205,8 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::rename(&new, path)
 }
 
-/// Reads a whole file that a process needs before it has an `Env`. Reads sequentially, because the file may be a pipe.
+/// Reads a whole file without an `Env`, for a process that has not created its `Env` yet. Reads sequentially, because the file may be a
+/// pipe.
 ///
 /// # Errors
 /// When the file can't be read, or has more than `bytes_max` bytes.
@@ -228,7 +231,7 @@ pub fn trim_boms(text: &str) -> &str {
     text.trim_start_matches('\u{feff}')
 }
 
-/// Reads a password from a file of one line. A byte order mark is not part of the password, but spaces are.
+/// Reads a password from a file that has one line. A byte order mark is not part of the password, but spaces are.
 ///
 /// # Errors
 /// When the file can't be read, is empty, is too long, is not UTF-8, or has more than one line.
@@ -269,21 +272,23 @@ pub const fn is_out_of_space(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-/// Preallocates the first `len` bytes of `file`, which is in `dir`: either all of them or none. After a failed allocation, ext4 would
-/// otherwise keep the blocks that it found, and leave the volume full.
+/// Preallocates the first `len` bytes of `file`, which is in `dir`. If the allocation fails, this function frees the part that was
+/// allocated. Otherwise ext4 would keep those blocks, and the volume would stay full.
 ///
 /// # Errors
-/// When space is short or [`File::allocate`] fails. Space that was preallocated earlier after the file's end may then be freed too.
+/// When there is not enough space or [`File::allocate`] fails. If earlier calls preallocated space beyond the file's end, that space may
+/// then be freed too.
 pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io::Result<()> {
     let volume = files.volume(dir)?;
-    // Check first, because a failed allocation briefly takes space that other users of the volume need. Some file systems report no size.
+    // Check the free space first, because a failed allocation briefly takes space that other users of the volume need. Skip the check on
+    // file systems that report no size.
     if volume.total > 0 && len.saturating_sub(file.taken()?) > volume.free {
         return Err(Errno::NOSPC.into());
     }
     file.allocate(len)
         .map_err(|refusal| match file.len().and_then(|len| file.set_len(len)) {
-            // The truncation failed too. Report that error: a caller continues after a lack of space, but must stop using a file that the
-            // disk can't change.
+            // The truncation failed too. Report the truncation's error instead of the allocation's. A caller would continue after a lack of
+            // space, but it must stop using a file that the disk can't change.
             Err(failure) if !is_out_of_space(failure.kind()) => failure,
             _ => refusal,
         })
@@ -419,7 +424,8 @@ impl Files for RealFiles {
         fs::create_dir_all(dir)?;
         for parent in dir.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
             match self.sync_dir(parent) {
-                // Ignore two errors: we did not create a parent that we may not read, and some file systems can't sync a directory.
+                // Ignore two errors. `PermissionDenied` means that this process may not read the parent, so this process did not create it.
+                // `InvalidInput` means that the file system can't sync a directory.
                 Err(e) if matches!(e.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => {}
                 synced => synced?,
             }

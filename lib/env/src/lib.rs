@@ -49,7 +49,7 @@ pub struct Env {
     net: Arc<dyn Net>,
     /// Replaces `net` for connections to journal nodes.
     net_to_nodes: Option<Arc<dyn Net>>,
-    /// Empty until [`Env::with_threads`].
+    /// The list is empty until [`Env::with_threads`] is called.
     threads: Arc<[threads::Thread]>,
 }
 
@@ -72,7 +72,7 @@ impl Env {
         self
     }
 
-    /// Replaces the network, also for connections to journal nodes.
+    /// Replaces the network for all connections, including those to journal nodes.
     #[must_use]
     pub fn with_net(mut self, net: Arc<dyn Net>) -> Self {
         self.net = net;
@@ -87,7 +87,7 @@ impl Env {
         self
     }
 
-    /// Reads the boot-time clock, which measures leases and deadlines.
+    /// Reads the clock that counts the time since the machine booted. Leases and deadlines are measured with this clock.
     pub fn now(&self) -> BootTime {
         self.clock.now()
     }

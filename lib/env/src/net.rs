@@ -38,7 +38,7 @@ pub fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// A boxed future, as the methods of a trait object return it.
+/// A boxed future. The async methods of a trait object return this type.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A byte stream between two processes.
@@ -56,14 +56,18 @@ pub trait Listener: Send {
 
 /// A network that can connect and listen.
 pub trait Net: Send + Sync {
-    /// Connects to `addr`: `host:port`, with TCP_NODELAY, or `unix:PATH`. The caller sets the deadline.
+    /// Connects to `addr`, which is either `host:port` or `unix:PATH`. A TCP connection has TCP_NODELAY set. The caller must apply its own
+    /// deadline.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>>;
 
-    /// Listens on `host:port`. If the host is a name, listens on all its addresses that this machine has. Port 0 picks a free port.
+    /// Listens on `host:port`. If the host is a name, listens on each address of that name that belongs to this machine. Port 0 picks a
+    /// free port.
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 
-    /// Waits for name look-ups that are still running after their `connect` gave up, if the name has no known address yet. Returns whether
-    /// any of them found an address. A command that normally connects only once can then try again.
+    /// Waits for unfinished look-ups of host names that have no known address yet. Such a look-up keeps running after the `connect` that
+    /// started it has given up.
+    ///
+    /// Returns whether any of these look-ups found an address. If so, a command that normally connects only once can try again.
     fn finish_look_ups(&self) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
@@ -114,7 +118,8 @@ async fn connect_tcp(addresses: impl ToSocketAddrs) -> io::Result<Box<dyn Conn>>
     Ok(Box::new(stream))
 }
 
-/// Listens on each of a name's `addresses` that this machine has. A peer may resolve the name to any of them.
+/// Listens on each of `addresses` that belongs to this machine. They are the addresses of one host name, and a peer may connect to any of
+/// them.
 async fn bind_all(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
     let mut bound: Vec<SocketAddr> = Vec::new();
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
@@ -133,7 +138,7 @@ async fn bind_all(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
                 bound.push(listener.local_addr()?);
                 listeners.push(Box::new(RealListener(listener)));
             }
-            // Another program listens on this address, and some peers would reach it instead.
+            // Fail, because another program listens on this address. Some peers would reach that program instead of this one.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
             // The address belongs to another host, or this host has no IPv6.
             Err(error) => failure = error,
@@ -145,8 +150,10 @@ async fn bind_all(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
     }
 }
 
-/// Enables TCP keepalive, so that even an idle connection fails when its peer disappears silently. Sets no timeout for unacknowledged bytes
-/// (`TCP_USER_TIMEOUT`), because it would also end connections whose peer has only paused reading, such as a server in a long script.
+/// Enables TCP keepalive, so that even an idle connection fails when its peer disappears silently.
+///
+/// Does not set a timeout for unacknowledged bytes (`TCP_USER_TIMEOUT`). That timeout would also end a connection whose peer has only
+/// paused reading, such as a server that runs a long script.
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_IDLE)?;

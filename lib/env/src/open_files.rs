@@ -4,7 +4,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 
 /// Raises the soft limit on open files to the hard limit. Returns the new limit, or `None` if it is unlimited. Shells and service managers
-/// set a much lower soft limit, for programs that can't handle more.
+/// set the soft limit far below the hard limit, because some programs can't handle many open files.
 ///
 /// # Errors
 /// When the system refuses the change.

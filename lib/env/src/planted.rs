@@ -1,5 +1,5 @@
-//! Enables planted bugs. Each bug is a known way to break a guarantee. A test enables it by name, to prove that the test catches it.
-//! Release builds lack the `planted-bugs` feature and contain none of this.
+//! Enables planted bugs. Each bug is a known way to break a guarantee. A test enables a bug by its name, to prove that the test catches
+//! that bug. Release builds lack the `planted-bugs` feature, so they contain no planted bugs.
 
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ pub const fn on(_name: &str) -> bool {
     false
 }
 
-/// Whether a pause is held: never, in a build without the `planted-bugs` feature.
+/// Whether this process must pause at a step. Without the `planted-bugs` feature, the result is always false.
 #[cfg(not(feature = "planted-bugs"))]
 #[inline(always)]
 pub const fn held(_name: &str) -> bool {
@@ -93,8 +93,8 @@ pub const fn held(_name: &str) -> bool {
 /// The environment variable that names a marker file. A process creates that file when it reaches a planted bug.
 const REACHED_MARKER_VAR: &str = "REDOUBT_PLANTED_BUGS_REACHED";
 
-/// Returns how long a test waits for an event that takes at most `limit` on an idle machine. That is normally six times `limit`. It is just
-/// `limit` when a planted bug may prevent the event.
+/// Returns how long a test waits for an event that takes at most `limit` on an idle machine. The wait is normally six times `limit`. If a
+/// bug is planted, the event may never happen, so the wait is only `limit`.
 pub fn patience(limit: Duration) -> Duration {
     if std::env::var_os(REACHED_MARKER_VAR).is_some() {
         limit

@@ -15,13 +15,15 @@ const END: u16 = 32_000;
 const OFFSETS: [u16; 21] = [
     0, 1, 2, 101, 102, 103, 104, 105, 111, 112, 113, 114, 115, 201, 211, 212, 213, 301, 302, 303, 304,
 ];
-/// Five blocks interleave in a span of 400 ports. Each block starts 20 ports after the previous block, and uses the gaps that it leaves.
+/// Five blocks interleave in a span of 400 ports. Each block starts 20 ports after the previous block, so its ports fall into the gaps
+/// between the ports of the other blocks.
 const SPAN: u16 = 400;
 const STEP: u16 = 20;
 const BLOCKS_PER_SPAN: u16 = 5;
 /// The offset of the port that marks a block as claimed.
 const CLAIM_OFFSET: u16 = 19;
-/// How many single ports a process gets before it reuses the oldest ones that have no listener.
+/// The number of ports that `free_port` hands out in one process before it reuses ports. It then reuses the oldest port that has no
+/// listener.
 const SINGLE_PORTS_MAX: usize = 400;
 
 struct ReservedPorts {

@@ -19,12 +19,14 @@ impl RateLimit {
         RateLimit { per_second, start }
     }
 
-    /// Returns how long to wait until the rate allows `total` units since the start. Work that fell behind may catch up in a burst.
+    /// Returns how long the caller must wait, after `total` units of work since the start, to stay within the rate. A caller that has
+    /// fallen behind the rate may catch up in a burst.
     pub fn delay_for_total(&self, total: u64, now: BootTime) -> Duration {
         self.time_for(total).saturating_sub(now.since(self.start))
     }
 
-    /// Records `units` of work, and returns how long to wait before the next. Unused time is not saved up, so no burst follows a pause.
+    /// Records `units` of work, and returns how long to wait before doing more work. Unused time is not saved up, so no burst follows a
+    /// pause.
     pub fn spend(&mut self, units: u64, now: BootTime) -> Duration {
         self.start = self.start.max(now).plus(self.time_for(units));
         self.start.since(now)

@@ -29,7 +29,7 @@ impl ServiceState<'_> {
         match self {
             ServiceState::Ready => "READY=1".to_owned(),
             ServiceState::Stopping => "STOPPING=1".to_owned(),
-            // A newline would start another assignment.
+            // The datagram holds one `NAME=value` assignment per line, so the text must not contain a newline.
             ServiceState::Doing(activity) => format!("STATUS={}", activity.replace('\n', " ")),
         }
     }

@@ -83,8 +83,8 @@ impl SimFiles {
         Self::build(seed, false)
     }
 
-    /// Creates an empty file system whose `sync_data` does nothing and returns `Ok`, like the planted bug `no_fdatasync`. It proves that a
-    /// test notices missing syncs.
+    /// Creates an empty file system whose `sync_data` does nothing and returns `Ok`, like the planted bug `no_fdatasync`. Use it to prove
+    /// that a test notices missing syncs.
     pub fn with_noop_sync(seed: u64) -> Self {
         Self::build(seed, true)
     }
@@ -112,9 +112,9 @@ impl SimFiles {
 
     /// Cuts the power and restores it. All open files and locks become invalid.
     ///
-    /// `seed` decides for each file which unsynced writes survive: none, all, the first few, any 512-byte sectors in any state since the
-    /// last sync, or any runs of bytes. It also decides which unsynced changes of names survive. A change is always lost if an earlier
-    /// change of the same name is lost.
+    /// `seed` decides for each file which unsynced writes survive: none, all, the first few, some 512-byte sectors, or some ranges of
+    /// bytes. A sector may survive in any state that it has had since the last sync. `seed` also decides which unsynced creations, renames
+    /// and removals survive. If one such change is lost, all later changes of the same name are lost too.
     pub fn power_cut(&self, seed: u64) {
         let mut sim = self.sim();
         sim.disk.power_cut(seed);
@@ -122,7 +122,8 @@ impl SimFiles {
     }
 
     /// Simulates a killed process. All open files and locks become invalid. The page cache survives, so nothing is lost and nothing is
-    /// synced. If `power_off_after` has already made calls fail, the process counts as killed at that moment, and calls work again.
+    /// synced. If calls are already failing because of `power_off_after`, the process counts as killed at the first failed call, and calls
+    /// work again.
     pub fn kill(&self) {
         let mut sim = self.sim();
         sim.disk.kill();
@@ -146,15 +147,15 @@ impl SimFiles {
         self.sim().faults.is_off()
     }
 
-    /// Makes the `nth` call of this kind from now fail; 1 is the next call.
+    /// Makes one future call of this kind fail. `nth` is 1 for the next such call, 2 for the call after it, and so on.
     ///
-    /// A failed write leaves a random prefix. After a failed sync, no later sync covers the writes that were unsynced, although reads still
-    /// return them. Any other failed call may or may not take effect.
+    /// A failed write stores a random prefix of its bytes. After a failed sync, the writes that were unsynced at that time stay unsynced,
+    /// even if a later sync succeeds. Reads still return those writes. Any other failed call may or may not take effect.
     pub fn fail_nth(&self, call: Call, nth: u64, fault: Fault) {
         self.sim().faults.fail_nth(Some(call), nth, fault);
     }
 
-    /// Makes the `nth` call of any kind from now fail.
+    /// Makes one future call fail, whatever its kind. `nth` is 1 for the next call.
     pub fn fail_nth_of_all(&self, nth: u64, fault: Fault) {
         self.sim().faults.fail_nth(None, nth, fault);
     }
@@ -182,8 +183,8 @@ impl SimFiles {
     /// Sets the disk's size in bytes. `None`, the default, is unlimited.
     ///
     /// A file occupies space while it has a name or is open: whole blocks of 4096 bytes, including holes, plus one block for its inode. A
-    /// call that needs more space fails with `ENOSPC`. A write first writes the bytes that fit. A failed allocation keeps all free space,
-    /// as on ext4.
+    /// call that needs more space fails with `ENOSPC`. Before a write fails, it writes the bytes that fit. A failed allocation takes all
+    /// the free space and does not give it back, as on ext4.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.sim().disk.capacity = bytes;
     }

@@ -20,7 +20,7 @@ pub(crate) fn current() -> usize {
 
 pub(crate) struct Thread {
     runtime: Handle,
-    /// Dropping it ends the thread.
+    /// Dropping this sender ends the thread.
     _running: Option<oneshot::Sender<()>>,
 }
 
@@ -75,7 +75,8 @@ impl Env {
         }
     }
 
-    /// Waits for `d` on every thread. By then each task that was running has yielded, and each thread has polled its sockets.
+    /// Sleeps for `d` on every thread. When this function returns, each task that was running at the time of the call has yielded, and each
+    /// thread has polled its sockets.
     pub async fn sleep_on_all_threads(&self, d: Duration) {
         let sleep = |thread| self.spawn_on(thread, async move { tokio::time::sleep(d).await });
         join_all((0..self.threads()).map(sleep)).await;

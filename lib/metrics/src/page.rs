@@ -1,4 +1,4 @@
-//! Collects a snapshot of a program's metrics, and renders it as text. This module is pure.
+//! Collects a snapshot of a program's metrics, and renders it as text. This module does no I/O.
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -129,7 +129,7 @@ impl Page {
         }));
     }
 
-    /// Labels every sample with the name of its journal. Samples of `default` have no such label.
+    /// Labels every sample with the name of its journal. Samples of the journal `default` get no such label.
     #[must_use]
     pub fn of_journal(mut self, journal: &JournalName) -> Self {
         if !journal.is_default() {

@@ -1,6 +1,6 @@
-//! Serves HTTP/1.1 over the network interface.
+//! Serves HTTP/1.1, and opens its port through `Env`.
 //!
-//! The number of connections and the duration of each are limited, so slow or silent clients cost little.
+//! The number of connections is limited, and so is the duration of each connection. Slow or silent clients therefore cost little.
 
 use crate::Page;
 use crate::token::Token;
@@ -32,7 +32,7 @@ const REQUEST_BYTES_MAX: usize = 64 * 1024;
 pub struct MetricsPort {
     /// `host:port`.
     pub address: String,
-    /// A file whose only line is the token that a request for `/metrics` must carry. It is read for each request.
+    /// A file with one line, which is a token. A request for `/metrics` must carry this token. The file is read for each request.
     pub token_file: Option<PathBuf>,
     /// The options that this port shares with the service's other ports.
     pub ports: PortOptions,

@@ -36,7 +36,7 @@ impl Token {
         Ok(())
     }
 
-    /// Whether a request carries the token. Reads the file first, so a new token needs no signal.
+    /// Whether a request carries the token. Reads the token file again first, so a new token takes effect without a signal to reload.
     pub(crate) fn admits(&self, headers: &HeaderMap) -> bool {
         self.refresh();
         let presented = headers

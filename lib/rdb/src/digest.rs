@@ -8,7 +8,8 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 use std::fmt;
 use std::hash::Hasher;
 
-/// The version of the digest. It changes whenever any dataset's digest changes. Digests of different versions can't be compared.
+/// The version of the digest algorithm. It must change whenever a code change gives some dataset a different digest. Digests of different
+/// versions can't be compared.
 pub const DIGEST_VERSION: u32 = 1;
 
 const KEY: &[u8; 16] = b"redoubt-rdb-0001";
@@ -90,7 +91,7 @@ impl FieldHasher {
     }
 }
 
-/// The sum of the digests of unordered parts, and their number.
+/// The sum of the digests of unordered parts, and the number of those parts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnorderedSum {
     pub(crate) sum: Digest,
@@ -104,7 +105,7 @@ impl UnorderedSum {
         self.count += 1;
     }
 
-    /// Writes the number and the sum into the hash of the value that has these parts.
+    /// Writes the count and the sum into `hasher`, which hashes the value that consists of these parts.
     pub(crate) fn write_to(&self, hasher: &mut FieldHasher) {
         hasher.number(self.count);
         hasher.digest(self.sum);

@@ -2,7 +2,7 @@
 
 use crate::{KeyName, Magic, newest};
 
-/// The reason that an RDB is refused. None can be retried, because the same bytes fail in the same way.
+/// The reason that an RDB is refused. A retry never helps, because the same bytes fail in the same way.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
     /// The first bytes are not those of an RDB.
@@ -22,7 +22,7 @@ pub enum RdbError {
         /// The version in the file.
         version: u32,
     },
-    /// A value type that this reader does not know in this version.
+    /// A value type that this reader does not know for the file's RDB version.
     #[error("RDB version {version}: type {type_byte} is unknown here (at byte {at})")]
     UnknownType {
         /// The version in the file.
@@ -95,7 +95,7 @@ pub enum RdbError {
 pub(crate) enum Fault {
     /// A complete value has no elements. Old server versions wrote such keys, so servers skip them when they load a file.
     Empty,
-    /// A packed encoding is inconsistent. Servers load it without checking.
+    /// A packed encoding, such as a listpack, is inconsistent. Servers load such a value without checking it.
     Inconsistent(&'static str),
     /// See [`RdbError::Broken`].
     Broken(&'static str),

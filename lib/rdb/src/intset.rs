@@ -1,5 +1,5 @@
-//! Reads intsets, the encoding of sets whose members are all integers. An intset has the size of a member (2, 4 or 8), the number of
-//! members, and the members in ascending order, all in little endian.
+//! Reads intsets, the encoding of sets whose members are all integers. An intset consists of three parts, all in little endian: the bytes
+//! per member (2, 4 or 8), the number of members, and the members in ascending order.
 
 use crate::error::Fault;
 use crate::listpack::take;

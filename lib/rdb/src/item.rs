@@ -1,7 +1,8 @@
 //! Presents the content of an RDB in a form that a client can write to another server.
 //!
-//! A value is the file's own bytes, wrapped in the `DUMP` format. Nothing is re-encoded, so any server that reads the file's version
-//! accepts it. A hash with expiring fields can also be read field by field, for callers that change the expiry times.
+//! Each value keeps the bytes that it has in the file, and is wrapped in the `DUMP` format. Nothing is re-encoded, so a server accepts the
+//! value if it supports the file's RDB version. A hash with expiring fields can also be read field by field, for callers that change the
+//! expiry times.
 
 use crate::error::{Fault, RdbError};
 use crate::lexer::{Input, KEPT_BYTES_MAX, Lexer, check_held_bytes};
@@ -84,8 +85,9 @@ fn dump(metadata: &[u8], type_byte: u8, value: &[u8], version: u32) -> Vec<u8> {
     out
 }
 
-/// Returns a dump of `version` without a value, to test whether a server reads that version. A server that reads it answers `RESTORE` with
-/// an error about the data. Any other server answers with an error about the version. Neither creates a key.
+/// Returns a dump that has the RDB version `version` but no value. A caller sends it with `RESTORE` to test whether a server supports that
+/// version. A server that supports the version answers with an error about the data. Any other server answers with an error about the
+/// version. In both cases, no key is created.
 pub fn empty_dump(version: u32) -> Vec<u8> {
     // This number is an opcode, so it is never a valid type.
     dump(b"", 0xff, b"", version)

@@ -1,8 +1,9 @@
 //! Reads the format's primitives: fixed-size fields, lengths and strings. The input may be split at any byte.
 //!
 //! A call that needs more input returns `None` or `false`. It has then consumed all its input, and the next call continues as if there were
-//! no split. Only strings that are requested whole (key names, packed encodings, aux fields) are buffered, up to [`HELD_BYTES_MAX`]. Other
-//! strings are passed on in pieces. A length that the file declares never determines the size of an allocation.
+//! no split. A string is buffered, up to [`HELD_BYTES_MAX`], only if the caller needs it in one piece. That applies to key names, packed
+//! encodings and aux fields. Other strings are passed on in pieces. The lexer never takes the size of an allocation from a length that the
+//! file declares.
 
 use crate::digest::FieldHasher;
 use crate::error::Fault;

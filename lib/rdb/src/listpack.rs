@@ -4,11 +4,14 @@
 //! |---|---|
 //! | 4 | total length, little endian |
 //! | 2 | number of elements, or 65,535 if there are that many or more |
-//! | … | elements: encoding, data, and the length of both, stored backwards |
+//! | … | elements: each has an encoding, data, and a *backward length* |
 //! | 1 | 0xff |
 //!
-//! The reader cross-checks all redundant fields: the forward and backward lengths, and the count. A server checks only the total length and
-//! the last byte when it loads a listpack, so any other mismatch is only [`Fault::Inconsistent`].
+//! The backward length is the size of the element's encoding and data. It is stored so that it can be read from right to left.
+//!
+//! The reader cross-checks all redundant fields: the forward and backward lengths, and the count. A server that loads a listpack checks
+//! only the total length and the last byte. So a server accepts any other mismatch, and the reader reports such a mismatch only as
+//! [`Fault::Inconsistent`].
 
 use crate::digest::FieldHasher;
 use crate::error::Fault;
@@ -99,7 +102,7 @@ impl<'a> Listpack<'a> {
     fn step(&mut self) -> Result<Option<Item<'a>>, Fault> {
         const TRUNCATED: Fault = Fault::Inconsistent("a listpack's element does not end in it");
         if let [0xff] = self.rest {
-            // Taking the count makes every later call report a plain end.
+            // `take` clears the count, so a wrong count is reported only once. Every later call returns `Ok(None)`.
             return match self.left.take() {
                 None | Some(0) => Ok(None),
                 Some(_) => Err(Fault::Inconsistent("a listpack has fewer elements than it says")),
@@ -120,7 +123,7 @@ impl<'a> Listpack<'a> {
     }
 }
 
-/// Reads an element up to its backward length. Returns `None` if it is truncated.
+/// Reads an element's encoding and data, but not its backward length. Returns `None` if the element is truncated.
 fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
     const UNKNOWN: Fault = Fault::Inconsistent("a listpack's element has an unknown encoding");
     let Some(&[first]) = take::<1>(rest) else {

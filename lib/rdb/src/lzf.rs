@@ -104,7 +104,8 @@ impl Lzf {
         self.count_output(bytes)?;
         let begin = self.plain.len().checked_sub(distance);
         let begin = begin.ok_or(Fault::Broken("a compressed string refers to before its begin"))?;
-        // A copy may overlap its own output, which then repeats.
+        // A copy may be longer than its distance, and then it repeats its own output. For example, after `ab`, a copy of 6 bytes from
+        // distance 2 appends `ababab`.
         let mut left = bytes;
         while left > 0 {
             let portion = left.min(self.plain.len() - begin);

@@ -21,7 +21,7 @@ impl KeyName {
         Self::shortened(db, &name[..name.len().min(SHOWN_BYTES_MAX)], name.len() as u64)
     }
 
-    /// Creates a display name from the `front` of a name that has `bytes` bytes in total.
+    /// Creates a display name from the first part of a key's name. `front` is that part, and `bytes` is the length of the whole name.
     pub(crate) fn shortened(db: Db, front: &[u8], bytes: u64) -> Self {
         let mut shown = String::new();
         for chunk in front.utf8_chunks() {

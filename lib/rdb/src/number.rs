@@ -1,6 +1,6 @@
 //! Converts between numbers and text.
 
-/// An integer's decimal text, which is the string that an integer encoding represents.
+/// An integer as decimal text. When an RDB file encodes a string as an integer, this text is the original string.
 pub(crate) struct Decimal {
     digits: [u8; 20],
     begin: usize,

@@ -1,7 +1,7 @@
-//! Reads the whole file: magic, opcodes, keys, end marker and checksum.
+//! Reads a whole RDB file: magic, opcodes, keys, end marker and checksum.
 //!
-//! It decides whether an RDB is valid. The result is the same however the input is split, and an error is permanent. It knows no value's
-//! encoding.
+//! This module decides whether the file is valid. The result does not depend on how the input is split, and an error is permanent. The
+//! decoding of values is left to the module `value`.
 
 pub(crate) mod parse;
 
@@ -27,11 +27,11 @@ pub fn newest(magic: Magic) -> u32 {
 /// Valkey's own versions begin here. Lower versions belong to Redis.
 pub(crate) const VALKEY_SINCE: u32 = 80;
 
-/// Checks that a server's RDB version is supported, given its reply `dump` to `FUNCTION DUMP`. The version precedes the last eight bytes,
-/// even if the server has no functions.
+/// Checks that a server's RDB version is supported. `dump` is the server's reply to `FUNCTION DUMP`. That reply holds the version just
+/// before its last eight bytes, even if the server has no functions.
 ///
 /// # Errors
-/// [`RdbError::UnknownVersion`], or when the reply is not a dump.
+/// [`RdbError::UnknownVersion`] when the version is not supported. Another error when the reply is not a dump.
 pub fn reads_files_of(dump: &[u8]) -> Result<(), RdbError> {
     let version = dump.len().checked_sub(10).and_then(|at| dump[at..].first_chunk());
     let Some(version) = version.copied().map(u16::from_le_bytes).map(u32::from) else {
@@ -63,16 +63,16 @@ enum Stage {
     AuxName,
     AuxValue,
     SelectDb,
-    /// Skipping this many numbers, which do not affect the result.
+    /// Skipping numbers that do not affect the result. The field says how many are left.
     Skip(u8),
     Freq,
     ExpireMs,
     ExpireSeconds,
     Function(FieldHasher),
     ModuleAux(ModuleData),
-    /// Reading the number of the key's module metadata entries.
+    /// Reading how many entries of module metadata the key has.
     KeyMetaCount,
-    /// Reading the class of a module metadata entry, with this many entries left.
+    /// Reading the class of a module metadata entry. The field says how many entries are left.
     KeyMetaClass(u64),
     KeyMeta(u64, ModuleData),
     KeyName,
@@ -81,7 +81,7 @@ enum Stage {
     End,
 }
 
-/// Reads an RDB that is pushed in pieces. Its memory is bounded by one element.
+/// Reads an RDB file that the caller supplies in chunks. The reader buffers at most one element of the file at a time.
 ///
 /// After an error, every further call returns that error.
 pub struct RdbReader {
@@ -149,8 +149,8 @@ impl RdbReader {
     /// Consumes all of `bytes`.
     ///
     /// # Errors
-    /// When the file is broken, has an unknown version, or ends before `bytes` does. [`is_finished`](Self::is_finished) reports whether the
-    /// file has ended.
+    /// When the file is broken or has an unknown version, or when `bytes` continues past the end of the file.
+    /// [`is_finished`](Self::is_finished) reports whether the file has ended.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), RdbError> {
         self.feed_with(bytes, |_| {})
     }
@@ -222,7 +222,7 @@ impl RdbReader {
         ended.map(|()| input.consumed())
     }
 
-    /// Adds the position to a fault, and the key if a value was being read.
+    /// Turns a fault into an error that states the position in the file. If a value was being read, the error also names the value's key.
     fn error(&self, fault: Fault) -> RdbError {
         let error = fault.at(self.summary.bytes, self.summary.version);
         match self.stage {

@@ -1,15 +1,17 @@
-//! Finds the keys in which two datasets differ, without storing either.
+//! Finds the keys in which two datasets differ, without storing either dataset.
 //!
-//! A sketch has a fixed size. Each key falls into one bucket. The bucket sums the digests of its keys. For each *word* (8 bytes) of the
-//! names, it also sums digest times word. Suppose that two datasets differ in only one key of a bucket, whose digest is d in the first and
-//! e in the second. The digest sums then differ by d - e, and each word sum by (d - e) times the word. A division modulo 2^128 recovers the
-//! words, and so the key's name.
+//! A sketch has a fixed number of buckets, and each key falls into one of them. A key's name is split into *words* of 8 bytes. A bucket
+//! holds the sum of its keys' digests. For each word position, the bucket also holds the sum of `digest * word` over its keys.
 //!
-//! Example: both datasets have the same key `a`, and the digest of `b` is 5 in one and 7 in the other. `a` cancels out. The differences are
-//! 5 - 7 and (5 - 7) · "b", and their quotient is "b".
+//! Suppose that two datasets differ in only one key of a bucket. That key's digest is d in the first dataset and e in the second. The
+//! digest sums then differ by d - e, and each word sum differs by `(d - e) * word`. Dividing by d - e, modulo 2^128, recovers the words,
+//! and so the key's name.
 //!
-//! If several keys of one bucket differ, the result is invalid and none of them is named. So the sketch usually names all keys when a few
-//! differ, and some keys when many do.
+//! Example: both datasets have the same key `a`, and the digest of key `b` is 5 in one dataset and 7 in the other. Key `a` cancels out. The
+//! differences are 5 - 7 and (5 - 7) · "b", and their quotient is "b".
+//!
+//! If several keys of one bucket differ, the quotient is invalid and none of those keys is reported. So if only a few keys differ, the
+//! comparison usually reports all of them. If many keys differ, it reports only some.
 
 use crate::KeySeen;
 use crate::digest::{Digest, FieldHasher};
@@ -29,7 +31,7 @@ struct Bucket {
     words: [u128; WORDS],
 }
 
-/// A fixed-size summary of a dataset. Comparing two sketches names the keys that differ.
+/// A fixed-size summary of a dataset. A comparison of two sketches yields the names of the keys that differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sketch(Vec<Bucket>);
 
@@ -82,7 +84,8 @@ fn words(db: Db, name: &[u8]) -> [u64; WORDS] {
     words
 }
 
-/// Returns a key's bucket. It depends only on the words that can be recovered.
+/// Returns a key's bucket. The bucket depends only on `words`, so it can be computed again from a recovered key, even if the key's name was
+/// cut short.
 fn bucket(words: &[u64; WORDS]) -> usize {
     let mut hasher = FieldHasher::new(b'B');
     words.iter().for_each(|word| hasher.number(*word));
@@ -128,7 +131,8 @@ fn recover_differing_key(at: usize, own: &Bucket, their: &Bucket) -> Option<Diff
     if digests == 0 {
         return None;
     }
-    // Only an odd number has an inverse. Each factor of two that is divided out leaves one bit of the quotient unknown.
+    // Only an odd number has an inverse modulo 2^128, so first remove the factors of two from the divisor. Each removed factor leaves one
+    // bit of the quotient unknown.
     let twos = digests.trailing_zeros();
     let inverse = inverse(digests >> twos);
     let mut words = [0; WORDS];
@@ -150,7 +154,8 @@ fn recover_differing_key(at: usize, own: &Bucket, their: &Bucket) -> Option<Diff
     Some(Differing { key, how })
 }
 
-/// Returns the inverse of an odd number modulo 2^128. The first guess has three correct bits, and each step doubles them.
+/// Returns the inverse of an odd number modulo 2^128. The first guess has three correct bits, and each step doubles the number of correct
+/// bits.
 fn inverse(odd: u128) -> u128 {
     (0..6).fold(odd, |x, _| {
         x.wrapping_mul(2_u128.wrapping_sub(odd.wrapping_mul(x)))

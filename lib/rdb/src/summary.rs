@@ -5,7 +5,7 @@ use redoubt_types::{Db, Offset, ReplId};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The product whose version numbers a file uses.
+/// The product that an RDB's header names. Each product numbers its RDB versions in its own way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Magic {
     /// `REDIS` and four digits: Redis, and Valkey up to 8.
@@ -71,11 +71,11 @@ pub struct KeySeen<'a> {
     pub kind: Kind,
     /// Its expiry time in milliseconds since 1970.
     pub expires_at_ms: Option<i64>,
-    /// The digest of its database, name, kind, value and expiry. The dataset's digest is the sum of these, and of the digests of functions
-    /// and modules' own data.
+    /// The digest of the key's database, name, kind, value and expiry. The dataset's digest is the sum of the digests of all keys, all
+    /// functions and the modules' own data.
     pub digest: Digest,
-    /// The digest of its logical content, which is equal on servers with equal data. It omits a value that can't be interpreted
-    /// ([`is_read`](Self::is_read)).
+    /// The digest of the key's logical content. Servers with equal data give the same digest. If the value can't be interpreted, the digest
+    /// omits it (see [`is_read`](Self::is_read)).
     pub meaning: Digest,
     /// Whether the value could be interpreted.
     pub is_read: bool,
@@ -88,7 +88,7 @@ pub struct Unread {
     pub keys: u64,
     /// The first of those keys.
     pub first: Option<KeyName>,
-    /// The digest of those parts as they are written. It can differ although their logical content is equal.
+    /// The digest of those parts as they are written in the file. Two RDBs with the same logical content can have different digests here.
     pub digest: Digest,
 }
 
@@ -101,8 +101,8 @@ pub struct Summary {
     pub version: u32,
     /// The server that wrote it, such as `redis 7.4.1` or `valkey 9.1.2`.
     pub server: Option<String>,
-    /// The database that the replication stream had selected when the RDB was made. Only a replica, or a master with replicas, writes it.
-    /// Without it, the stream's next write would go to database 0 (H19).
+    /// The database that the replication stream had selected when the RDB was made. Only a replica, or a master with replicas, writes this
+    /// field. A server that loads an RDB without this field would apply the stream's next write to database 0 (H19).
     pub stream_db: Option<Db>,
     /// The replid of the history that the RDB belongs to.
     pub repl_id: Option<ReplId>,
@@ -118,14 +118,14 @@ pub struct Summary {
     pub keys_by_db: BTreeMap<Db, u64>,
     /// The number of function libraries.
     pub functions: u64,
-    /// The digest of everything as it is written, except for encodings and order. It identifies a stored RDB (`redoubt_types::Base`). It
-    /// can differ between servers with equal data, so compare servers by [`meaning`](Self::meaning).
+    /// The digest of all data as it is written in the file, ignoring encodings and order. This digest identifies a stored RDB
+    /// (`redoubt_types::Base`). It can differ between servers with equal data, so compare servers by [`meaning`](Self::meaning).
     pub digest: Digest,
     /// The digest of the logical content, in any order. It is equal on all servers with equal data.
     pub meaning: Digest,
     /// The parts that `meaning` does not cover.
     pub unread: Unread,
-    /// Whether the file has a CRC-64, which was then verified. A server with `rdbchecksum no` writes none.
+    /// Whether the file has a CRC-64. If it has one, the reader has verified it. A server with `rdbchecksum no` writes no checksum.
     pub checksummed: bool,
     /// The file's length.
     pub bytes: u64,

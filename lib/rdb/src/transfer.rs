@@ -1,4 +1,5 @@
-//! Parses an RDB that a master sends to a replica: a header line that says how its end is marked, and then the RDB. This module is pure.
+//! Parses an RDB that a master sends to a replica. A header line comes before the RDB. The header gives either the RDB's length or a mark
+//! that follows the RDB. This module is pure.
 
 use crate::lexer::Input;
 use crate::{KeySeen, RdbError, RdbReader, Summary};
@@ -86,7 +87,8 @@ impl Transfer {
             let rdb = used..used;
             return Ok(ConsumedInput { used, rdb });
         }
-        // The mark and the stream follow the RDB. The reader stops before them, and returns how much it consumed.
+        // The input may continue after the RDB, with the end mark and the replication stream. The reader stops at the end of the RDB, and
+        // returns how many bytes it consumed.
         let left = self.length.map_or(u64::MAX, |length| length - self.read);
         let available = Input::new(&input[used..]).take_up_to(left);
         let rdb = used..used + self.reader.feed_until_end_with(available, seen)?;

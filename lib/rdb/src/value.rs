@@ -5,13 +5,13 @@
 //! - list: its elements in order.
 //! - set: its members.
 //! - hash: its fields, their values and their expiry times.
-//! - sorted set: its members and scores. -0 counts as 0, because packed encodings do not preserve it.
+//! - sorted set: its members and scores. A score of -0 counts as 0, because packed encodings do not preserve the sign of zero.
 //! - stream, array and vector set: see `stream`, `array` and `vectorset`.
 //!
-//! It ignores encodings, the order of unordered elements, compression, and how a list or a stream is divided into nodes.
+//! The digest ignores encodings, the order of unordered elements, compression, and how a list or a stream is divided into nodes.
 //!
-//! Some values can't be interpreted, and only their existence counts ([`ValueDigests`]). These are the values of other modules, and
-//! inconsistent packed values that a server loads without checking.
+//! Two kinds of value can't be interpreted: values of Redis modules other than vector sets, and inconsistent packed values, which a server
+//! loads without checking. Such a value has no digest of its logical content, so only its existence counts ([`ValueDigests`]).
 
 mod array;
 mod fields;
@@ -62,7 +62,8 @@ mod tag {
 /// The digests of a value that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ValueDigests {
-    /// The digest of everything that is written, except for encodings. It can differ between servers with equal data.
+    /// The digest of everything that the RDB file stores for the value, except for encodings. It can differ between servers with equal
+    /// data.
     pub(crate) written: Digest,
     /// The digest of the logical content, which is equal on servers with equal data. `None` if the value can't be interpreted.
     pub(crate) meaning: Option<Digest>,
@@ -104,7 +105,8 @@ pub(crate) enum Value {
 }
 
 impl Value {
-    /// Starts a value of the type that `type_byte` denotes in a file of `magic`.
+    /// Starts to read a value of the type `type_byte`. The meaning of a type byte depends on the file's `magic` (Redis or Valkey) and
+    /// `version`.
     pub(crate) fn new(type_byte: u8, magic: Magic, version: u32) -> Result<(Kind, Value), Fault> {
         let flat = |layout| Value::Flat(FlatValue::new(layout));
         let packed = |encoding| Value::Packed(PackedValue::new(encoding));
@@ -112,7 +114,8 @@ impl Value {
         let leading_expiry = |relative| flat(ElementLayout::HashLeadingExpiry { relative });
         let packed_expiry = |has_earliest| packed(PackedEncoding::HashListpackTimes { has_earliest });
         let redis_since = |first| magic == Magic::Redis && version >= first;
-        // Field expiries came with version 12 in Redis and version 80 in Valkey, which use the same numbers.
+        // Redis added expiry times for hash fields in RDB version 12, and Valkey added them in version 80. Both use type byte 22, but with
+        // different layouts.
         let fields_expire = redis_since(12);
         Ok(match type_byte {
             0 => (Kind::String, Value::Text(StringValue::new())),

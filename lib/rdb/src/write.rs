@@ -14,8 +14,8 @@ use crate::reader::parse::opcode;
 use crc_fast::{CrcAlgorithm, checksum};
 use redoubt_types::Db;
 
-/// Returns an RDB without keys or functions: the base of a journal that begins at offset 0. It has no `repl-stream-db`, so the stream after
-/// it begins with database 0 selected.
+/// Returns an RDB without keys or functions. It is the base of a journal that begins at offset 0. The RDB has no `repl-stream-db` field, so
+/// the stream after it begins with database 0 selected.
 pub fn empty_rdb() -> &'static [u8] {
     b"REDIS0009\xff\x9a\xac\x7a\xbc\xfb\x0f\xad\x74"
 }

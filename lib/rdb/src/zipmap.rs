@@ -1,8 +1,8 @@
-//! Reads zipmaps. Redis before 2.6 stored small hashes in them, and servers still load them.
+//! Reads zipmaps. Redis versions before 2.6 stored small hashes as zipmaps, and current servers still load them.
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 1 | number of fields, or 254 if there are that many or more |
+//! | 1 | number of fields, or 254 if there are 254 or more |
 //! | … | name: length, bytes; value: length, number of unused bytes (1), bytes, unused bytes |
 //! | 1 | 0xff |
 //!

@@ -134,7 +134,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts the server `name` on a copy of the file `rdb`, if any. `packed_max` limits the number of elements in a packed encoding.
+    /// Starts the server `name`. If `rdb` is given, the server loads a copy of that file. `packed_max` limits the number of elements in a
+    /// packed encoding.
     pub(crate) fn start(name: &str, rdb: Option<&[u8]>, packed_max: Option<u32>, args: &[&str]) -> Server {
         let mut flags = "--repl-diskless-sync yes --repl-diskless-sync-delay 0".to_owned();
         flags.extend(packed_max.map(|packed_max| thresholds(name, packed_max)));

@@ -106,7 +106,8 @@ fn a_keys_module_metadata_does_not_change_the_meaning() {
     c.run("SET other 1");
     let plain = server.save();
     let key = b"\0\x03key\x05value";
-    // Two classes that the server may ignore. The first has an unsigned number, a string and a double. The second has a number.
+    // The metadata has two classes, and the server may ignore both. The first class holds an unsigned number, a string and a double. The
+    // second class holds a number.
     let class = |name: u8| [1, name, 0, 0];
     let first = b"\x02\x40\x63\x05\x03abc\x04\0\0\0\0\0\0\xf0\x3f\0";
     let metadata = [&[243, 2][..], &class(1), first, &class(2), &[1, 7, 0]].concat();
@@ -136,7 +137,8 @@ fn a_keys_module_metadata_does_not_change_the_meaning() {
     assert_eq!(restored, 2);
 }
 
-/// A replica holds the same data as its master, and so do their RDB files. A sketch of each file is enough to name a key that differs.
+/// A replica holds the same data as its master, so their RDB files hold the same data too. A *sketch* is a fixed-size summary of a file.
+/// Comparing the two sketches is enough to name a key that differs.
 #[test]
 fn a_replica_matches_its_master_and_a_differing_key_is_named() {
     for name in ["redis-7.0", "redis-8.6.2", "valkey-9.1.2"] {

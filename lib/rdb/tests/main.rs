@@ -1,4 +1,4 @@
-//! All tests of this folder form one binary, because each further binary would be linked separately.
+//! All tests of this folder form one binary, so that the build runs the linker only once for them.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

@@ -5,7 +5,8 @@ use crate::common::{Server, VERSIONS, fill, filled, read};
 use redoubt_rdb::RdbReader;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Asserts that the meaning is the same with default and with other encoding thresholds, also after a load under different thresholds.
+/// Asserts that the `meaning` digest does not depend on the server's encoding thresholds. The digest must also stay the same when a server
+/// with different thresholds loads the file and saves it again.
 fn assert_same_in_any_encoding(name: &str) {
     let rdb = filled(name, None).save();
     let summary = read(&rdb, 64 * 1024);
@@ -182,7 +183,8 @@ const CHANGES: [&str; 24] = [
     "PFADD change:hll c",
 ];
 
-/// A master makes such changes without replicating them. They change the digest of the file, but not its meaning.
+/// These commands stand for changes that a master makes without replicating them. Each command changes the file's `digest`, but not its
+/// `meaning`.
 const NOT_REPLICATED: [&str; 4] = [
     "XGROUP SETID change:stream g 0 ENTRIESREAD 1",
     "XGROUP CREATECONSUMER change:stream g d",

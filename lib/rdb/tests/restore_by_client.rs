@@ -44,7 +44,8 @@ fn check_restore(name: &str, packed_max: Option<u32>) {
     assert_eq!(restored.keys, summary.keys);
     assert_eq!(restored.functions, summary.functions);
     assert_eq!(hashes > 0, fill::has_field_expiry(name), "{name}");
-    // A server checks a dump's version before its value, so the error shows whether it reads that version.
+    // A server checks a dump's RDB version before it checks the value. So the error for an empty dump shows whether the server supports
+    // that version.
     let version = summary.version;
     for (version, expected_error) in [(version, "Bad data format"), (9999, "version or checksum")] {
         let probed = c.try_call(&[b"RESTORE", &b"probe"[..], b"0", &empty_dump(version)]);
@@ -65,7 +66,8 @@ fn a_client_can_restore_a_files_content_into_a_server() {
     }
 }
 
-/// A server does not check the order of an intset's members. So any client can put such a value into every later file.
+/// RESTORE does not check the order of an intset's members. So any client can store an unsorted intset, which then appears in every RDB
+/// file that the server saves.
 #[test]
 fn a_restored_intset_that_is_out_of_order_leaves_the_file_readable() {
     let server = Server::empty("redis-7.0");

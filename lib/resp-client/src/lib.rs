@@ -1,7 +1,8 @@
-//! Implements a small client for RESP servers. It sends commands, reads replies, and asks for an RDB or the stream as a replica would.
+//! Implements a small client for RESP servers. It sends commands and reads replies. Like a replica, it can also ask for an RDB or the
+//! replication stream.
 //!
-//! The caller connects, logs in, chooses the deadlines and limits, and decides what an error reply means. After any [`Error`], the
-//! connection is out of step and must be dropped.
+//! The caller connects, logs in, chooses the deadlines and limits, and decides what an error reply means. After any [`Error`], later
+//! replies may no longer match their commands, so the caller must drop the connection.
 
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::Conn;
@@ -132,8 +133,8 @@ impl<C: Conn> Connection<C> {
         }
     }
 
-    /// Runs a replica's handshake, and asks for the stream `replid` after the offset `held`. `read_deadline` returns the time that the next
-    /// read may take. The server sends newlines until it can reply.
+    /// Runs a replica's handshake, and asks for the stream `replid` after the offset `held`. `read_deadline` returns the time limit for the
+    /// next read. While the server is not ready to reply, it sends newlines, and each of them completes a read.
     pub async fn psync(
         &mut self,
         env: &Env,

@@ -1,13 +1,14 @@
 //! Decides whether a server would execute the journal's commands in the same way as the server that wrote them (H17).
 //!
-//! If a command from its master fails, a stock replica skips the command and still advances its offset. A command fails if an older version
-//! doesn't know it, if SELECT exceeds the last database, or if its module is missing. The journal therefore records a description of each
-//! master's server. A server that could skip a command is neither promoted nor used for compaction.
+//! If a command from its master fails, a stock replica skips the command and still advances its offset. A command fails if the replica's
+//! version is too old to know it, if it selects a database that the replica lacks, or if it needs a module that the replica lacks. The
+//! journal therefore records a description of each server that becomes master. A server that could skip a command is neither promoted nor
+//! used for compaction.
 
 use crate::info::{Flavor, ServerInfo};
 use std::fmt;
 
-/// The maximum length that a node accepts for a server's description in a session record.
+/// The maximum length of a server's description. A journal node refuses a session record with a longer description.
 const TEXT_BYTES_MAX: usize = 256;
 
 /// A server's capabilities, as a session record describes them: `redis 7.4.1, 16 databases, module bf 20802`.
@@ -75,12 +76,13 @@ impl ServerCapabilities {
         format!("{} {major}.{minor}.{patch}", flavor_name(self.flavor))
     }
 
-    /// Returns the reason why this server could skip a command that the server `last` wrote, or `None` if it could skip none.
+    /// Returns the reason why this server could skip a command from the journal, or `None` if it would execute all commands. `last` is the
+    /// server that last wrote to the journal.
     pub fn passes_over(&self, last: &ServerCapabilities) -> Option<String> {
         let older = if self.flavor == last.flavor {
             self.version < last.version
         } else {
-            // Valkey forked from Redis 7.2. Each product understands the other's stream up to that version.
+            // Valkey forked from Redis 7.2. Each product understands a stream that the other product wrote with version 7.2 or older.
             let common = last.flavor != Flavor::Other && (last.version.0, last.version.1) <= (7, 2);
             let understands_stream = match self.flavor {
                 Flavor::Redis => self.version >= (7, 2, 0),
@@ -106,7 +108,8 @@ impl ServerCapabilities {
         }
         let has =
             |(name, version): &(String, u64)| self.modules.iter().any(|(n, v)| n == name && v >= version);
-        // Compare modules only within a flavor: one flavor's built-in module is not a module in the other.
+        // Compare modules only if both servers are the same product. One product may list a built-in feature as a module, while the other
+        // does not.
         let same_flavor = self.flavor == last.flavor;
         let (name, version) = last.modules.iter().find(|m| same_flavor && !has(m))?;
         Some(format!(

@@ -1,7 +1,8 @@
 //! Defines the targets of `cargo fuzz` (`tests/fuzz/`). They pass arbitrary bytes to every parser of network input.
 //!
-//! Each target splits its bytes into pieces, as the input specifies. The pieces must give the same result as the unsplit bytes, and as a
-//! simple reference parser. A bug in the tested code makes the target panic or hang.
+//! Each target splits its bytes into pieces. The first bytes of the fuzz input set the sizes of the pieces. The parser must return the same
+//! result for the pieces as for the unsplit bytes. A simple reference parser must return that result too. A bug in the tested code makes
+//! the target panic or hang.
 
 mod psync;
 mod reply;
@@ -47,10 +48,11 @@ pub fn run(name: &str, bytes: &[u8]) {
 
 /// The number of leading input bytes that specify how the rest is split.
 pub const SPLIT_HEADER_BYTES: usize = 4;
-/// An escape for a run of equal bytes. The next byte gives the count, and the one after it the value.
+/// In a fuzz input, this byte starts a three-byte code that expands to a run of equal bytes. The second byte of the code is a count, and
+/// the third byte is the value to repeat.
 const RUN_ESCAPE: u8 = 0xf5;
-/// The run after [`RUN_ESCAPE`] has this many bytes for each unit of its count. A high count gives more than 64 KB, which crosses the
-/// parsers' limits.
+/// The count after [`RUN_ESCAPE`] is multiplied by this number. For example, a count of 3 gives a run of 1,500 bytes. A high count gives
+/// more than 64 KB, which exceeds the parsers' limits.
 const RUN_UNIT_BYTES: usize = 500;
 /// The maximum size of an expanded input: a few times the buffer limit for a command.
 const BYTES_MAX: usize = 300_000;
@@ -107,7 +109,7 @@ fn parse_both_ways<'a, T: PartialEq + Debug>(split: &'a SplitInput, parse: impl 
     whole
 }
 
-/// Returns an input that splits these bytes into small and larger pieces.
+/// Returns a fuzz input that holds `bytes` and splits them into pieces of different sizes.
 fn seed(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     [&[0, 6, 2, 40], bytes.as_ref()].concat()
 }

@@ -1,8 +1,9 @@
 //! Parses INFO, and decides whether a reply is a valid reply to a barrier.
 //!
 //! A *barrier* is the `INFO replication` that the proxy sends after commands, to learn the offset that covers their effects. Only a
-//! master's whole, well-formed reply is valid, because it names role, replid and offset at once (H9, H25). This module knows no
-//! connections, sessions or time. The caller checks that the replid is the session's.
+//! complete, well-formed reply from a master is valid, because such a reply gives the role, the replid and the offset together (H9, H25).
+//! This module does no I/O, and keeps no session state and no clock. So the caller must check that the replid in the reply equals the
+//! replid of the caller's session.
 
 pub use crate::compat::in_info::*;
 use crate::number::{parse_signed, parse_unsigned};
@@ -158,8 +159,8 @@ pub fn parse_replication(text: &[u8]) -> Result<ReplicationInfo, InfoError> {
     found.replid = replid.ok_or_else(|| bad_field("master_replid"))?;
     found.replid2 = replid2.filter(|id| id.as_bytes() != &[b'0'; 40]);
     found.offset = offset.ok_or_else(|| bad_field("master_repl_offset"))?;
-    // The server prints N + 1, the first byte that the second replid does not cover, so the end is N. The number in PSYNC counts in the
-    // same way. Without a second replid, the server prints -1.
+    // Suppose that the second replid covers the stream up to offset N. The server then prints N + 1, the number of the first byte that is
+    // not covered. PSYNC numbers bytes in the same way. Without a second replid, the server prints -1.
     found.second_offset = found.replid2.and(second_offset.and_then(Offset::from_psync));
     Ok(found)
 }
@@ -243,7 +244,7 @@ fn parse_version(text: &str) -> Option<(u32, u32, u32)> {
 /// The meaning of a reply to the barrier, `INFO replication`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BarrierReply {
-    /// The server is a master. If a reply was *received* before the barrier was sent, the effects of its command end at or before `offset`.
+    /// The server is a master. `offset` covers the effects of every command whose reply was *received* before the barrier was sent.
     Master {
         /// The history that the offset belongs to. A replid other than the session's ends the session.
         replid: ReplId,

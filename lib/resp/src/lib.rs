@@ -1,11 +1,11 @@
 //! Implements RESP and PSYNC as pure state machines, for the proxy, the replay, the journal and the CLI.
 //!
-//! The crate uses no I/O, clock, task or randomness. Its input is untrusted. Every scanner accepts input that is split at any byte, takes
-//! linear time and uses bounded memory. The scanners find all frame boundaries. The crate `redis-protocol` is used only to decode single
-//! frames, after a scanner has found their end and checked their depth.
+//! The crate uses no I/O, clock, task or randomness. Its input is untrusted. Every scanner accepts input that is split at any byte. Every
+//! scanner also runs in linear time and uses bounded memory. The scanners find all frame boundaries. The crate `redis-protocol` is used
+//! only to decode a single frame, after a scanner has found that frame's end and checked its nesting depth.
 //!
-//! In data-path order, the modules cover client requests ([`request`]), server replies ([`reply`], [`info`]), server capabilities
-//! ([`compatibility`]), the replication stream ([`stream`]) and the replication handshake ([`psync`]).
+//! The modules cover client requests ([`request`]), server replies ([`reply`], [`info`]), server capabilities ([`compatibility`]), the
+//! replication stream ([`stream`]) and the replication handshake ([`psync`]). This list follows the order of the data path.
 
 mod compat;
 pub mod compatibility;

@@ -1,5 +1,6 @@
-//! Parses the numbers in headers (`*3\r\n`, `$100\r\n`) as strictly as Redis' `string2ll`: no sign except `-`, and no leading zero. A
-//! scanner that parsed them differently from its server would allow request smuggling.
+//! Parses the numbers in headers (`*3\r\n`, `$100\r\n`) as strictly as Redis' `string2ll`: no sign except `-`, and no leading zero.
+//!
+//! If the proxy parsed a number differently from the server, a client could hide a command from the proxy (request smuggling).
 
 /// The number of digits in the longest valid header number. Longer numbers are refused.
 const DIGITS_MAX: u8 = 10;
@@ -31,8 +32,8 @@ impl Digits {
     }
 }
 
-/// Parses `<kind><digits>\r\n` at the start of `bytes`, and returns the number and the header's length. Returns `None` if it is incomplete
-/// *or* malformed. The caller then parses byte by byte, so that only one place produces errors.
+/// Parses `<kind><digits>\r\n` at the start of `bytes`, and returns the number and the header's length. Returns `None` if the header is
+/// incomplete *or* malformed. The caller then parses byte by byte, so that only one place produces errors.
 #[inline]
 pub(crate) fn parse_complete_header(kind: u8, bytes: &[u8]) -> Option<(u64, usize)> {
     if *bytes.first()? != kind {

@@ -1,8 +1,8 @@
 //! Implements both sides of PSYNC, the handshake in which a replica and a master agree where the stream continues.
 //!
-//! This module decides whether a replica may continue, and from which offset. A replica whose offset lies beyond the end of its replid may
-//! never continue (H15). Every reply names the newest replid. The module is pure: it knows no socket or clock, nor where the stream is
-//! stored.
+//! This module decides whether a replica may continue, and from which offset. A replid ends at the offset where the next replid begins. A
+//! replica that asks with a replid and an offset beyond that end must never continue (H15). Every reply names the newest replid. The module
+//! is pure: it does no I/O, reads no clock, and does not depend on where the stream is stored.
 
 mod master;
 mod replica;
@@ -84,8 +84,8 @@ pub fn answer(lineage: &Lineage, tail: Offset, begin: Offset, base: Offset, ask:
 }
 
 impl PsyncAnswer {
-    /// Appends the reply's line to `out`. Only the stream or the base may follow it (H15). A replica without psync2 can't adopt another
-    /// replid, so it gets a bare `+CONTINUE`. All supported servers have psync2.
+    /// Appends the reply's line to `out`. Only the stream or the base may follow that line (H15). A replica that lacks the capability
+    /// `psync2` can't adopt another replid, so it gets `+CONTINUE` without a replid. All supported servers have that capability.
     pub fn encode(&self, psync2: bool, out: &mut BytesMut) {
         match self {
             PsyncAnswer::Continue { .. } if !psync2 => out.put_slice(b"+CONTINUE\r\n"),

@@ -1,7 +1,8 @@
-//! Finds where each *top-level* RESP2 or RESP3 frame of a server ends, and decodes or rewrites a few frames.
+//! Finds the end of each *top-level* RESP2 or RESP3 frame that a server sends. It also decodes or rewrites a few frames.
 //!
-//! The frames are the same however the input is split. Scanning takes linear time, and the depth limit bounds its memory. Types that no
-//! stock server sends (streamed strings and aggregates) are errors. This module does not know which request a frame answers.
+//! The scanner finds the same frames regardless of how the input is split. Scanning takes linear time, and the limit on nesting depth
+//! bounds the scanner's memory. Streamed strings and streamed aggregates are errors, because no stock server sends them. This module does
+//! not match frames to requests.
 
 mod rewrite;
 mod scan;
@@ -13,13 +14,14 @@ pub use value::{Value, parse_frame};
 
 use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_ELEMENTS_MAX};
 
-/// The reason that bytes are not valid replies. Every error is final, because no later boundary can be trusted.
+/// The reason why bytes are not valid replies. The scanner can't continue after an error, because it can't trust any later frame boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
     /// A frame began with a byte that is not a type.
     #[error("an answer can't begin with '{}'", .0.escape_ascii())]
     UnknownType(u8),
-    /// A length is missing or not a plain decimal. A streamed type has `?` there.
+    /// A length is missing, or is not a plain decimal number. A streamed type also causes this error, because it has `?` in place of its
+    /// length.
     #[error("an answer has a malformed length")]
     BadLength,
     /// An aggregate has more than [`REPLY_ELEMENTS_MAX`] elements.
@@ -28,8 +30,8 @@ pub enum ReplyError {
     /// A bulk string has more than [`REPLY_BULK_BYTES_MAX`] bytes.
     #[error("an answer has a string of {0} bytes, more than {REPLY_BULK_BYTES_MAX}")]
     BulkTooLong(u64),
-    /// Aggregates are nested deeper than [`REPLY_DEPTH_MAX`](redoubt_types::limits::REPLY_DEPTH_MAX), or deeper than
-    /// [`RESP_DEPTH_MAX`](redoubt_types::limits::RESP_DEPTH_MAX) in a decoded frame.
+    /// Aggregates are nested too deeply. The limit is [`REPLY_DEPTH_MAX`](redoubt_types::limits::REPLY_DEPTH_MAX) when a frame is scanned,
+    /// and [`RESP_DEPTH_MAX`](redoubt_types::limits::RESP_DEPTH_MAX) when a frame is decoded.
     #[error("an answer is nested too deep")]
     TooDeep,
     /// A line or string does not end with CR LF.

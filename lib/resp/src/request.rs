@@ -1,11 +1,12 @@
-//! Finds where each client command ends, and extracts its *head*: the first arguments, which are enough to decide how to handle it.
+//! Finds where each client command ends, and extracts the command's *head*. The head holds the first arguments, which are enough to decide
+//! how to handle the command.
 //!
 //! The scanner finds boundaries exactly where Redis does (multibulk and inline commands, empty lines, `*0`, `*-1`). It is stricter than
 //! Redis about the CR LF after a bulk string and the LF of a header. It refuses ambiguous input, so the proxy and the server never read a
 //! request differently.
 //!
-//! Heads and bodies are the same however the input is split. The scanner buffers at most [`REQUEST_HOLD_BYTES_MAX`] and one line, and
-//! streams larger commands. It knows no command by name.
+//! Heads and bodies do not depend on how the input is split into reads. The scanner buffers at most [`REQUEST_HOLD_BYTES_MAX`] plus one
+//! line, and streams larger commands. It treats all commands alike, whatever their names are.
 
 mod inline;
 
@@ -86,17 +87,19 @@ impl RequestHead {
         self.args.len() < self.arg_count.min(REQUEST_HEAD_ARGS_MAX)
     }
 
-    /// Returns the command's name in its original case. It is empty if it exceeds [`REQUEST_HOLD_BYTES_MAX`], which no real name does.
+    /// Returns the command's name in its original case. The result is empty if the name is longer than [`REQUEST_HOLD_BYTES_MAX`]. No real
+    /// command has such a long name.
     pub fn name(&self) -> &[u8] {
         self.arg(0)
     }
 
-    /// Returns the head's part of argument `i` (0 is the name), or an empty slice if the head lacks it.
+    /// Returns argument `i` (0 is the name) as the head stores it, so possibly truncated. Returns an empty slice if the head lacks the
+    /// argument.
     pub fn arg(&self, i: usize) -> &[u8] {
         self.args.get(i).map_or(&[], |arg| arg)
     }
 
-    /// Whether argument `i` (0 is the name) is `word`, in any case.
+    /// Whether argument `i` (0 is the name) equals `word`. The comparison is case-insensitive.
     pub fn is(&self, i: usize, word: &str) -> bool {
         let arg = self.args.get(i);
         arg.is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
@@ -128,11 +131,11 @@ struct Span {
 #[derive(Debug, Default)]
 pub struct RequestScanner {
     phase: Phase,
-    /// A body piece that follows the head just returned.
+    /// The piece of the body that the next call returns, after a call has returned the head.
     pending: Option<(Bytes, bool)>,
     /// The index of the next header in the input. It lies beyond the input while an argument is incomplete.
     next_at: usize,
-    /// Whether the two bytes before `next_at` are an argument's CR LF that is not yet checked.
+    /// Whether the two bytes before `next_at` still have to be checked. They must be the CR LF that ends an argument.
     trailer_due: bool,
     args_left: u64,
     arg_count: usize,
@@ -215,7 +218,7 @@ impl RequestScanner {
                 return Ok(None);
             }
         }
-        // Ignore bytes beyond the window, so that the result is the same however the input is split.
+        // Ignore bytes beyond the window, so that the result does not depend on how the input is split into reads.
         let window = &input[..input.len().min(REQUEST_HOLD_BYTES_MAX)];
         let complete = self.walk(window)?;
         // An argument's length precedes its bytes. If the argument won't fit in the buffer, forward the command at once, so that the server
@@ -224,7 +227,8 @@ impl RequestScanner {
         if !complete && !exceeds_buffer && window.len() < REQUEST_HOLD_BYTES_MAX {
             return Ok(None);
         }
-        // An argument that doesn't fit is the last one that `walk` reached. The head omits it, even if a part of it has arrived.
+        // If an argument doesn't fit in the buffer, it is the last argument that `walk` reached. The head omits this argument, even if a
+        // part of it has arrived.
         let last_arg_has_span = self.arg_count as u64 - self.args_left <= REQUEST_HEAD_ARGS_MAX as u64;
         let head_arg_count = self.span_count - usize::from(exceeds_buffer && last_arg_has_span);
         let piece = self.walked_len(window.len());
@@ -259,8 +263,8 @@ impl RequestScanner {
         Ok(Some(RequestEvent::Body { bytes, last }))
     }
 
-    /// Returns how many of the first `len` bytes `walk` has passed. An argument's CR and LF stay in the input until both have arrived, so
-    /// that they are checked together.
+    /// Returns how many of the first `len` bytes have been scanned by `walk`. An argument's CR and LF stay in the input until both have
+    /// arrived, so that they are checked together.
     fn walked_len(&self, len: usize) -> usize {
         if self.next_at <= len {
             self.next_at

@@ -1,8 +1,8 @@
 //! Finds where the commands and transactions of the replication stream end, and tracks the selected database.
 //!
-//! A *transaction* is one top-level command, or one MULTI … EXEC. The result is the same however the input is split. Scanning takes linear
-//! time and constant memory, because it skips payloads. A master sends only arrays of bulk strings, so anything else is an error. This
-//! module knows no offsets or entries, nor where the bytes come from.
+//! A *transaction* is one top-level command, or one MULTI … EXEC. The result does not depend on how the input is split. Scanning takes
+//! linear time and constant memory, because the scanner skips payloads. A master sends only arrays of bulk strings, so anything else is an
+//! error. This module does no I/O, and does not deal with journal offsets or entries.
 
 mod commands;
 
@@ -70,8 +70,9 @@ pub struct TransactionEnd {
     pub db: Db,
 }
 
-/// The scanner needs only command names of up to 7 bytes and database numbers of up to 10 digits. It keeps one more byte, so that a longer
-/// argument can't be mistaken for either after truncation.
+/// The number of bytes that the scanner keeps of an argument. The command names that matter have up to 7 bytes, and a database number has
+/// up to 10 digits. The scanner keeps one more byte, so that the first bytes of a longer argument can't be mistaken for such a name or
+/// number.
 const ARG_PREFIX_BYTES_MAX: usize = 11;
 /// Redis counts its databases in an `int`.
 const DB_MAX: u64 = i32::MAX as u64;
@@ -111,7 +112,7 @@ enum CommandKind {
     Plain,
     Multi,
     Exec,
-    /// SELECT, with its database once that was read.
+    /// SELECT. The database is `None` until the argument has been read.
     Select(Option<Db>),
 }
 
@@ -139,7 +140,7 @@ impl ArgPrefix {
 
 /// A resumable scanner of the replication stream.
 ///
-/// Two scanners that have seen the same bytes from the same start are equal, however the bytes were split.
+/// Two scanners are equal if they have seen the same bytes from the same start, even if the bytes were split differently.
 ///
 /// After an error the scanner is poisoned: every further call returns [`StreamError::Poisoned`], and [`StreamScanner::at_boundary`] is
 /// false. The transactions reported before the error remain valid.
@@ -239,7 +240,7 @@ impl StreamScanner {
         }
     }
 
-    /// Scans an argument from its `$`. Nearly every argument has arrived whole, and then takes one step.
+    /// Scans an argument from its `$`. Usually the whole argument is already in `bytes`, and this one step consumes it.
     #[inline(always)]
     fn step_bulk(&mut self, bytes: &[u8]) -> Result<Step, StreamError> {
         if let Some((length, header)) = parse_complete_header(b'$', bytes) {
@@ -392,10 +393,10 @@ fn check_length(length: u64) -> Result<(), StreamError> {
     }
 }
 
-/// Classifies a command by its name, in any case, and the number of arguments after it.
+/// Classifies a command by its name and by the number of arguments after the name. The name is not case-sensitive.
 #[inline(always)]
 fn classify_command(name: &[u8], args: u64) -> Result<CommandKind, StreamError> {
-    // Only four lengths matter, and most commands differ in their length or first letter.
+    // Only names of 4 to 7 bytes can match. Most other commands are ruled out quickly, by their length or their first letter.
     let (kind, want) = match name.len() {
         4 if name.eq_ignore_ascii_case(b"exec") => (CommandKind::Exec, 0),
         5 if name.eq_ignore_ascii_case(b"multi") => (CommandKind::Multi, 0),

@@ -26,7 +26,7 @@ pub(crate) fn pieces(bytes: &[u8], cuts: &[usize]) -> Vec<(usize, usize)> {
     cuts.windows(2).map(|w| (w[0], w[1])).collect()
 }
 
-/// Generates, in three cases of ten, a position in an input and a byte that overwrites it.
+/// Generates a position in an input, and a byte to write at that position. In 70% of the cases it generates `None` instead.
 pub(crate) fn any_flip() -> impl Strategy<Value = Option<(Index, u8)>> {
     prop::option::weighted(0.3, (any::<Index>(), any::<u8>()))
 }

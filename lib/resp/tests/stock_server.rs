@@ -1,4 +1,4 @@
-//! Checks the assumptions of the state machines against a real redis-server on loopback.
+//! Checks what this crate's state machines assume about Redis. The tests run a real redis-server on the loopback interface.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -120,7 +120,8 @@ fn a_stock_replica_syncs_resumes_and_keeps_its_offset_when_promoted() {
     let server = Server::start(&["--replicaof", "127.0.0.1", &master_port]);
     let replid = ReplId::from_random([0x5a; 20]);
 
-    // The replica is empty. Send the empty RDB at offset 0, in `$len` framing, so the stream may follow at once.
+    // The replica is empty. Send the empty RDB at offset 0. The RDB is prefixed with its length (`$len`), so the replication stream may
+    // follow at once.
     let (mut link, request) = accept(&listener);
     assert_eq!(request.ask, PsyncAsk::Full);
     assert!(request.eof && request.psync2);

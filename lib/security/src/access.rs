@@ -19,8 +19,11 @@ pub fn needed(path: &str) -> Role {
             "redoubt.v1.Journal",
             "Describe" | "Tail" | "GetBase" | "ListBases" | "WatchWriter" | "WatchEvents",
         ) => Role::Reader,
-        // Bases need the writer role: nodes trim the log that a base covers, so a false base could destroy all data. Replica reports need
-        // it too, because a replay that compacts logs in to the reported replicas.
+        // Uploading or committing a base (a snapshot of the dataset) needs the writer role. Nodes delete the part of the log that a base
+        // covers, so a forged base could destroy all data.
+        //
+        // Reporting replicas also needs the writer role. During a compaction, a replay logs in to the reported replicas, so a forged report
+        // would make it log in to a stranger's server.
         (
             "redoubt.v1.Journal",
             "AcquireWriter" | "RenewWriter" | "ReleaseWriter" | "RecordSession" | "RecordLineage" | "Append"

@@ -10,7 +10,8 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-/// The validity of the CA's own certificate. It is long, because a new CA certificate requires renewing all other certificates.
+/// How many days the CA's own certificate is valid. The time is long, because a new CA certificate requires renewing all other
+/// certificates.
 const AUTHORITY_DAYS: i64 = 20 * 365;
 /// How far a certificate is backdated, because a peer's clock may be behind.
 const BACKDATED: Duration = Duration::hours(1);
@@ -96,7 +97,8 @@ impl Authority {
         self.sign_limited(subject, &[], now)
     }
 
-    /// Works like [`Authority::sign`], but the role counts only in `journals`. An empty list sets no limit.
+    /// Works like [`Authority::sign`], but the certificate grants its role only for the journals in `journals`. If the list is empty, the
+    /// role applies to all journals.
     ///
     /// # Errors
     /// When the subject's hosts are invalid.

@@ -5,7 +5,7 @@ use std::io;
 use std::net::IpAddr;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// The prefix that marks an organization in a certificate's subject as a role.
+/// A certificate lists its roles in the organization (`O`) fields of its subject. An organization is a role if it starts with this prefix.
 pub(crate) const PREFIX: &str = "redoubt:";
 
 /// A caller's rights. An administrator has all rights of a writer, and a writer has all rights of a reader.
@@ -34,7 +34,7 @@ impl Role {
         }
     }
 
-    /// Returns the organization that grants this role.
+    /// Returns the value of the organization (`O`) field that grants this role, such as `redoubt:reader`.
     pub fn organization(self) -> String {
         format!("{PREFIX}{}", self.name())
     }
@@ -102,7 +102,8 @@ impl Caller {
         Ok(hosts.collect())
     }
 
-    /// Reads the caller. Also returns whether any role in the certificate is limited to certain journals, even a role that is unknown.
+    /// Reads the caller from a certificate. Also returns whether the certificate limits any role to certain journals. A role with an
+    /// unknown name counts too.
     fn parse_with_limit_flag(der: &[u8]) -> io::Result<(Caller, bool)> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(io::Error::other)?;
         let subject = certificate.subject();
@@ -120,11 +121,12 @@ impl Caller {
         Ok((caller, is_limited))
     }
 
-    /// Checks that a certificate which is limited to certain journals may read `journal`. A certificate without a limit always passes.
-    /// [`crate::PortRoles`] also checks the role.
+    /// If the certificate is limited to certain journals, checks that it may read `journal`. A certificate without a limit always passes.
+    /// To check the role as well, use [`crate::PortRoles`].
     ///
     /// # Errors
-    /// When the certificate is limited to other journals, or can't be read. A limited role with a mistyped name opens no journal.
+    /// When the certificate is limited to other journals, or can't be parsed. A limited role with a mistyped name gives access to no
+    /// journal.
     pub fn check_limit(certificate: Option<&[u8]>, journal: &str) -> io::Result<()> {
         match certificate.map(Caller::parse_with_limit_flag).transpose()? {
             Some((caller, true)) if !caller.may_in(Role::Reader, journal) => Err(io::Error::new(
@@ -135,14 +137,14 @@ impl Caller {
         }
     }
 
-    /// Adds `ROLE` or `ROLE@JOURNAL,JOURNAL`. An older version that knows no limits reads the second form as an unknown role, and so grants
-    /// nothing.
+    /// Adds a role that has the form `ROLE` or `ROLE@JOURNAL,JOURNAL`. An older version of Redoubt that does not support limits reads the
+    /// second form as an unknown role, and so grants nothing.
     fn grant(&mut self, grant: &str) {
         let role = |name| Role::ALL.into_iter().find(|known| known.name() == name);
         let Some((name, journals)) = grant.split_once('@') else {
             return self.roles.extend(role(grant));
         };
-        // The node role can't be limited, because a node carries every journal.
+        // The node role can't be limited to certain journals, because a node stores every journal.
         if let Some(role) = role(name).filter(|role| *role != Role::Node) {
             let journals = journals
                 .split(',')

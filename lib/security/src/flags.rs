@@ -101,7 +101,8 @@ impl ClusterTls {
             return Ok(env.clone());
         };
         reloads.add_certificates("the cluster certificates", net.certificates());
-        // A cell's certificate is also valid for the cell's host name. Only the role proves that the peer is a journal node.
+        // Checking the host name is not enough, because a cell also has a certificate from the cluster's CA that is valid for its host
+        // name. Only the role in the certificate proves that the peer is a journal node.
         let net = net.demanding(Arc::new(|peer_certificate| match Caller::of(peer_certificate)? {
             node if node.may(Role::Node) => Ok(()),
             other => Err(io::Error::other(format!(

@@ -1,9 +1,10 @@
 //! Authorizes access to a journal by certificate.
 //!
-//! It decides which role a certificate grants, and which methods of a journal node each role may call. A method without a rule requires the
-//! admin role. The crate knows nothing of gRPC except method names.
+//! This crate decides which role a certificate grants, and which methods of a journal node each role may call. A method without a rule
+//! requires the admin role. The crate uses nothing from gRPC except the method names.
 //!
-//! It also provides the protections that all ports share: connection [`limits`], reloading credentials, and hiding them in messages.
+//! The crate also provides the protections that all ports share. It enforces connection [`limits`], reloads credentials, and hides
+//! credentials in messages.
 
 mod access;
 mod authority;

@@ -1,7 +1,7 @@
 //! Limits the connections of a port (docs/setup/security.md lists the limits).
 //!
-//! A [`Limiter`] decides once per connection, so an admitted connection is never slowed. [`Limited`] puts a limiter in front of a listener.
-//! An [`UnauthenticatedConnections`] bounds the connections that have not yet identified themselves.
+//! A [`Limiter`] checks each connection only once, when it arrives, so an admitted connection is never slowed. [`Limited`] puts a limiter
+//! in front of a listener. [`UnauthenticatedConnections`] limits the number of connections that have not yet authenticated.
 
 mod listener;
 mod per_host;
@@ -18,14 +18,16 @@ use redoubt_env::Env;
 use redoubt_env::net::host_of;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The default limit on new connections per second from one host, at a node or a replay. Their clients keep connections open.
+/// The default limit on new connections per second from one host, at a node or a replay. The clients of these services keep their
+/// connections open, so they rarely open new ones.
 pub const CONNECTION_RATE_MAX: u32 = 5_000;
-/// The default limit on new connections per second from one host, at a proxy. It is high enough for clients that connect for each request,
-/// and for 10,000 clients that reconnect at once through one load balancer.
+/// The default limit on new connections per second from one host, at a proxy. It is high enough for clients that open a new connection for
+/// each request, and for 10,000 clients that reconnect at once through one load balancer.
 pub const CLIENT_CONNECTION_RATE_MAX: u32 = 50_000;
 /// The default limit on a node's connections from callers of one role. A replay opens one connection for each replica.
 pub const ROLE_CONNECTIONS_MAX: usize = 4096;
-/// The capacity of an [`UnauthenticatedConnections`]. It is below the number of unfinished handshakes at which a listener stops accepting.
+/// The maximum number of connections in an [`UnauthenticatedConnections`]. A listener stops accepting when it has `HANDSHAKES_MAX`
+/// unfinished handshakes, so this limit is lower.
 pub const LOBBY_MAX: usize = redoubt_types::limits::HANDSHAKES_MAX / 2;
 
 /// The options that all ports of a service share.
@@ -47,7 +49,8 @@ impl Default for PortOptions {
 }
 
 impl PortOptions {
-    /// Returns the limits of a port with space for `connections` and a `reserve`.
+    /// Returns the limits of a port that accepts up to `connections` connections. When the port is full, it accepts up to `reserve` more
+    /// from hosts that have only a few open.
     pub fn limits(&self, connections: usize, reserve: usize) -> PortLimits {
         PortLimits {
             connections,

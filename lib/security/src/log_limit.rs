@@ -1,4 +1,4 @@
-//! Limits the rate of warnings that a peer can trigger as often as it likes, so that they don't flood the log.
+//! Limits the rate of warnings. A peer can trigger some warnings as often as it likes, and could otherwise flood the log.
 
 use redoubt_env::Env;
 use redoubt_env::net::host_of;
@@ -40,8 +40,8 @@ impl PacedLog {
         }
     }
 
-    /// Logs why a TLS port refused `peer`, because the peer receives only the number of a TLS alert. A peer that merely disconnects is
-    /// taken for a health check, and is not logged.
+    /// Logs why a TLS port refused `peer`. The reason appears only in this log, because the peer receives just the number of a TLS alert.
+    /// If a peer merely disconnects, it is assumed to be a health check, and nothing is logged.
     pub fn refused_handshake(&self, peer: &str, error: &io::Error) {
         if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied) {
             let host = host_of(peer);

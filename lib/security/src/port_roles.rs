@@ -1,7 +1,8 @@
 //! Decides which client certificates may use the TLS port of a proxy or a replay.
 //!
-//! Such a port trusts its own CA file, which may also hold the CA of the applications. An application's certificate has no role and needs
-//! none. Every other certificate needs the role that the port requires, for the journal that the port serves.
+//! Such a port has its own CA file. Besides the cluster's CA, that file may hold the CA that signs the certificates of applications. An
+//! application's certificate has no role and needs none. Every other certificate must have the role that the port requires, and that role
+//! must apply to the port's journal.
 
 use crate::caller::PREFIX;
 use crate::{Caller, ClusterTls, Role};
@@ -31,7 +32,8 @@ pub struct PortRoles {
 }
 
 impl PortRoles {
-    /// Reads the names of the cluster's CAs: those in its CA file, and those in this program's own chain.
+    /// Reads the names of the cluster's CAs. These are the CAs in the cluster's CA file, and the issuers in this program's own certificate
+    /// chain.
     ///
     /// # Errors
     /// When a file can't be read.
@@ -48,7 +50,7 @@ impl PortRoles {
     /// Checks the certificate that a client has shown, if any. TLS has verified its chain already.
     ///
     /// # Errors
-    /// When the certificate needs a role and lacks `needed` in `journal`, or can't be read.
+    /// When the certificate can't be read, or when it must have a role but does not have the role `needed` for `journal`.
     pub fn check(&self, certificate: Option<&[u8]>, needed: Role, journal: &str) -> io::Result<()> {
         if self.is_optional {
             return Caller::check_limit(certificate, journal);

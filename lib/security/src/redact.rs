@@ -1,7 +1,7 @@
 //! Hides credentials in a message that quotes a URL or an address.
 //!
-//! The quoted value is often malformed, which is why the message exists. So this module uses no URL parser, and when in doubt it hides more
-//! than necessary.
+//! Many such messages report that the quoted value is malformed. So this module can't use a URL parser. When in doubt, it hides more than
+//! necessary.
 
 /// Returns `text` with `***` in place of each login (`user:password@`) and each URL's query.
 pub fn redact(text: &str) -> String {

@@ -1,4 +1,4 @@
-//! Lists the credentials that a service reads again at SIGHUP, and the expiry of its certificates.
+//! Lists the credentials that a service reads again at SIGHUP, and reports when the service's certificates expire.
 
 use redoubt_env::net::tls::{Certificates, Expiry};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Defines a base: the dataset as of one offset. It makes the editlogs before that offset unnecessary.
+//! Defines a base: a snapshot of the dataset at one offset of the stream. A base makes the editlogs before its offset unnecessary.
 
 use crate::{Chain, Db, Offset, ReplId, WallTime};
 use std::fmt;
@@ -26,7 +26,7 @@ pub struct Base {
     pub name: BaseName,
     /// A replid under which the dataset is valid at that offset.
     pub replid: ReplId,
-    /// Chain of the stream before the offset.
+    /// The chain (the running checksum) of the stream before the offset.
     pub chain: Chain,
     /// The number of transactions before the offset.
     pub groups: u64,

@@ -5,8 +5,9 @@ use std::fmt;
 
 /// CRC-64/NVME of every byte of the stream from offset 0 up to some offset.
 ///
-/// It does not depend on how the bytes were divided into entries, and continues across replids and epochs. Two parties with equal offsets
-/// and chains therefore hold the same history, except for an accident of probability 2^-64. It does not resist an attacker.
+/// The chain does not depend on how the bytes were divided into entries, and it continues across replids and epochs. Two parties with equal
+/// offsets and chains therefore hold the same history, unless the checksums collide by chance (probability 2^-64). The chain does not
+/// protect against an attacker.
 ///
 /// Parameters: polynomial 0xad93d23594c93659, reflected, initial value and final xor all ones (NVM Express base specification, 64-bit
 /// guard).
@@ -17,9 +18,9 @@ impl Chain {
     /// The chain of no bytes, at [`crate::Offset::ZERO`].
     pub const EMPTY: Chain = Chain(0);
 
-    /// Returns the first chain of a journal that adopted a running server. The chain belongs to the offset of the first base, whose RDB has
-    /// `checksum`. The stream before that base is unknown, so the checksum stands in for it. Journals that began with different data
-    /// therefore get different chains.
+    /// Returns the first chain of a journal that began with the data of a running server. This chain is the value at the offset of the
+    /// journal's first base. The stream before that base is unknown, so the chain is computed from `checksum`, the checksum of the base's
+    /// RDB file. Journals that began with different data therefore get different chains.
     #[must_use]
     pub fn behind_adopted(checksum: u64) -> Self {
         Chain::EMPTY.extend(&checksum.to_le_bytes())

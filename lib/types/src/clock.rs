@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct BootTime(Duration);
 
 impl BootTime {
-    /// Returns the reading at `since_boot` after boot.
+    /// Returns the reading that the clock shows when the time `since_boot` has passed since boot.
     pub const fn new(since_boot: Duration) -> Self {
         BootTime(since_boot)
     }

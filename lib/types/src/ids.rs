@@ -170,8 +170,8 @@ macro_rules! number_id {
 }
 
 number_id! {
-    /// The Raft id of a journal node. Formatting a data directory creates a new id, so a node that lost its disk can't vote under an id
-    /// whose earlier votes it has forgotten (H6).
+    /// The Raft id of a journal node. Formatting a data directory creates a new id. A node that lost its disk has forgotten its earlier
+    /// votes, and the new id prevents it from voting again under the old id (H6).
     NodeId
 }
 number_id! {
@@ -184,7 +184,7 @@ number_id! {
 pub struct JournalName(String);
 
 impl JournalName {
-    /// The journal that applies if none is named.
+    /// The name of the journal that is used when no name is given.
     pub const DEFAULT: &str = "default";
 
     /// Parses a name: 1 to 64 of `a-z`, `0-9`, `-`.

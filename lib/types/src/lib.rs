@@ -1,7 +1,9 @@
 //! Redoubt's basic types. Each concept has its own type, so that no two can be mixed up.
 //!
-//! The crate does no I/O, reads no clock and depends on no async runtime. A newtype's field is private, absence is an `Option` and never a
-//! zero, ranges are half-open, and an `_end` is exclusive.
+//! The crate does no I/O, reads no clock and depends on no async runtime. It follows these conventions:
+//! - The field of a newtype is private.
+//! - A missing value is `None`, never zero.
+//! - Ranges are half-open, and a name that ends in `_end` denotes an exclusive bound.
 
 mod base;
 mod chain;

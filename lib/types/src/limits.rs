@@ -18,13 +18,14 @@ pub const APPEND_WINDOW_ENTRIES: usize = 32;
 pub const APPEND_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// How many entry boundaries of the current epoch a node remembers, to recognise an entry that the writer sends again.
 pub const RETRY_BOUNDARIES: usize = 1024;
-/// The number of captured, uncommitted bytes at which the proxy stops reading from clients. It is well below the default backlog that the
-/// proxy sets (256 MB) and the replica output limit (256 MB), so the master never has to disconnect capture.
+/// The number of captured, uncommitted bytes at which the proxy stops reading from clients. It is well below both the default backlog that
+/// the proxy sets (256 MB) and the replica output limit (256 MB). So the master never has to close the capture connection.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The `repl-backlog-size` that the proxy sets while its server is still a replica (H13).
 pub const BACKLOG_BYTES: u64 = 256 * 1024 * 1024;
-/// The maximum number of bytes that a new capture reads again and compares with the journal (H16). Clients wait during the comparison, and
-/// each small write costs a message. Comparing a megabyte of small writes would exceed the time allowed for a whole handover.
+/// The maximum number of already committed bytes that a new capture reads again from the master, to compare them with the journal (H16).
+/// Clients wait during the comparison, and each small write costs a message. Comparing a megabyte of small writes would exceed the time
+/// allowed for a whole handover.
 pub const OVERLAP_BYTES_MAX: u64 = 64 * 1024;
 
 /// The maximum nesting depth of a RESP value that is decoded, not only forwarded. A stock server's own replies have at most 7 levels.
@@ -34,18 +35,18 @@ pub const RESP_DEPTH_MAX: usize = 32;
 pub const REPLY_DEPTH_MAX: usize = 10_000;
 /// The maximum number of arguments of one command, as in the servers. The scanners keep no state per argument.
 pub const RESP_ELEMENTS_MAX: u64 = i32::MAX as u64;
-/// The maximum length of one argument. A server's own limit (`proto-max-bulk-len`) is 512 MB by default, but can be raised. The server
-/// enforces that limit, and Redoubt must be able to read any accepted argument in the stream.
+/// The maximum length of one argument. A server's own limit (`proto-max-bulk-len`) is 512 MB by default, but can be raised. This limit is
+/// much higher, because any argument that the server accepts can appear in the stream, and Redoubt must be able to read it.
 pub const BULK_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 /// The maximum length of an inline command or a header line, as in Redis (`PROTO_INLINE_MAX_SIZE`).
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// How many bytes of a client's unfinished command are buffered. Of a larger command, the scanner reports the first arguments and streams
-/// the rest.
+/// The maximum number of bytes that are buffered of a client's unfinished command. If a command is larger, the scanner reports its first
+/// arguments and passes the rest on without buffering it.
 pub const REQUEST_HOLD_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of a command's arguments that are inspected. It suffices for the forms of `CLIENT KILL` and `DEBUG`.
 pub const REQUEST_HEAD_ARGS_MAX: usize = 8;
-/// How many bytes of one argument are inspected. The proxy never needs a longer word to decide whether it refuses a command.
+/// How many bytes of one argument are inspected. The proxy never needs more bytes than this to decide whether it refuses a command.
 pub const REQUEST_HEAD_ARG_BYTES_MAX: usize = 1024;
 /// The maximum number of elements of one aggregate in a reply. Replies are streamed, so this only rejects nonsense: a set of ten million
 /// members is a valid reply.
@@ -61,18 +62,18 @@ pub const GRPC_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const RAFT_BATCH_BYTES_MAX: usize = 1024 * 1024;
 
 /// The default duration of a writer's lease. It exceeds a typical pause (a fork, a stall of the page cache), so a healthy proxy hardly ever
-/// loses it. It is also the longest time that another cell waits after the writer dies.
+/// loses its lease. It is also the longest time that another cell waits after the writer dies.
 pub const LEASE: Duration = Duration::from_millis(1500);
-/// The writer treats its lease as shorter by this time, because the clocks of two machines may run at different rates.
+/// The writer subtracts this margin from the duration of its lease, because the clocks of two machines may run at different rates.
 pub const LEASE_MARGIN: Duration = Duration::from_millis(150);
-/// The interval between lease renewals. It allows two renewals in a row to be lost.
+/// The interval between lease renewals. The lease stays valid even if two renewals in a row are lost.
 pub const LEASE_RENEW_EVERY: Duration = Duration::from_millis(375);
-/// How long a reply may be held before its connection is closed instead. It exceeds an election (twice [`ELECTION_TIMEOUT_MAX`]) plus a
-/// lease.
+/// How long the proxy may hold a reply. After this time, the proxy closes the client's connection without sending the reply. The time
+/// exceeds an election (twice [`ELECTION_TIMEOUT_MAX`]) plus a lease.
 pub const RELEASE_DEADLINE: Duration = Duration::from_secs(15);
 
-/// The interval between Raft heartbeats. A heartbeat's response waits for a follower's pending flush, so this must be much longer than an
-/// fsync.
+/// The interval between Raft heartbeats. A follower answers a heartbeat only after its pending flush has finished, so the interval must be
+/// much longer than an fsync.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum Raft election timeout. A node that gets no message from a leader first waits for the maximum timeout, and grants no vote
 /// meanwhile. It then waits for a random time between the minimum and the maximum, and starts an election. Four heartbeats can therefore be
@@ -111,38 +112,40 @@ pub const TCP_KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 pub const TCP_KEEPALIVE_PROBES: u32 = 3;
 /// How long a client backs off from a node after its first failure. It doubles with each further failure.
 pub const NODE_BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// The longest backoff from a failing node. It is short, because a recovered node may be needed for the quorum, and connections wait until
-/// the backoff ends.
+/// The longest backoff from a failing node. It is short, because the quorum may need a node that has recovered, and a client normally skips
+/// a node until its backoff ends.
 pub const NODE_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The first pause between two rounds of trying every node. It doubles with each further round.
 pub const ROUND_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The longest pause between two rounds of trying every node.
 pub const ROUND_PAUSE_MAX: Duration = Duration::from_millis(250);
-/// How long an append stream with unanswered entries may be silent before the client tries another node. An election is over by then. A
-/// shorter time would resend the same bytes at every slow fsync.
+/// How long an append stream with unanswered entries may be silent before the client tries another node. An election is over by then. With
+/// a shorter time, the client would resend the same bytes at every slow fsync.
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_millis(2000);
-/// How long a tail may make no progress before the reader asks a quorum whether its node is cut off from the other nodes. The check is then
-/// rare enough to cost almost nothing on an idle journal.
+/// How long a tail may make no progress before the reader checks whether the tail's node is cut off from the other nodes. The check asks a
+/// quorum. With this delay, the check is rare enough to cost almost nothing on an idle journal.
 pub const TAIL_STALL_CHECK_AFTER: Duration = Duration::from_secs(5);
 /// The maximum number of verified bytes that a tail reads ahead of its consumer.
 pub const TAIL_PREFETCH_BYTES: usize = 1024 * 1024;
-/// The HTTP/2 window of a tail's connection. A stalled consumer costs this much memory plus [`TAIL_PREFETCH_BYTES`]. At 2 MB per round
-/// trip, a tail is faster than a replica.
+/// The HTTP/2 window of a tail's connection. A stalled consumer costs this much memory plus [`TAIL_PREFETCH_BYTES`]. The window lets a tail
+/// receive 2 MB per round trip, which is more than a replica can consume in that time.
 pub const TAIL_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 
-/// The proxy stops reading a client's server connection once this many of the client's reply bytes are held or unread. A larger reply
-/// passes in pieces, and each piece waits for a barrier. This limit is therefore also the part of a large value that moves per barrier.
+/// The limit on the reply bytes that the proxy buffers for one client, because it holds them or the client has not read them yet. At this
+/// limit, the proxy stops reading from that client's connection to the server. A larger reply passes in pieces, and each piece waits for a
+/// barrier. So each barrier releases at most this many bytes of a large value.
 pub const CLIENT_HELD_BYTES_MAX: usize = 256 * 1024;
-/// The maximum number of one client's reply pieces that wait for different barriers. It bounds the cost of tiny pushes.
+/// The maximum number of one client's reply pieces that wait for different barriers. It limits the cost when the server sends many tiny
+/// push messages.
 pub const CLIENT_HELD_PIECES_MAX: usize = 1024;
-/// The maximum number of reply batches that know their barrier offset and wait for a commit. At this limit, the newest batches are merged.
+/// The maximum number of reply batches that have their barrier offset and wait for a commit. At this limit, the newest batches are merged.
 /// Memory therefore does not grow during a long outage of the journal, even if many clients connect and leave.
 pub const HOLD_BATCHES_MAX: usize = 4096;
-/// The maximum size of a reply from which the proxy removes its own commands and connections. A larger reply passes unchanged. `CLIENT
-/// LIST` for 10,000 clients is a quarter of this size.
+/// The proxy removes its own commands and connections from some replies, such as that of `CLIENT LIST`. This is the maximum size of such a
+/// reply, and a larger reply passes unchanged. `CLIENT LIST` for 10,000 clients is a quarter of this size.
 pub const REDACTED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How long a client's later requests wait for the reply to its `CLIENT PAUSE`. That reply starts the pause, and always takes less time. No
-/// such reply arrives if the client has turned replies off, or has no permission to pause.
+/// How long a client's later requests wait for the reply to its `CLIENT PAUSE`. That reply starts the pause, and it always arrives within
+/// this time if it is sent. No such reply is sent if the client has turned replies off, or has no permission to pause.
 pub const PAUSE_REPLY_WAIT_MAX: Duration = Duration::from_millis(200);
 /// How many rounds of reads and writes one client gets before the proxy serves other clients. With the read sizes in this file, these
 /// rounds take about a millisecond.
@@ -153,34 +156,34 @@ pub const CLIENT_OUTBOUND_BYTES_MAX: usize = 64 * 1024;
 pub const CLIENT_READ_BYTES_MIN: usize = 16 * 1024;
 /// The maximum size of a read from a client or its server connection. The size doubles while reads fill their buffer.
 pub const CLIENT_READ_BYTES_MAX: usize = 128 * 1024;
-/// How long a client may take to read a final error before its connection is closed. Closing with unread input would reset the connection
-/// and lose the text.
+/// How long a client may take to read a final error before the proxy closes its connection. If the proxy closed it at once, unread input
+/// would cause a TCP reset, and the client would lose the error.
 pub const CLIENT_LINGER: Duration = Duration::from_millis(250);
 /// The size at which a pipeline batch on a shared connection is full. Further commands wait for the next batch.
 pub const PIPELINE_BATCH_BYTES_MAX: usize = 256 * 1024;
-/// The maximum number of pipeline batches whose barrier is unanswered. With two, the server has work while replies are distributed. More
-/// would make the batches smaller, and each would cost another barrier.
+/// The maximum number of pipeline batches whose barrier is unanswered. With two batches, the server works on one while the proxy
+/// distributes the replies of the other. A higher limit would make the batches smaller, and each extra batch would cost another barrier.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 2;
-/// The number of hash slots that record which keys uncommitted effects have touched. It must be a power of two. With a thousand uncommitted
-/// effects of three arguments each, one read in twenty waits needlessly. The slots take 512 KiB.
+/// The number of slots in the hash table that records which keys have uncommitted writes. It must be a power of two. If a thousand commands
+/// of three arguments each are uncommitted, one read in twenty waits needlessly because of a hash collision. The slots take 512 KiB.
 pub const DIRTY_KEY_SLOTS: usize = 64 * 1024;
-/// The initial limit on a shared client's unanswered commands. It is low because the size of the client's replies is still unknown, and
-/// each reply must be buffered until its pipeline batch is complete.
+/// The initial limit on the unanswered commands of one client on a shared connection. It is low because the size of the client's replies is
+/// still unknown, and each reply must be buffered until its pipeline batch is complete.
 pub const SHARED_CLIENT_IN_FLIGHT_INITIAL: usize = 8;
-/// The highest limit on a shared client's unanswered commands, enough for a few pipeline batches. The limit grows by one with each small
-/// reply. The proxy must be able to buffer this many replies, even if they all turn out to be large.
+/// The highest limit on the unanswered commands of one client on a shared connection. It is enough for a few pipeline batches. A client's
+/// limit grows by one with each small reply. The proxy must be able to buffer this many replies, even if they all turn out to be large.
 pub const SHARED_CLIENT_IN_FLIGHT_MAX: usize = 256;
-/// The largest reply after which a client stays on a shared connection. After a larger reply the client moves to a dedicated connection,
-/// where the proxy reads from the server no faster than the client reads.
+/// The maximum reply size for a client on a shared connection. After a larger reply the client moves to a dedicated connection, where the
+/// proxy reads from the server no faster than the client reads.
 pub const SHARED_CLIENT_REPLY_BYTES_MAX: usize = 64 * 1024;
-/// The default budget for the unread replies of all of a proxy's clients, in bytes. It is half of the memory that a cell needs in addition
-/// to its server's memory.
+/// The default budget for the unread replies of all of a proxy's clients, in bytes. A cell needs memory in addition to its server's memory,
+/// and this budget is half of that extra memory.
 pub const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The limit for all buffered replies, in bytes, including those that clients are reading. It is twice the largest value, so that a
-/// client can read such a value.
+/// The limit for all buffered replies, in bytes, including those that clients are reading. It is twice the default maximum size of a Redis
+/// value (512 MB), so that a client can read such a value.
 pub const OUTBOXES_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// How long a shared connection may be blocked before the proxy inspects the commands of the waiting clients. An ordinary pipeline batch
-/// takes less time, and a person who wants to kill a script hardly notices the delay.
+/// How long a shared connection may be blocked before the proxy inspects the commands of the waiting clients, in case one of them kills a
+/// script. An ordinary pipeline batch takes less time, and a person who wants to kill a script hardly notices the delay.
 pub const STALL_AFTER: Duration = Duration::from_millis(20);
 /// The interval between barriers on an idle shared connection, so that a server's `timeout` does not close it.
 pub const SHARED_BARRIER_EVERY: Duration = Duration::from_secs(3);
@@ -192,8 +195,9 @@ pub const SPARES_MAX: usize = 3;
 pub const OTHER_OPEN_FILES: u64 = 100;
 /// The maximum number of clients that wait to be admitted.
 pub const ARRIVALS_MAX: usize = 128;
-/// The maximum number of request bytes that all clients forward between two barriers. It is far below [`UNCOMMITTED_BYTES_MAX`], which is
-/// checked only against a barrier's offset. A barrier takes well under a millisecond, so this limit slows no client.
+/// The maximum number of request bytes that the proxy forwards for all clients between two barriers. The proxy checks
+/// [`UNCOMMITTED_BYTES_MAX`] only when a barrier returns an offset, so this limit is far below that one. A barrier takes well under a
+/// millisecond, so this limit slows no client.
 pub const PASSED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The pause after a failed accept. Without free file descriptors, the next accept would fail at once.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -206,11 +210,12 @@ pub const UPSTREAM_RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub const BARRIER_REPLY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The maximum size of a password file. It far exceeds any real password, so a larger file indicates a wrong path.
 pub const PASSWORD_BYTES_MAX: usize = 4096;
-/// The minimum interval between log messages that the server refuses the proxy's login. Otherwise each new connection would log it.
+/// The minimum interval between two log messages about the server refusing the proxy's login. Without it, each new connection would log the
+/// refusal.
 pub const REFUSED_LOGIN_LOG_EVERY: Duration = Duration::from_secs(10);
 /// How long clients may take to receive their outstanding replies when the proxy is asked to stop. It exceeds a commit and an ordinary slow
-/// command. Even with the later steps (the last captured bytes, the lease), it is well below the time that supervisors give a process to
-/// exit.
+/// command. Afterwards, the proxy still commits the last captured bytes and releases its lease. The total is well below the time that
+/// supervisors give a process to exit.
 pub const DRAIN_CLIENTS_MAX: Duration = Duration::from_secs(5);
 /// How long a blocking command may keep waiting once the proxy is asked to stop. It is far longer than such a command takes when its data
 /// is available.
@@ -227,13 +232,13 @@ pub const PROXY_HEADER_BYTES_MAX: usize = 4096;
 
 /// The size of one chunk of a base in transfer. On disk, each chunk has its own checksum.
 pub const BASE_CHUNK_BYTES: usize = 256 * 1024;
-/// How long a base's transfer may be silent before it is retried elsewhere or later. A node sends nothing while it syncs a chunk to a slow
-/// disk.
+/// How long a base's transfer may be silent before it is retried elsewhere or later. The time is long because a node sends nothing while it
+/// syncs a chunk to a slow disk.
 pub const BASE_SILENCE_MAX: Duration = Duration::from_secs(15);
-/// The interval at which a replay offers the leader to compact, or reports its progress.
+/// The interval at which a replay tells the leader that it is available for a compaction, or reports the progress of its compaction.
 pub const COMPACTION_OFFER_EVERY: Duration = Duration::from_millis(1000);
 
-/// The maximum number of metrics pages that are built at once. Further requests wait. Each monitoring system needs one.
+/// The maximum number of metrics pages that are built at once. Further requests wait. Each monitoring system requests one page at a time.
 pub const METRICS_CONNECTIONS_MAX: usize = 16;
 /// How long a connection to the metrics port may last. It equals the time that Prometheus waits for a response.
 pub const METRICS_DEADLINE: Duration = Duration::from_secs(10);

@@ -32,10 +32,11 @@ pub enum LineageError {
     Known(ReplId),
 }
 
-/// The replids of one history, oldest first. It is never empty.
+/// The replids of one history, oldest first. The list is never empty.
 ///
-/// A replid is *valid* for every offset up to its end, including offsets before its `from`. A server promoted from X at N keeps X as its
-/// second id, and its data up to N is the same under either replid (H15).
+/// A replid is *valid* for every offset up to the point where the next replid begins. That includes the offsets before the replid's own
+/// `from`. For example, a server with replid X is promoted at offset N and takes replid Y. The server keeps X as its second id, and its
+/// data up to N is the same under X and Y (H15).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lineage {
     first: LineageStep,
@@ -55,8 +56,8 @@ impl Lineage {
         }
     }
 
-    /// Builds a lineage from steps that were read from disk or wire, oldest first. Returns `None` if there are none, or their offsets go
-    /// backwards.
+    /// Builds a lineage from steps that were read from disk or from the network, oldest first. Returns `None` if there are no steps, or if
+    /// their offsets decrease.
     pub fn from_steps(steps: &[LineageStep]) -> Option<Self> {
         let (first, later) = steps.split_first()?;
         if steps.windows(2).any(|w| w[0].from > w[1].from) {
@@ -84,8 +85,8 @@ impl Lineage {
         1 + self.later.len()
     }
 
-    /// Returns the exclusive end of the range in which `replid` is valid: its successor's start, or else `tail`. Returns `None` if the
-    /// replid is not in this lineage.
+    /// Returns the exclusive end of the range in which `replid` is valid. That is the offset where the next replid begins, or `tail` for
+    /// the newest replid. Returns `None` if `replid` is not in this lineage.
     pub fn end_of(&self, replid: &ReplId, tail: Offset) -> Option<Offset> {
         let at = self.steps().position(|s| s.replid == *replid)?;
         Some(self.later.get(at).map_or(tail, |next| next.from))

@@ -79,7 +79,7 @@ impl Txid {
     }
 }
 
-/// A *writer's* number, counted from 1. A higher epoch permanently fences all lower ones.
+/// The number of a journal's *writer*, counted from 1. A higher epoch permanently fences all lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(u64);
 
@@ -120,8 +120,8 @@ impl Db {
     }
 }
 
-/// Milliseconds since the Unix epoch, by some machine's wall clock. It serves display and point-in-time restore. No safety decision
-/// compares two wall times.
+/// Milliseconds since the Unix epoch, by some machine's wall clock. It is used for display and for point-in-time restore. No safety
+/// decision compares two wall times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(u64);
 

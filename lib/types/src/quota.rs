@@ -1,4 +1,4 @@
-//! Defines the limits on the node resources that one journal may use.
+//! Defines quotas, which limit how much of a node's resources one journal may use.
 
 /// A journal's limits. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -12,6 +12,6 @@ pub struct Quota {
 impl Quota {
     /// The lowest disk quota. A log is trimmed by whole editlogs, so it needs space for several.
     pub const DISK_BYTES_MIN: u64 = 32 * 1024 * 1024;
-    /// The lowest rate quota. If a user forgets the unit, the resulting tiny rate would otherwise stop the master.
+    /// The lowest rate quota. Without this minimum, a user who forgets the unit would set a tiny rate, and that rate would stop the master.
     pub const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 }

@@ -54,8 +54,8 @@ impl Addresses {
         })
     }
 
-    /// Keeps the addresses of the current workloads, and removes those of all other workloads. Runs until the sender of `workloads` is
-    /// dropped.
+    /// Gives the keeper the virtual IPs of the current workloads after each change. The keeper removes the addresses of workloads that are
+    /// no longer listed. Runs until the sender of `workloads` is dropped.
     pub(crate) async fn follow(&self, mut workloads: watch::Receiver<Vec<Workload>>) {
         workloads.mark_changed();
         while workloads.changed().await.is_ok() {
@@ -80,27 +80,28 @@ impl Addresses {
         self.keeper.metrics()
     }
 
-    /// Removes the addresses, or leaves them for maintenance.
+    /// Stops the keeper. It removes the addresses from this host, unless `leave_addresses` is set for maintenance.
     pub(crate) async fn stop(self) {
         self.keeper.stop().await;
     }
 
-    /// Removes the addresses of the agent that ran in `dir`, except those that it left for maintenance. Does nothing if an agent runs there
-    /// now.
+    /// Removes the addresses that an earlier agent with the directory `dir` added to this host. Addresses which that agent deliberately
+    /// left in place for maintenance stay. Does nothing if an agent is using `dir` now.
     pub(crate) async fn release(env: &Env, dir: &Path) -> io::Result<()> {
         let _lock = match exclude_agent(env, dir).await {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 tracing::info!("an agent uses this directory, so its virtual IPs stay");
                 return Ok(());
             }
-            // Go on without the lock: a broken disk must not keep the addresses on this host.
+            // If locking fails for another reason, continue without the lock. The addresses must be removed even if the disk is broken.
             locked => locked.ok(),
         };
         redoubt_vip::release(env, mark(dir)?).await
     }
 }
 
-/// Returns the mark that identifies this agent's addresses. It is derived from the directory, so several agents can share a host.
+/// Returns the mark, a number that the kernel stores with each address that this agent adds. The mark is derived from the agent's
+/// directory, so several agents on one host can each recognize their own addresses.
 fn mark(dir: &Path) -> io::Result<Mark> {
     let explain = |error| io::Error::other(format!("--dir {}: {error}", dir.display()));
     let dir = dir.canonicalize().map_err(explain)?;

@@ -1,7 +1,7 @@
-//! Decides whether this host can run a workload as it is described.
+//! Decides whether this host can run a workload with the given description.
 //!
-//! The checks catch mistakes that would break the agent's guarantees. They don't protect against a malicious admin, who could load a
-//! module. A refusal never quotes the value of a setting, because the value may be secret.
+//! The checks catch mistakes that would break the agent's guarantees. They don't protect against a malicious admin, because an admin could
+//! load a Redis module anyway. An error message never quotes the value of a setting, because the value may be secret.
 
 #[cfg(test)]
 mod tests;
@@ -67,7 +67,8 @@ fn check_ports(workload: &Workload, others: &[Workload]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the ports that an instance uses. Returns `None` for a quorum member, whose description has full addresses instead.
+/// Returns the ports that a cell or a plain server uses. Returns `None` for a journal node or an etcd member, because their descriptions
+/// have full addresses instead of ports.
 fn ports(workload: &Workload) -> Option<Range<u32>> {
     let (first, count) = match &workload.kind {
         Kind::Cell(cell) => (cell.server.port, Cell::PORTS),

@@ -1,4 +1,5 @@
-//! Reads and writes the agent's directory. All methods but `open` and `run` block, so call them through [`Directory::run`].
+//! Reads and writes the agent's directory. Only `open` and `run` are async. All other methods block, so call them through
+//! [`Directory::run`].
 //!
 //! ```text
 //! LOCK
@@ -52,7 +53,7 @@ impl Directory {
         .await
     }
 
-    /// Runs `work` on another thread. It runs to its end even if the caller is cancelled.
+    /// Runs `work` on another thread. `work` runs to completion even if the caller is cancelled.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
@@ -77,8 +78,9 @@ impl Directory {
         self.workload(name).join(format!("{role}.pid"))
     }
 
-    /// Reads all records. An unreadable record is an error. If the agent skipped it, the agent would forget the highest token that it has
-    /// seen for the workload, and would report that a quorum member has no data.
+    /// Reads all records. An unreadable record is an error, because skipping it would be unsafe. The agent would forget the highest token
+    /// that it has seen for that workload, and so could accept an outdated request. The agent would also wrongly report that a quorum
+    /// member has no data.
     pub(crate) fn load(&self) -> io::Result<Vec<(String, Record)>> {
         let dir = self.root.join("records");
         // The previous agent may have died after it renamed a record and before it synced the directory.
@@ -106,8 +108,8 @@ impl Directory {
         create_private(self.files(), &self.workload(name).join("data"))
     }
 
-    /// Whether a quorum member has data. An unreadable directory counts as having data, because the operator bootstraps a new quorum if no
-    /// member has any.
+    /// Whether a quorum member has data. An unreadable directory counts as having data. That is the safe answer, because the operator
+    /// bootstraps a new quorum if no member has data.
     pub(crate) fn has_data(&self, name: &str, role: Role) -> bool {
         let (dir, suffix) = match role {
             Role::Node => ("data", ""),
@@ -147,7 +149,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     tokio::task::spawn_blocking(work).await?
 }
 
-/// Prevents any agent from locking `root` until the result is dropped. It writes nothing. Fails with `WouldBlock` if an agent runs there.
+/// Prevents any agent from locking `root` until the result is dropped. This function writes nothing. It fails with `WouldBlock` if a
+/// running agent already uses `root`.
 pub(crate) async fn exclude_agent(env: &Env, root: &Path) -> io::Result<OwnedFd> {
     let (env, path) = (env.clone(), root.join("LOCK"));
     blocking(move || {

@@ -8,7 +8,8 @@ use redoubt_workload::{Container, Deployed, Status};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The first pause before a quorum member restarts. It is short because the operator can't do much without its journal.
+/// The first pause before a quorum member (a journal node or an etcd member) restarts. The pause is short because the operator can't do
+/// much without its journal.
 const MEMBER_PAUSE: Duration = Duration::from_millis(500);
 /// The longest pause before a quorum member restarts.
 const PAUSE_MAX: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 //! ```text
 //! client ─▶ port ─▶ check ─▶ record ─▶ directory         an action is answered once its record is durable
 //!                              │
-//!                          supervisor ─▶ render ─▶ runner   one task for each workload makes the processes match
+//!                          supervisor ─▶ render ─▶ runner   one task per workload makes the processes match the record
 //! ```
 //!
 //! `check`, `record`, `render` and `health` are pure. The agent does not know why a workload is wanted, or whether a running process works

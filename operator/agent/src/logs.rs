@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// A log is rotated beyond this size. One older file is kept.
 const LOG_BYTES_MAX: u64 = 8 << 20;
-/// How many bytes at the end of a log are searched for the last line.
+/// `last_line` reads only this number of bytes from the end of a log.
 const TAIL_BYTES: u64 = 4096;
 /// Maximum length of the line in a report.
 const LINE_CHARS_MAX: usize = 400;
@@ -32,7 +32,7 @@ pub(crate) fn last_line(files: &dyn Files, path: &Path) -> io::Result<Option<Str
     let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines().rev().map(str::trim).filter(|line| !line.is_empty());
     let line = match lines.next() {
-        // Redoubt's programs print their usage after an error in the flags.
+        // After an error in the flags, Redoubt's programs print their usage. So look for the error line before the usage.
         Some(hint) if hint.ends_with("try '--help'.") => lines.find(|line| line.starts_with("error:")),
         last => last,
     };

@@ -1,7 +1,8 @@
-//! Defines the record that the agent stores for each workload, and how actions and process starts change it.
+//! Defines the record that the agent stores for each workload, and how actions and process starts change the record.
 //!
-//! A record states the goal, not the progress, so after a crash the agent simply works towards that goal again. The record stays after its
-//! workload is removed, because the agent must remember the highest token: it refuses an action with a lower token as outdated.
+//! A record states the goal, not the progress, so after a crash the agent simply works towards that goal again. Each action carries a
+//! *token*, a number that orders the actions on one workload. The agent refuses an action as outdated if its token is lower than the
+//! highest accepted token. The record stays after its workload is removed, because the agent must still remember that highest token.
 
 #[cfg(test)]
 mod tests;
@@ -111,7 +112,7 @@ impl Record {
         }
     }
 
-    /// Prepares the start of a container that has no process left. That also fulfils a pending restart.
+    /// Prepares the start of a container that has no process left. This start also fulfils a pending restart.
     pub(crate) fn prepare_full_start(&mut self, wanted: Rendering, incarnation: String) {
         self.started = Some(wanted);
         self.incarnation = incarnation;
@@ -121,8 +122,8 @@ impl Record {
     }
 
     /// Prepares the start of `roles` while the container's other processes still run. The restarted processes get the current description,
-    /// since the old description may be why they ended. But if the ports or the secret have changed, the restarted processes keep the old
-    /// description, because they could not work with the running processes otherwise.
+    /// because the old description may have caused them to end. But if the ports or the secret have changed, the restarted processes keep
+    /// the old description. With new ports or a new secret, they could not work with the processes that still run.
     pub(crate) fn prepare_partial_start(&mut self, wanted: Rendering, roles: &[Role]) {
         if let Some(started) = &mut self.started
             && (&started.address, &started.secret) == (&wanted.address, &wanted.secret)

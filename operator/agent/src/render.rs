@@ -199,7 +199,8 @@ impl Renderer<'_> {
         let agent_settings = [
             format!("port {}", server.port),
             format!("bind {bind}"),
-            // The server starts as a replica that can't reach a master, because nothing can listen on port 0.
+            // The server starts as a replica whose master is on port 0. Nothing can listen on that port, so the server never reaches a
+            // master.
             format!("replicaof {} 0", self.loopback()),
             format!("replica-announce-ip {}", self.host.ip),
             "appendonly yes".to_owned(),
@@ -236,7 +237,7 @@ impl Renderer<'_> {
         let flags = agent_settings.iter().copied().chain(extra_flags);
         let mut command = vec![self.host.programs[&role].clone()];
         command.extend(flags.filter_map(|flag| match flag {
-            // This is the only flag without a value that a description can use.
+            // A description can set only one flag that takes no value: `--proxy-protocol`.
             ("proxy-protocol", "true") => Some("--proxy-protocol".to_owned()),
             ("proxy-protocol", "false") => None,
             (key, value) => Some(format!("--{key}={value}")),

@@ -1,6 +1,6 @@
 //! Starts and stops single processes, directly or as systemd units. The supervisor decides when to start or stop them.
 //!
-//! Both methods write a pid file, so an agent also adopts processes that were started by the other method.
+//! A pid file is written in both cases. So an agent that uses systemd can adopt a process that was started directly, and vice versa.
 
 pub(crate) mod launcher;
 mod process;

@@ -30,7 +30,7 @@ pub(crate) fn workload(kind: &str, changes: Value) -> Workload {
     for (key, value) in changes.as_object().unwrap() {
         fields[key] = value.clone();
     }
-    // Each kind ignores the fields of the others.
+    // The same fields serve for every kind of workload, because each kind ignores the fields that belong to other kinds.
     fields["server"] = fields.clone();
     serde_json::from_value(json!({ "name": "w", "containers": 1, kind: fields })).unwrap()
 }

@@ -1,4 +1,4 @@
-//! Starts and stops the agent. Its workloads keep running when it stops.
+//! Starts and stops the agent. The workloads keep running when the agent stops.
 
 use crate::addresses::Addresses;
 use crate::directory::Directory;
@@ -60,7 +60,7 @@ fn block_on(work: impl Future<Output = Result<(), Box<dyn Error>>>) -> Result<()
         .enable_all()
         .build()?;
     let result = runtime.block_on(work);
-    // Don't wait for disk work: it may hang, and it is always safe to interrupt.
+    // Don't wait for pending disk operations. They may hang, and interrupting them is always safe.
     runtime.shutdown_background();
     result
 }

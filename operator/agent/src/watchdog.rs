@@ -1,4 +1,5 @@
-//! Feeds systemd's watchdog from the runtime thread. An agent that hangs would keep its virtual IPs, so systemd must end it.
+//! Notifies systemd's watchdog regularly, from the thread of the async runtime. If the agent hangs, the notifications stop and systemd ends
+//! the agent. Otherwise a hung agent would keep its virtual IPs.
 
 use redoubt_env::{Env, Task};
 use std::io;
@@ -6,7 +7,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// Starts a task that notifies the watchdog four times per `WatchdogSec` until it is dropped. Returns `None` if the unit has no watchdog.
+/// Starts a task that notifies the watchdog four times per `WatchdogSec`. The task runs until its handle is dropped. Returns `None` if the
+/// systemd unit has no watchdog.
 pub(crate) fn start(env: &Env) -> io::Result<Option<Task<()>>> {
     let (Ok(socket), Ok(period)) = (std::env::var("NOTIFY_SOCKET"), std::env::var("WATCHDOG_USEC")) else {
         return Ok(None);

@@ -44,7 +44,7 @@ struct SupervisedEntry {
 }
 
 impl Workloads {
-    /// Reads the records, adopts the processes that still run, and begins to start the others.
+    /// Reads the workloads' records, and adopts the processes that still run. The other processes start in the background.
     pub(crate) async fn open(
         env: &Env,
         host: Host,
@@ -74,7 +74,8 @@ impl Workloads {
         })
     }
 
-    /// The descriptions of the workloads that are not being removed, sorted by name. A change appears once it is durable.
+    /// Returns a receiver of the workloads' descriptions, sorted by name. It omits workloads that are being removed. A change appears once
+    /// it is durable.
     pub(crate) fn watch_current(&self) -> watch::Receiver<Vec<Workload>> {
         self.shared.current.subscribe()
     }
@@ -100,7 +101,8 @@ impl Workloads {
         let entry = self.entry(name);
         let update = entry.begin_update().await;
         let next = update.record.after_action(&host.name, token, action)?;
-        // A new description may fix a process that keeps ending, so it also restarts ended processes at once.
+        // A new description of the workload may fix a process that keeps exiting. So when the description changes, restart the exited
+        // processes at once.
         let should_revive =
             matches!(action, Action::Revive { .. }) || next.workload != update.record.workload;
         let committed = update.commit(next).await;

@@ -102,8 +102,8 @@ impl Context {
         self.endpoints.borrow().clone()
     }
 
-    /// Sets the addresses of the journal nodes. The list is sorted, so that operators whose lists differ only in order don't restart each
-    /// other's cells.
+    /// Sets the addresses of the journal nodes. A change of this list restarts the cells, so the list is sorted. Otherwise two operators
+    /// that list the same addresses in different orders would restart each other's cells.
     pub(crate) fn set_endpoints(&self, mut endpoints: Vec<String>) {
         endpoints.retain(|endpoint| !endpoint.is_empty());
         endpoints.sort();

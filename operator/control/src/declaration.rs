@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 const FILE_BYTES_MAX: usize = 4 << 20;
-/// The setting that holds [`Instance::mark`]. It has no effect on data, and can't change while the server runs.
+/// The Redis setting that holds [`Instance::mark`]. This setting has no effect on data, and can't change while the server runs.
 pub(crate) const MARK_SETTING: &str = "syslog-ident";
 const READ_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -55,20 +55,20 @@ pub(crate) enum SiteAccess {
     Kubernetes(Box<KubernetesConfig>),
 }
 
-/// An instance, with its containers divided among the clusters as its rule says.
+/// An instance. Its containers are already divided among the clusters, according to the instance's rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Instance {
     pub(crate) name: String,
-    /// The cluster where the master belongs.
+    /// The cluster in which the master should normally run.
     pub(crate) home: String,
     /// The number of containers in each cluster.
     pub(crate) containers: BTreeMap<String, u32>,
     pub(crate) journal: bool,
-    /// The server's settings. Their list of endpoints is empty.
+    /// The server's settings. Their `endpoints` field is empty here, and `Instance::workload` fills it in.
     pub(crate) server: Server,
     pub(crate) proxy: Settings,
     pub(crate) replay: Settings,
-    /// Whether the instance is to be deleted. It is never stored, so only the declaration file can ask for a deletion.
+    /// Whether the instance is to be deleted. This flag is never stored, so only the declaration file can ask for a deletion.
     #[serde(skip)]
     pub(crate) delete: bool,
 }
@@ -87,8 +87,8 @@ impl Instance {
                 replay: self.replay.clone(),
             })
         } else {
-            // If the operator can't reach a master, it asks the replicas whether they still receive data from the master. So an idle master
-            // must ping its replicas often.
+            // If the operator can't reach a master, it asks the replicas whether they still receive data from the master. An idle master
+            // sends only pings, so it must ping its replicas often.
             server.config.push("repl-ping-replica-period 1".to_owned());
             server.config.push(format!("{MARK_SETTING} {}", self.mark()));
             Kind::Plain(server)
@@ -105,7 +105,8 @@ impl Instance {
         format!("redoubt-{}", self.name)
     }
 
-    /// Some keys must not change while the instance runs. Returns the name of the first such key whose value differs from `earlier`.
+    /// Compares the declaration keys that must not change while the instance runs. Returns the name of the first such key that has another
+    /// value in `earlier`.
     pub(crate) fn changed_immutable_key(&self, earlier: &Instance) -> Option<&'static str> {
         if self.journal != earlier.journal {
             Some("journal")

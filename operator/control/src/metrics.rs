@@ -74,7 +74,7 @@ impl Drop for StatusReporter {
     }
 }
 
-/// Logs why the operator keeps waiting: soon after the reasons change, and otherwise once a minute.
+/// Logs the reasons why the operator is waiting. It logs new reasons after a few seconds, and repeats unchanged reasons once a minute.
 #[derive(Default)]
 pub(crate) struct WaitLog {
     since: Option<BootTime>,

@@ -1,4 +1,4 @@
-//! Describes the observed state of one instance. The planner knows the outside world only through these types.
+//! Describes the observed state of one instance. These types are the planner's only source of information about the outside world.
 
 mod journal;
 mod observer;
@@ -30,7 +30,7 @@ pub(crate) struct ObservedInstance {
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedSite {
     pub(crate) state: SiteState,
-    /// How long the site has been continuously silent, or has continuously answered.
+    /// How long the site has been silent without interruption. For a site that answers, how long it has answered without interruption.
     pub(crate) unchanged_for: Duration,
     /// How many other instances the site runs.
     pub(crate) load: usize,
@@ -68,7 +68,7 @@ pub(crate) struct ObservedContainer {
     /// Whether `report` is current. It is false while the site does not answer.
     pub(crate) is_reported: bool,
     pub(crate) role: Role,
-    /// How long the role, the status, the incarnation and the presence of an address problem have all stayed unchanged.
+    /// The time since the last change of the role, the status or the incarnation, or since an address problem appeared or disappeared.
     pub(crate) unchanged_for: Duration,
     /// The state that a plain server reported.
     pub(crate) probe: Option<ServerState>,
@@ -81,7 +81,7 @@ pub(crate) enum Role {
     Replica {
         offset: u64,
     },
-    /// The container can't take over, but there is no evidence that it hangs.
+    /// The container can't take over, but there is no evidence that the container hangs.
     Unready(String),
     /// The container does not respond.
     Silent(String),

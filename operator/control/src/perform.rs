@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the export of a last base may take. A last base is the RDB file that keeps an instance's data after its deletion.
+/// How long the export of a deleted instance's data may take. The exported RDB file is called the instance's "last base", and it remains
+/// after the deletion.
 const EXPORT_MAX: Duration = Duration::from_secs(3600);
 
 pub(crate) struct TaskContext {
@@ -25,7 +26,7 @@ pub(crate) struct TaskContext {
 }
 
 pub(crate) struct TaskOutcome {
-    /// The outcome's text in the task's event.
+    /// The text that describes the outcome in the task's event.
     pub(crate) text: String,
     pub(crate) effect: RecordChange,
 }
@@ -111,7 +112,7 @@ impl TaskContext {
         }
     }
 
-    /// Returns the path for a last base, and creates its directory.
+    /// Returns the path of the RDB file that keeps the instance's data after its deletion. Creates the file's directory.
     async fn base_path(&self, suffix: &str) -> Result<PathBuf, Failure> {
         let dir = self.context.flags.bases_dir.clone();
         let file = format!("{}-{suffix}.rdb", self.instance.name);

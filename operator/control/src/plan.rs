@@ -1,14 +1,14 @@
 //! Decides what to do for one instance. The plan is a pure function of the declaration, the operator's record and the observed state.
 //!
-//! A plan lists the tasks that are safe now, the most urgent first. The caller begins each task that need not wait for a running task
-//! ([`Task::waits_for`]), observes, and plans again.
+//! A plan lists the tasks that are safe now, the most urgent first. The caller begins each of these tasks, unless the task must wait for a
+//! running task ([`Task::waits_for`]). Then the caller observes the instance and plans again.
 //!
 //! Invariants:
-//! - A copy of the data is removed in only two cases: the master serves and all remaining containers are healthy, or all data is kept
-//!   elsewhere.
-//! - An instance that may hold data never gets a new journal, because a new journal would empty its servers.
+//! - A copy of the data is removed in only two cases. Either the master serves and all remaining containers are healthy, or all data is
+//!   kept elsewhere.
+//! - An instance that may hold data never gets a new journal, because a new journal would empty the instance's servers.
 //! - After a recovery of the journal, no server is stopped until every cell has joined the recovered journal.
-//! - A journal is deleted only when a last base (an exported RDB file) covers its tail.
+//! - A journal is deleted only when a final base (an exported RDB file) holds all data up to the journal's tail.
 //! - A plain server (one without a journal) that has lost its data is never promoted while another server may have that data.
 
 mod deletion;
@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Plan {
     /// The tasks, each with its reason.
     pub(crate) tasks: Vec<(Task, String)>,
-    /// The differences between the instance and its declaration that no task can fix yet.
+    /// The ways in which the instance differs from its declaration, where no task can fix the difference yet.
     pub(crate) wait_reasons: Vec<String>,
 }
 
@@ -61,7 +61,7 @@ struct PlanInputs<'a> {
     observed: &'a ObservedInstance,
     /// The number of containers that each site should have.
     wanted_counts: BTreeMap<&'a str, u32>,
-    /// The record's master, if it serves.
+    /// The container that the record names as the master, or `None` if that container does not serve.
     master: Option<&'a ObservedContainer>,
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         Some(None) => {}
     }
     match &observed.journal {
-        // The journal was deleted, but the response was lost.
+        // The operator has deleted the journal, but did not receive the response to that request.
         JournalState::Missing if record.base.is_some() && record.sites.is_empty() => {
             let base = record.base.clone();
             let why = "its deletion had gone too far to be called off";
@@ -101,7 +101,7 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
             return plan;
         }
         JournalState::Missing if record.holds_data => {
-            // Plan nothing, not even a restart: the servers' memory may hold the last copy.
+            // Plan nothing, not even a restart: the servers' memory may hold the last copy of the data.
             plan.add_wait_reason(JOURNAL_GONE);
             return plan;
         }

@@ -1,5 +1,5 @@
-//! Runs the loop that manages the members of one quorum. Every operator runs it, even without the lease, because the lease is kept in the
-//! journal and so the journal must exist first.
+//! Runs the loop that manages the members of one quorum. Every operator runs this loop, even an operator that does not hold the lease. The
+//! lease is stored in the journal, so the journal's quorum must be set up before any operator can take the lease.
 
 use crate::context::Context;
 use crate::service::ActiveStore;
@@ -13,7 +13,8 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(250);
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// Returns the subject of a quorum's events. The subject can't clash with an instance, because it is not a valid instance name.
+/// Returns the subject under which a quorum's events are recorded. An instance uses its name as its subject. These subjects are not valid
+/// instance names, so they can't clash with an instance's subject.
 pub(crate) fn subject(service: Service) -> &'static str {
     match service {
         Service::Journal => "members/journal",
@@ -31,7 +32,8 @@ pub(crate) async fn run(
     let mut status = context.metrics.status_reporter(subject);
     let mut pause = TICK;
     loop {
-        // Check who holds the lease before planning. Then no other operator can have acted between the plan and its step.
+        // Check that this operator holds the lease before planning, not afterwards. Otherwise another operator could act after the plan is
+        // made and before this operator takes the planned step.
         let store = active_store.borrow().clone();
         let plan = observe(&context, service, &mut quorum).await;
         let reason = blocking_reason(&plan);

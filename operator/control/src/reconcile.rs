@@ -28,7 +28,7 @@ struct Reconciler {
     backoff: Backoff,
     /// When the latest task ended. Observations from before this time are ignored.
     acted_at: BootTime,
-    /// Whether a failover of plain servers was planned since the master last served.
+    /// Whether a failover was planned since the master last served clients. This applies only to plain servers, which have no journal.
     saw_failure: bool,
 }
 
@@ -70,7 +70,8 @@ pub(crate) async fn run(
 }
 
 impl Reconciler {
-    /// Resumes the tasks that an earlier operator left open. A task that could do harm is cancelled unless the current plan still lists it.
+    /// Resumes the tasks that an earlier operator left unfinished. A task that could do harm is resumed only if the current plan still
+    /// lists it. Otherwise it is cancelled.
     async fn resume_open_tasks(&mut self) -> Result<(), String> {
         let open = self.store.open_tasks(&self.name)?;
         if open.is_empty() {
@@ -115,8 +116,8 @@ impl Reconciler {
         if plan.is_settled() {
             self.backoff = Backoff::default();
         }
-        // Offsets are comparable only if all were read after the master had stopped. So when a failure is first seen, observe again before
-        // choosing a successor.
+        // The replicas' offsets are comparable only if all were read after the master had stopped. So when the master's failure is first
+        // seen, observe again before choosing the new master.
         let is_failover = |(task, _): &(Task, String)| matches!(task, Task::Failover { .. });
         let sees_failure = !self.record.instance.journal && plan.tasks.iter().any(is_failover);
         if sees_failure && !self.saw_failure {

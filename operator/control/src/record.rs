@@ -1,4 +1,7 @@
-//! Defines the facts about an instance that the operator stores, because it can't observe them after a failure. This module is pure.
+//! Defines the facts about an instance that the operator must store, because the operator can't observe them after a failure. This module
+//! is pure.
+//!
+//! An instance runs either as cells, which have a journal, or as *plain servers*, which have none.
 
 use crate::declaration::{Declaration, Instance};
 use crate::observe::{JournalState, ObservedContainer, ObservedInstance, Role};
@@ -12,12 +15,13 @@ pub(crate) struct Record {
     pub(crate) instance: Instance,
     /// The sites that have, or may have, containers of the instance.
     pub(crate) sites: BTreeSet<String>,
-    /// The sites where a delayed request to remove containers may still arrive. A new deployment makes a site safe again: the site then
-    /// refuses the removal, because the removal's token is older.
+    /// The sites where a delayed request to remove containers may still arrive. A new deployment to such a site makes it safe again. The
+    /// site then refuses the delayed request, because that request's token is older than the deployment's token.
     pub(crate) condemned: BTreeSet<String>,
     /// The sites where plain servers with data were found after the master was chosen. These servers may have the real dataset.
     pub(crate) strangers: BTreeSet<String>,
-    /// Whether the instance may hold data. If so, it never gets a new journal, and is removed only after a last base is exported.
+    /// Whether the instance may hold data. If so, the instance never gets a new journal, and it is removed only after its data has been
+    /// exported (see `LastBase`).
     pub(crate) holds_data: bool,
     /// The cluster id of the journal that the cells belong to. After a recovery it stays the old id until every cell has joined the
     /// recovered journal.
@@ -27,12 +31,12 @@ pub(crate) struct Record {
     pub(crate) master: Option<Target>,
     /// The plain replicas that were in sync when the master was last healthy, each with its run ID.
     pub(crate) in_sync: BTreeMap<String, String>,
-    /// The plain servers that may have been made read-only for a last base.
+    /// The plain servers that may have been made read-only so that their data could be exported (see `LastBase`).
     pub(crate) frozen: BTreeSet<String>,
     pub(crate) base: Option<LastBase>,
 }
 
-/// A last base: the exported RDB file that keeps an instance's data, so that the instance may be deleted.
+/// A *last base* is the RDB file to which the operator exports an instance's data before it deletes the instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastBase {
     /// The file's path, and the name of the operator that has the file.
@@ -89,7 +93,8 @@ impl Record {
         } = &observed.journal
         {
             self.holds_data = true;
-            // A record that an earlier release wrote has no cluster id. Its cells belong to this journal if any of them reports to it.
+            // A record from an earlier release has no cluster id. In that case, the instance's cells belong to the observed journal if at
+            // least one of them reports to that journal.
             if (self.cluster.is_none() && !reporting.is_empty()) || self.have_all_joined(observed, reporting)
             {
                 self.cluster = Some(end.cluster.clone());
@@ -140,7 +145,7 @@ impl Record {
 
     fn update_sites(&mut self, observed: &ObservedInstance) {
         for (name, site) in &observed.sites {
-            // The site has containers that no task of this record created. They may hold any data.
+            // The site has containers, but the record shows no deployment to that site. So it is unknown which data these containers hold.
             if site.deployed().is_some_and(|deployed| !deployed.removing) && self.sites.insert(name.clone()) {
                 self.holds_data = true;
                 if !self.instance.journal && self.master.is_some() {
@@ -187,7 +192,8 @@ impl Record {
         }
     }
 
-    /// Whether the instance is being deleted. Once the last base of plain servers is stored, their deletion can't be cancelled.
+    /// Whether the instance is being deleted. For an instance of plain servers, the deletion can't be cancelled once the last base is
+    /// stored.
     pub(crate) fn is_deleting(&self) -> bool {
         self.instance.delete || (!self.instance.journal && self.base.is_some())
     }

@@ -62,11 +62,11 @@ impl Servers {
         }
     }
 
-    /// Asks a server for its state. The inner error is for a server that replies but is not ready, and gives the reason.
+    /// Asks a server for its state. If the server replies but is not ready, the inner `Result` is an error with the reason.
     pub(crate) async fn probe(self, address: String) -> Result<Result<ServerState, String>, Failure> {
         let (servers, address) = (&self, &address);
         let attempt = |idle: Option<Connection>| async move {
-            // A demotion closes idle connections, so a failure here is normal. Try again on a new connection.
+            // Demoting a master closes its idle connections, so a failure here is normal. Try again on a new connection.
             if let Some(mut server) = idle
                 && let Ok(info) = server.info().await
             {

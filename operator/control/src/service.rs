@@ -1,4 +1,4 @@
-//! Runs the operator. It waits for the lease, and acts for as long as it holds the lease.
+//! Runs the operator. The operator waits until it gets the lease. It then manages the instances and sites until it loses the lease.
 
 use crate::context::Context;
 use crate::declaration::{self, Declaration};
@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// Holds the store while this operator has the lease, and `None` otherwise.
 pub(crate) type ActiveStore = watch::Sender<Option<Arc<OperatorStore>>>;
 
-/// Runs until SIGTERM or SIGINT. Open tasks are left to the next operator.
+/// Runs until SIGTERM or SIGINT. The next operator continues any unfinished tasks.
 pub(crate) async fn run(context: Arc<Context>, reloads: Reloads) -> Result<(), Box<dyn Error>> {
     let env = &context.env;
     let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -140,8 +140,8 @@ async fn run_loops(context: &Arc<Context>, store: &Arc<OperatorStore>) -> Result
         let records = store.lease.entries(RECORDS);
         let recorded = records.keys().filter_map(|key| key.strip_prefix(RECORDS));
         for name in recorded.chain(declaration.instances.keys().map(String::as_str)) {
-            // Skip an instance that is declared as deleted and has no record. There is nothing to delete, and a journal of that name
-            // belongs to somebody else.
+            // Skip an instance that is declared as deleted and has no record. The operator has nothing to delete. If a journal of that name
+            // exists, it belongs to somebody else.
             let declared = declaration.instances.get(name);
             let new_record = || declared.filter(|new| !new.delete).cloned().map(Record::new);
             if let Entry::Vacant(entry) = instances.entry(name.to_owned())

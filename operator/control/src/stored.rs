@@ -3,9 +3,9 @@
 //! | key | value |
 //! |---|---|
 //! | `instance/NAME` | the [`Record`] |
-//! | `master/NAME` | the master's container, which agents read |
+//! | `master/NAME` | the name of the master's container. Agents read this key |
 //! | `task/NUMBER` | an [`OpenTask`]. It is committed before the task does anything |
-//! | `event/NUMBER` | an [`Event`]. It replaces the task in one transaction, so each task has exactly one |
+//! | `event/NUMBER` | an [`Event`]. One transaction deletes the task and writes its event, so each ended task has exactly one event |
 
 use crate::context::Context;
 use crate::record::Record;
@@ -40,7 +40,8 @@ pub(crate) struct TaskHeading {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct OpenTask {
     pub(crate) heading: TaskHeading,
-    /// The work to do. It is `None` for a quorum's step, which is planned again after an interruption.
+    /// The work to do. It is `None` if the task is a step that changes a quorum. After an interruption, the operator plans such a step
+    /// again.
     pub(crate) work: Option<Task>,
 }
 
@@ -74,7 +75,7 @@ impl TaskResult {
     }
 }
 
-/// The store, as the operator that holds the lease uses it. If any method returns an error, the operator must stop acting.
+/// Gives access to the store while this operator holds the lease. If any method returns an error, the operator must stop acting.
 pub(crate) struct OperatorStore {
     context: Arc<Context>,
     pub(crate) lease: Lease,

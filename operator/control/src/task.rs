@@ -14,7 +14,7 @@ pub(crate) enum Task {
         site: String,
         workload: Workload,
     },
-    /// Deploys fewer containers than the site has.
+    /// Reduces the number of containers on a site.
     Shrink {
         site: String,
         workload: Workload,
@@ -59,7 +59,7 @@ pub(crate) enum Task {
     Thaw {
         server: Target,
     },
-    /// Deletes the instance's record, and its journal if `base` covers one.
+    /// Deletes the instance's record. If `base`, the instance's last export, was made from a journal, the task also deletes that journal.
     Delete {
         base: Option<LastBase>,
     },
@@ -133,8 +133,8 @@ impl Task {
         }
     }
 
-    /// Whether the task removes a copy of the data or interrupts clients by choice, and not because of a failure. Such a task begins only
-    /// while no other task runs.
+    /// Whether the task removes a copy of the data or interrupts clients, although no failure requires it. Such a task begins only while no
+    /// other task runs.
     pub(crate) fn is_voluntary(&self) -> bool {
         matches!(
             self,
@@ -154,7 +154,7 @@ impl Task {
     /// no other host.
     pub(crate) fn waits_for(&self, running: &Task) -> bool {
         match (self, running) {
-            // The record's master is about to change.
+            // The running task is about to change the master in the record, so the replica would follow the old master.
             (Task::Follow { .. }, Task::Failover { .. } | Task::Handover { .. }) => true,
             (Task::Failover { to, .. }, Task::Remove { site } | Task::Shrink { site, .. }) => {
                 to.site == *site

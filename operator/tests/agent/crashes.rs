@@ -77,8 +77,8 @@ async fn stuck_workloads_delay_no_other_and_the_next_agent_finishes_their_tasks(
 async fn a_crash_at_any_point_loses_no_action_and_starts_no_process_twice() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
-    // A second copy of the process fails to get the lock. The lock file is outside the workload's directory, so this also detects a process
-    // that still runs after the workload was removed.
+    // If the process is started twice, the second copy fails to get the lock and creates the file `doubled`. The lock file is outside the
+    // workload's directory, so this also detects a process that still runs after the workload was removed.
     let script = format!("cd {scratch:?}; exec 9>lock; flock --nonblock 9 || touch doubled; exec sleep 1000");
     let etcd_flag = fake_etcd(&scratch, &script);
     let mut random = Random::new(number_from_env("AGENT_SEED", 1), 0);
@@ -100,7 +100,8 @@ async fn a_crash_at_any_point_loses_no_action_and_starts_no_process_twice() {
             None
         } else {
             host.wait_running("member").await;
-            // The agent may have adopted a launcher that is about to exit, so the pid can still change.
+            // The agent starts each program through a launcher process. The new agent may have adopted a launcher of the killed agent. That
+            // launcher is about to exit, so the pid can still change.
             let program = || format!("/proc/{}/comm", host.pid("member", "etcd"));
             wait_for("the lock", || {
                 fs::read_to_string(program()).is_ok_and(|name| name == "sleep\n")
@@ -153,7 +154,8 @@ async fn an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
         fails_with(reason).await;
     }
 
-    // Without the record, the workload's next start replaces the process that is left over.
+    // Once the record is removed, the agent no longer knows the running server. The workload's next start must replace that leftover
+    // process.
     let leftover = host.pid("cache", "server");
     fs::remove_file(host.dir.join("records/cache.json")).unwrap();
     let _agent = host.start(&[]).await;

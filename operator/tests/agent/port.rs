@@ -1,4 +1,4 @@
-//! Tests access to the agent's port, and cells with TLS and a password.
+//! Tests who may access the agent's port. Also tests cells that use TLS and a password.
 
 use super::harness::*;
 use crate::lab::{WAIT_TIMEOUT, isolated};

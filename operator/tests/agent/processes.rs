@@ -29,7 +29,8 @@ async fn a_plain_server_is_changed_restarted_revived_and_removed() {
     assert_ne!(second.incarnation, first.incarnation);
     wait_for_redis_output(1, &["set", "k", "lost"], "READONLY").await;
 
-    // The process keeps running after a change of the description, and after a request to restart an earlier incarnation.
+    // Neither of the next two actions restarts the process. The first only changes the workload's description. The second requests a
+    // restart of `first`, a process that has already ended.
     host.perform(plain("cache", &["maxmemory 77000000"])).await;
     host.perform(restart("cache", &first)).await;
     let changed = host.container("cache").await.unwrap();

@@ -1,4 +1,4 @@
-//! Measures, from the client's host, how long it takes until the virtual IPs answer from the serving host only.
+//! Measures how long it takes until only the serving host answers at the virtual IPs. The probes run on the client's host.
 //!
 //! The client's neighbour cache has Linux's default settings, and is never flushed.
 
@@ -52,8 +52,8 @@ pub(super) async fn wait_until_served(reachable: &[Host]) -> ProbeResult {
     panic!("the address does not answer from the serving host: {failure}");
 }
 
-/// Checks three things: both addresses accept a write, the client sends their packets to the serving host, and no other `reachable` host
-/// has them. A write alone would prove little, because a standby forwards its clients.
+/// Checks three things: both virtual IPs accept a write, the client sends the packets for both IPs to the serving host, and no other
+/// `reachable` host has either IP. A successful write alone would prove little, because a standby forwards its clients to the serving cell.
 pub(super) async fn probe(reachable: &[Host]) -> Result<ProbeResult, Box<dyn Error>> {
     for ip in VIRTUAL_IPS {
         let write = async { connect(ip).await?.set::<_, _, ()>("probe", ip).await };

@@ -53,7 +53,8 @@ async fn check(lab: &Lab) -> Result<Roles, Box<dyn Error>> {
     })
 }
 
-/// Checks that two cells are in the east and one is in the west, and that all their processes run and are not frozen. Returns their hosts.
+/// Checks that two cells run in the eastern data centre and one in the western. Also checks that every process of these cells is running
+/// and not frozen. Returns the cells' hosts.
 fn check_processes(lab: &Lab) -> Result<Vec<Host>, String> {
     let mut cells = HOSTS.to_vec();
     cells.retain(|&host| lab.workload_dir(host, INSTANCE).exists());

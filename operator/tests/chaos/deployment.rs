@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 pub(super) const INSTANCE: &str = "orders";
 pub(super) const PORT: u16 = 6379;
 pub(super) const VIRTUAL_IPS: [&str; 2] = ["10.77.0.100", "fd77::100"];
-/// The journal nodes. Two of them are in the east, so the east keeps the quorum when the link between the data centres is cut.
+/// The journal nodes. Two of them are in the data centre `east`, so `east` keeps the quorum when the link between the data centres is cut.
 pub(super) const NODES: [(&str, Host); 3] = [("journal-1", A1), ("journal-2", A3), ("journal-3", B2)];
 /// The hosts that run an operator. Each operator is named after its host.
 pub(super) const OPERATORS: [Host; 2] = [A2, B3];
 
-/// The leases have their default lengths. The other waits are shortened to keep a round short.
+/// The leases have their default lengths. The other delays are shortened, so that each round of the test ends quickly.
 const DECLARATION: &str = r#"
 hung-after = "5s"
 failback-after = "1s"
@@ -69,7 +69,7 @@ impl<'a> Deployment<'a> {
     pub(super) async fn repair(&mut self, fault: Fault) {
         match fault {
             Fault::Kill(host, kind) => self.start_service(host, kind).await,
-            // The operator may be restarting the process by now.
+            // The process may be gone, because the operator may already be restarting it.
             Fault::Pause(host, kind) => self.find(host, kind).iter().for_each(Process::thaw),
             Fault::Hang(..) => {}
             Fault::PowerOff(host) => {

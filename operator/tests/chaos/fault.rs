@@ -40,8 +40,8 @@ use Fault::{CutLink, Freeze, Hang, Kill, Pause, PowerOff, Silence, Suspend, Unpl
 /// Returns one fault, or two faults in about half of the rounds.
 pub(super) fn choose(random: &mut Random, roles: &Roles) -> Vec<Fault> {
     let (first, second) = (Fault::random(random, roles), Fault::random(random, roles));
-    // A hung replay is never combined with a second fault. That fault could make its cell the master, and the operator never restarts a
-    // master because its replay hangs.
+    // A hung replay is never combined with a second fault. The second fault could make the replay's cell the master. The replay would then
+    // stay hung, because the operator does not restart a master for a hung replay.
     let hangs_replay = [first, second]
         .iter()
         .any(|fault| matches!(fault, Hang(_, ProcessKind::Cell("replay"))));
@@ -59,8 +59,8 @@ pub(super) fn reachable(faults: &[Fault]) -> Vec<Host> {
         .collect()
 }
 
-/// Whether the address must answer while the faults last. That requires a quorum and a complete cell that the client can reach. It also
-/// requires the agent of each cell that may serve, because only an agent can add the address.
+/// Whether the virtual IP must answer while the faults last. That requires a quorum of nodes, and a complete cell that the client can
+/// reach. Each cell that may serve also needs a working agent, because only an agent can add the virtual IP to its host.
 pub(super) fn must_serve_during(faults: &[Fault], roles: &Roles) -> bool {
     let works = |host, kind| !faults.iter().any(|fault| fault.disables(host, kind));
     let nodes = NODES
@@ -86,7 +86,8 @@ impl Fault {
         let process = ProcessKind::Cell(random.pick(&CELL_PROCESSES));
         let (node, node_host) = random.pick(&NODES);
         match random.below(13) {
-            // Don't hang the master's replay. It feeds no server, so the operator would notice the hang only once the cell is a standby.
+            // Don't hang the replay of the master's cell. That replay feeds no server, so the operator would notice the hang only after the
+            // cell has become a standby.
             0..4 if (cell, process) == (roles.master, ProcessKind::Cell("replay")) => {
                 random.pick(&[Kill, Pause])(cell, process)
             }

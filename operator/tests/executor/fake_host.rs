@@ -26,7 +26,7 @@ pub(super) struct FakeHost {
     _serving: Task<()>,
 }
 
-/// Starts more hung hosts than the executor has slots, and then one host for each other fault.
+/// Starts 100 hung hosts, which is more than the executor has slots for. Then starts one host for each other fault.
 pub(super) fn bad_hosts() -> Vec<FakeHost> {
     let others = [Behaviour::Refuses, Behaviour::Slow, Behaviour::Garbage];
     let behaviours = [Behaviour::Hangs; 100].into_iter().chain(others);

@@ -30,7 +30,7 @@ async fn bad_hosts_stall_a_naive_executor_but_not_the_real_executor() {
     );
     println!("naive: a poll of the healthy host waits {waited:.1?}");
 
-    // Here no try ever times out, so an answer proves that the healthy host did not wait for a hung one.
+    // In this part, no attempt ever times out. So an answer proves that the poll of the healthy host did not wait for a hung host.
     let (executor, pool) = (start(&flags_without_timeouts()), Pool::default());
     let measure = async |phase: &str| {
         let began = Instant::now();
@@ -90,7 +90,8 @@ async fn each_weight_has_its_own_limited_pool() {
     critical().await.unwrap();
     assert_eq!(host.accepted(), 9);
 
-    // A failed poll closes the idle connections of all weights, so the next failover does not try a dead connection.
+    // A failed poll closes the host's idle connections in the pools of all weights (priorities). The next failover then does not try a dead
+    // connection.
     let broken = |_| async { Err::<((), _), _>(Failure::Transient("reset".into())) };
     executor
         .run_pooled(host.command(Weight::Low).once(), &pool, broken)

@@ -15,7 +15,8 @@ async fn the_operator_revives_a_server_beside_bad_hosts() {
     // The agent must not restart the server by itself, even if the operator is slow.
     lab.start_agent(A1, &["--restart-after=1h"]).await;
     lab.write_members(&[("journal-1", A1)]);
-    // Each phase has its own instance. Killing one instance repeatedly would cause a back-off, which would add to the measured delay.
+    // Each phase has its own instance. If the test killed one instance repeatedly, its restarts would be delayed by a back-off, and that
+    // would distort the measured time.
     let mut declaration = clusters(&[A1]) + "[rules.east]\nmaster = \"east\"\nreplicas = []\n";
     for n in 0..PHASES.len() {
         declaration +=

@@ -90,7 +90,8 @@ impl Client {
         Ok(addresses)
     }
 
-    /// Waits until a workload's resource is gone, and checks that its objects were deleted first.
+    /// Waits until a workload's custom resource is gone, and checks that the workload's other Kubernetes objects were deleted before that
+    /// resource.
     pub(super) async fn assert_removed(&self, workload: &str) {
         self.wait_until_gone(&format!("redoubtworkloads/{workload}"))
             .await;

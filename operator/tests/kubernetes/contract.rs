@@ -274,7 +274,8 @@ impl Test {
         self.perform(51, remove("cache")).await.unwrap();
         assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");
 
-        // Imitate a delayed Apply that creates its placeholder, an empty resource. All other requests of an Apply have a precondition.
+        // Imitate an Apply whose first request arrives late. That request creates a placeholder, which is a resource without a spec. It is
+        // the only request of an Apply that has no precondition, so only this request can still succeed after the removal.
         let placeholder = json!({ "apiVersion": "redoubt.io/v1", "kind": "RedoubtWorkload", "metadata": { "name": "cache" } });
         admin.post("redoubtworkloads", placeholder).await.unwrap();
         assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");

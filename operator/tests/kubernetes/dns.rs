@@ -19,7 +19,7 @@ static ZONE: Mutex<Zone> = Mutex::new(Zone {
 });
 
 struct Zone {
-    /// The addresses of each name, each with the time from which the cache returns it.
+    /// The addresses of each name. Each address is paired with the time at which the cache starts to return it.
     addresses: BTreeMap<String, Vec<(Instant, Ipv4Addr)>>,
     cache: Duration,
 }

@@ -82,8 +82,8 @@ impl Pods {
         self.by_uid
             .retain(|uid, _| array_items(&list["items"]).any(|object| object["metadata"]["uid"] == *uid));
         for object in array_items(&list["items"]) {
-            // After an error, the next round tries again. Objects are often deleted or changed meanwhile, so such errors are not worth
-            // logging.
+            // After an error, the next round tries again. An object is often deleted or changed during a round, and the errors that this
+            // causes are not worth logging.
             if let Err((code, message)) = self.sync_pod(object).await
                 && ![0, 404, 409].contains(&code)
             {

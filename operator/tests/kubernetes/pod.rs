@@ -1,7 +1,9 @@
-//! Runs a Pod in its own network namespace. Each container has its own root directory and mounts, and runs as the Pod's user. Every
-//! image is replaced by this machine's /usr and Redoubt's programs. Only an image with the tag `missing` fails to be pulled.
+//! Runs a Pod in its own network namespace. Each container has its own root directory and mounts, and runs as the Pod's user. No real image
+//! is pulled: every container gets this machine's /usr and Redoubt's programs instead. The tag `missing` simulates an image that can't be
+//! pulled.
 //!
-//! The Pod has an IPv4 and an IPv6 address. Its hosts file lists both under its own name, and it finds all other names by DNS.
+//! The Pod has an IPv4 and an IPv6 address. Its hosts file lists both addresses under the Pod's name. The Pod resolves all other names by
+//! DNS.
 
 use super::client::ApiResult;
 use super::cluster::GATE_PORT;
@@ -19,7 +21,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 
-/// The grace period for termination. It is shorter than any Pod asks for, so that a test need not wait long for a hung Pod.
+/// The grace period for termination. It is shorter than the period in any Pod's spec, so that a test need not wait long for a hung Pod.
 const GRACE: Duration = Duration::from_secs(3);
 /// A script that builds a container's root file system in the current directory.
 const IMAGE: &str = r#"
@@ -34,7 +36,7 @@ pub(super) struct Pod {
     pub(super) reported: Value,
     ip: String,
     ipv6: String,
-    /// The name of its namespace, and of its port on the bridge.
+    /// The name of the Pod's network namespace. The Pod's port on the network bridge has the same name.
     link: String,
     /// The sidecars, and then the main container.
     containers: Vec<Container>,
@@ -175,7 +177,7 @@ impl Pod {
         self.is_lost = true;
     }
 
-    /// A command that runs its arguments in the main container.
+    /// Returns a command that runs its arguments in the main container.
     pub(super) fn enter(&self) -> Command {
         self.containers.last().unwrap().enter(&self.link)
     }
@@ -222,7 +224,7 @@ impl Container {
     }
 }
 
-/// The host's directory with redis-server.
+/// Returns the directory on the host that contains redis-server.
 fn server_dir() -> PathBuf {
     let program = redoubt_tests::on_path("redis-server");
     program.parent().unwrap().canonicalize().unwrap()
@@ -236,7 +238,7 @@ async fn script(node: &Node, pod: &Value, container: &Value, hosts: &str) -> Api
         dns::ADDRESS,
         binary("")
     );
-    // An unpacked redis-server finds its libraries by their absolute paths.
+    // A redis-server that was unpacked outside /usr finds its libraries by their absolute paths. So mount its directory at the same path.
     let tools = server_dir().parent().unwrap().to_owned();
     if !tools.starts_with("/usr") {
         script += &format!("mkdir -p .{tools:?}; mount --bind {tools:?} .{tools:?}\n");

@@ -1,4 +1,5 @@
-//! Runs one probe of a container, with the delay, period, timeout and thresholds that its Pod asks for.
+//! Runs one Kubernetes probe (readiness or liveness) against a container. It uses the delay, period, timeout and thresholds from the Pod's
+//! specification.
 
 use super::array_items;
 use serde_json::Value;

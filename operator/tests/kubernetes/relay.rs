@@ -1,4 +1,5 @@
-//! Provides TCP relays. One kind is the gate in front of an API server, which a test can close. The other kind replaces kube-proxy.
+//! Provides two kinds of TCP relay. The first kind forwards connections to an API server, and a test can close it to make that server
+//! unreachable. The second kind replaces kube-proxy.
 
 use super::client::Client;
 use std::io;

@@ -1,4 +1,4 @@
-//! Installs a release of the Helm chart. The keys in its Secrets have the names that cert-manager uses.
+//! Installs a release of the Helm chart. The files in the release's Secrets have the names that cert-manager uses, such as `tls.crt`.
 
 use super::cluster::Cluster;
 use super::{array_items, as_text, command, dns, shell, wait_until};
@@ -36,7 +36,7 @@ impl Release {
         let line = format!(
             "upgrade --install redoubt packaging/helm/redoubt -n redoubt --set {VALUES},dnsCacheSeconds={cache} {flags}"
         );
-        // Helm has its own timeout.
+        // This call needs no timeout, because Helm has its own.
         let mut helm = command(&self.dir, "helm");
         let ended = helm.args(line.split_whitespace()).output().await.unwrap();
         let errors = String::from_utf8_lossy(&ended.stderr);

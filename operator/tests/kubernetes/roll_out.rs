@@ -27,7 +27,8 @@ $k create secret generic redoubt-kubeconfigs
 $k create secret generic redoubt-passwords
 sed 's/ca.pem/ca.crt/; s/cert.pem/tls.crt/; s/key.pem/tls.key/' packaging/kubernetes/operator.yaml | $k apply -f -";
 
-/// Takes three minutes: each of three nodes waits for the DNS cache, one after the other.
+/// This test takes three minutes, because the three journal nodes are replaced one after the other, and each waits for the DNS cache to
+/// expire.
 #[tokio::test]
 async fn a_roll_out_and_a_drain_hardly_stop_writes() {
     let Some(dir) = enter_network().await else { return };
@@ -43,14 +44,15 @@ async fn a_roll_out_and_a_drain_hardly_stop_writes() {
         let relay = Relay::to_service(admin, service).await;
         let mut fill = redis::cmd("MSET");
         for key in 0..KEYS {
-            // Numbers compress badly, so each value stays large. A loading server then handles requests between the keys.
+            // The digits compress badly, so each value stays large in the RDB. With `SLOW_LOAD`, a loading server handles requests after
+            // every 1024 bytes, so it can answer between any two keys.
             fill.arg(key)
                 .arg(String::from_iter((0..500).map(|n| (n * 7919 + key).to_string())));
         }
         fill.exec_async(&mut connect(relay.port).await).await.unwrap();
         let compact = format!("compact --journal {journal}");
         release.redoubt(&compact).await.unwrap();
-        // Each client measures its own pauses.
+        // Each client measures how long its own writes are interrupted.
         let clients = ["a", "b", "c"].map(|name| TokenWriters::start(relay.port, 1, name));
         runs.push((service, relay, clients));
     }
@@ -69,7 +71,7 @@ async fn a_roll_out_and_a_drain_hardly_stop_writes() {
     admin.patch("configmaps/redoubt-operator", data).await.unwrap();
     let chart_cells = async {
         release.wait_for_roll_out("redoubt-cells").await;
-        // The roll-out has replaced cell 0 last, so cell 1 serves.
+        // The roll-out replaced cell 0 last, so cell 1 is now the serving cell.
         for pod in ["redoubt-cells-0", "redoubt-cells-1"] {
             evict(&release, pod).await;
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 const OPERATOR: &str = "redoubt-operator";
 const BUDGET: &str = "poddisruptionbudgets/orders";
 const SHORT_WAITS: &str = "hung-after = '8s'\ndown-after = '3s'\nfailback-after = '2s'\n";
-/// The page's sections that have commands.
+/// The sections of docs/automate/kubernetes.md that contain commands.
 const SECTIONS: [&str; 4] = [
     "Prepare the clusters",
     "Start the journal",
@@ -151,7 +151,7 @@ impl Test {
 
     async fn drift_is_repaired_across_broken_watches(&mut self) {
         self.east.close_gate().await;
-        // Another manager takes over a field, so the operator's next apply conflicts.
+        // Another field manager takes ownership of a field, so the operator's next server-side apply gets a conflict.
         let edit =
             json!({ "metadata": { "annotations": { "team": "data" } }, "spec": { "maxUnavailable": 5 } });
         let path = format!("{BUDGET}?fieldManager=someone");
@@ -169,7 +169,7 @@ impl Test {
         let pods = async |east: &Cluster| [uid(east, "orders-0").await, uid(east, "cache-0").await];
         let before = pods(&self.east).await;
         let mut cache = self.connect(&self.east, "cache").await;
-        // A new API server has no history, so no watch will ever report this deletion.
+        // The API server is restarted below and loses its event history, so no watch will ever report this deletion.
         self.east.close_gate().await;
         let east = &self.east.admin;
         east.delete("services/orders", json!({})).await.unwrap();
@@ -318,7 +318,7 @@ impl Test {
         connection
     }
 
-    /// Increments a counter in the plain instance, and waits until the replica has it too.
+    /// Increments a counter in the instance `cache`, which has no journal. Waits until the replica has the new value too.
     async fn count_in_cache(&self, expected: u32) {
         let mut cache = self.connect(&self.east, "cache").await;
         assert_eq!(cache.incr("count", 1).await, Ok(expected));
@@ -326,7 +326,7 @@ impl Test {
         assert_eq!(replicas, Ok(1));
     }
 
-    /// Starts a server on a deleted instance's last base.
+    /// Starts a server that loads the last base (RDB snapshot) of a deleted instance.
     async fn load_base(&self, instance: &str) -> Server {
         let path = "persistentvolumeclaims/redoubt-bases";
         let claim = self.west.admin.get(path).await.unwrap();

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
 
-/// Creates or updates a volume, and returns its directory. A claim's directory is named after its UID, so a new claim is empty.
+/// Creates or updates a volume, and returns its directory. The directory of a PersistentVolumeClaim is named after the claim's UID, so a
+/// new claim starts with an empty directory.
 pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> ApiResult<PathBuf> {
     let uid = as_text(&pod["metadata"]["uid"]);
     let mut id = format!("{uid}-{}", as_text(&volume["name"]));

@@ -17,7 +17,7 @@ pub(crate) const A3: Host = Host::new("a3", 13);
 pub(crate) const B1: Host = Host::new("b1", 21);
 pub(crate) const B2: Host = Host::new("b2", 22);
 pub(crate) const B3: Host = Host::new("b3", 23);
-/// The applications' host, in the east.
+/// The host on which the applications run. It is in the lab's east cluster.
 pub(crate) const CLIENT: Host = Host::new("client", 2);
 pub(crate) const EAST: [Host; 3] = [A1, A2, A3];
 pub(crate) const WEST: [Host; 3] = [B1, B2, B3];
@@ -56,7 +56,7 @@ impl Host {
         format!("{}:{port}", self.ip())
     }
 
-    /// Where its agent listens.
+    /// Returns the address at which this host's agent listens.
     pub(crate) fn agent_address(self) -> String {
         self.address(7500)
     }
@@ -68,7 +68,7 @@ impl Host {
         command
     }
 
-    /// Runs `ip` with these words on this host, and returns its output.
+    /// Runs `ip` on this host with `words` as its arguments, and returns the output.
     pub(crate) fn run_ip(self, words: &str) -> String {
         self.run_in_network(|| output_of(Command::new("ip").args(words.split_whitespace())))
     }
@@ -100,7 +100,7 @@ impl Host {
         tokio::time::timeout(WAIT_TIMEOUT / 10, socket.connect(address)).await?
     }
 
-    /// Connects from this host to a Redis server or a proxy. Its requests time out after 20 s.
+    /// Connects from this host to a Redis server or a proxy. Requests on the connection time out after 20 s.
     pub(crate) async fn connect(self, address: &str) -> redis::RedisResult<MultiplexedConnection> {
         let stream = self.tcp(address).await?;
         let login = redis::RedisConnectionInfo::default();
@@ -133,12 +133,12 @@ impl Host {
         script(&["cut", self.name]);
     }
 
-    /// Drops all its packets. Its interface keeps the carrier.
+    /// Drops all packets of the host. The host's interface keeps the carrier.
     pub(crate) fn silence(self) {
         script(&["silence", self.name]);
     }
 
-    /// Undoes `unplug` and `silence`, and plugs in a host that was killed.
+    /// Undoes `unplug` and `silence`. It also reconnects a host after `kill`, which unplugs the host.
     pub(crate) fn heal(self) {
         script(&["heal", self.name]);
     }
@@ -152,8 +152,8 @@ impl Host {
         self.signal_all(Signal::CONT);
     }
 
-    /// Simulates a power cut: its processes and virtual IPs disappear, and no peer is notified. To boot the host, `heal` it and start its
-    /// agent.
+    /// Simulates a power cut: the host's processes and virtual IPs disappear, and no peer is notified. To boot the host, `heal` it and
+    /// start its agent.
     pub(crate) fn kill(self) {
         self.unplug();
         self.freeze();
@@ -161,7 +161,8 @@ impl Host {
             self.signal_all(Signal::KILL);
         }
         for address in self.virtual_ips() {
-            // An address with a lifetime may have expired since it was listed, so `delete` could fail.
+            // Use `flush` instead of `delete`. An address with a lifetime may have expired since it was listed, and `delete` would then
+            // fail.
             let ip = address.split('/').next().unwrap();
             self.run_ip(&format!("address flush dev eth0 to {ip}"));
         }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-/// The pause between two plans. Each `plan` starts a program, so a test must not call it in a tight loop.
+/// The pause between two calls of `plan`. Each call starts a program, so a test must not call `plan` in a tight loop.
 const PLAN_PAUSE: Duration = Duration::from_millis(250);
 
 /// The output of `redoubt-operator plan`.

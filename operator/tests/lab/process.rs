@@ -48,7 +48,7 @@ impl Lab {
             .await
     }
 
-    /// Starts the agent under a supervisor, which runs `release-addresses` after the agent's end and then exits.
+    /// Starts the agent under a supervisor. When the agent has exited, the supervisor runs `release-addresses` and then exits too.
     pub(crate) async fn start_supervised_agent(&self, host: Host, flags: &[&str]) -> Process {
         let pid_file = self.write(&format!("agent-{host}.pid"), "");
         let mut command = host.command("sh");
@@ -85,7 +85,7 @@ impl Lab {
         self.agent_dir(host).join("workloads").join(workload)
     }
 
-    /// The `proxy`, `server`, `replay`, `node` or `etcd` of a workload, if it runs.
+    /// Returns one process of a workload, if that process is running. `process` is `proxy`, `server`, `replay`, `node` or `etcd`.
     pub(crate) fn process(&self, host: Host, workload: &str, process: &str) -> Option<Process> {
         Process::find(self.workload_dir(host, workload).join(format!("{process}.pid")))
     }
@@ -129,13 +129,13 @@ impl Process {
         self.signal(Signal::CONT);
     }
 
-    /// Sends SIGKILL, and waits for the end.
+    /// Sends SIGKILL, and waits until the process has exited.
     pub(crate) async fn kill(&self) {
         self.signal(Signal::KILL);
         self.wait_for_exit().await;
     }
 
-    /// Sends SIGTERM, and waits for the end.
+    /// Sends SIGTERM, and waits until the process has exited.
     pub(crate) async fn stop(&self) {
         self.signal(Signal::TERM);
         self.wait_for_exit().await;

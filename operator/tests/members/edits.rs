@@ -1,5 +1,5 @@
-//! Edits the members file at random while a client writes. After each edit, something crashes at a random step of the change.
-//! `MEMBER_EDITS` sets the number of edits, and `MEMBER_SEED` selects them.
+//! Edits the members file at random while a client writes. While the operator carries out each edit, a process crashes at a random step.
+//! `MEMBER_EDITS` sets the number of edits, and `MEMBER_SEED` is the seed of the random choices.
 
 use super::service::{self, Voter, Writer};
 use super::{file_name, is_settled, plan_until, quorum};
@@ -162,8 +162,8 @@ impl Run {
             Crash::All,
             Crash::Undo,
         ];
-        // With three members, a rename or a new port temporarily leaves two voters. Two voters can't survive the loss of a disk, so don't
-        // wipe one then.
+        // With three members, a rename or a new port temporarily leaves only two voters. Two voters can't survive the loss of a disk, so
+        // the test does not wipe a disk in that case.
         if before.len() > 3 || !matches!(edit, Edit::Rename | Edit::Port) {
             crashes.extend([Crash::Wipe; 2]);
         }
@@ -186,8 +186,8 @@ impl Run {
         }
         self.crash(crash, &victim).await;
         if crash == Crash::Undo {
-            // The members may match the old file while the dead operator's last request is still being committed, so wait for a later
-            // write.
+            // The members may already match the old file although the dead operator's last request is still being committed. So wait until
+            // a later write has been committed.
             wait_for_next_write(acknowledged).await;
         }
         self.settle(crash == Crash::Undo).await;
@@ -228,7 +228,7 @@ impl Run {
         (edit, new)
     }
 
-    /// Waits until the plan has changed a random number of times, and returns it.
+    /// Waits until the plan has changed a random number of times, and returns the latest plan.
     async fn wait_for_some_steps(&mut self) -> String {
         let (mut changes, mut last) = (1 + self.random.below(5), Plan::Settled);
         let plan = plan_until(&mut self.observer, |plan| {
@@ -275,8 +275,9 @@ impl Run {
 
     /// Waits until nothing is left to do, and compares the service's own list of voters with the file.
     ///
-    /// After an undone edit, the dead operator's last request can take effect between the wait and the comparison. In that case, this waits
-    /// and compares once more. There is only one such request, so the members must match once the new operator has reversed it.
+    /// After an edit was undone, the dead operator's last request can take effect between the wait and the comparison. In that case, the
+    /// function waits and compares once more. One repetition is enough, because there is only one such request. The members must match the
+    /// file once the new operator has reversed that request.
     async fn settle(&mut self, is_undone: bool) {
         let voter = |entry: &Entry| (entry.name.clone(), entry.host.address(entry.port));
         let mut listed: Vec<_> = self.entries.iter().map(voter).collect();

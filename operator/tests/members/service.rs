@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(5);
-/// The journal that the test writes to. A named journal applies each membership change later than `default`, so it is more at risk.
+/// The journal that the test writes to. A named journal applies each membership change later than the journal `default` does. So a faulty
+/// change is more likely to harm a named journal.
 const JOURNAL: &str = "numbers";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

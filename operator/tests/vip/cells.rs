@@ -112,13 +112,13 @@ async fn a_client_at_the_wrong_host_is_never_served_old_data() {
     let agent = start_cell(&lab, A1, &["--leave-addresses"]).await;
     start_cell(&lab, A2, &[]).await;
     wait_until_held_by(&[A1], "the start").await;
-    // The worst case: the address can't leave a1, and the client ignores announcements.
+    // The worst case: the virtual IP stays on a1 because a1's agent is stopped, and the client ignores announcements that the IP has moved.
     agent.stop().await;
     point_client_at(A1, "permanent");
     let mut earlier = CLIENT.connect(ADDRESSES[0]).await.unwrap();
     call(&mut earlier, "SET key old").await.unwrap();
 
-    // The client still reaches a1, which can't learn that it was replaced.
+    // Cut a1 off from the journal's nodes. The client still reaches a1, but a1 can't learn that another cell has become the writer.
     A1.run_ip("route add blackhole 10.77.0.20/30");
     wait_for_writer(A2).await;
     wait_until_held_by(&[A1, A2], "a takeover during maintenance").await;

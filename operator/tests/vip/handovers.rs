@@ -15,7 +15,7 @@ const HANG: Duration = Duration::from_secs(20);
 const GOAL: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
-/// The longest time between two replies to a client, since the test last read and reset it.
+/// The longest time between two replies to a client. It covers the period since the test last read and reset this value.
 type LongestPause = watch::Sender<Duration>;
 
 /// Starts a client that reconnects whenever its connection breaks. It sends `request` on each connection, and again after each reply if
@@ -60,7 +60,8 @@ async fn longest_pause(clients: &[LongestPause]) -> Duration {
     longest
 }
 
-/// Takes about 10 s: it starts a cluster, and each handover waits until the former master is a standby that can take over again.
+/// Takes about 10 s. The test starts a cluster, and before each further handover it waits until the former master is ready to take over
+/// again.
 #[tokio::test]
 async fn no_client_hangs_in_a_planned_handover() {
     let Some(lab) = Lab::enter() else { return };

@@ -136,7 +136,7 @@ async fn only_the_connections_on_the_address_are_reset() {
     let flags = [&virtual_ip_flag("sentinel:orders"), SENTINEL];
     let agent = lab.start_agent(A1, &flags).await;
     wait_until_held_by(&[A1], "the start").await;
-    // A dual-stack listener shows its IPv4 connections under mapped addresses.
+    // The kernel lists the IPv4 connections of a dual-stack listener with IPv4-mapped IPv6 addresses. The test covers that case too.
     let _listeners =
         ["[::]:1", "10.77.0.100:2"].map(|at| A1.run_in_network(|| std::net::TcpListener::bind(at).unwrap()));
     let connect = async |address| CLIENT.tcp(address).await.unwrap();

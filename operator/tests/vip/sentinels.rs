@@ -1,4 +1,4 @@
-//! Tests that the virtual IP follows the master that a majority of stock Sentinels name.
+//! Tests that the virtual IP moves to the server that a majority of stock Sentinels report as the master.
 
 use super::*;
 use crate::lab::{A1, A2, B1, B2, WEST};
@@ -47,7 +47,8 @@ async fn the_address_follows_a_majority_of_sentinels() {
         sentinels.iter().map(Process::log).all(knows_all)
     })
     .await;
-    // Shorten the Sentinels' timeout only now. It was long so far, so that a stall of the master could not cause an early failover.
+    // Shorten the Sentinels' timeout only now. Until now the timeout was long, so that a stall of the master could not cause an early
+    // failover.
     for host in WEST {
         let mut sentinel = CLIENT.connect(&host.address(26379)).await.unwrap();
         for words in ["AUTH secret", "SENTINEL SET orders down-after-milliseconds 2000"] {

@@ -61,7 +61,8 @@ async fn a_cells_address_is_added_and_removed_with_its_workload() {
     wait_until_held_by(&[A1], "a crash of the agent").await;
     assert_eq!(reply(ADDRESSES[1], "GET key").await, "value");
 
-    // The nodes restart and listen, but these locks keep their named journals closed.
+    // Restart the nodes while this test locks their `journals` directories. The nodes then accept connections, but can't open their named
+    // journals.
     let monitor = Monitor::start(&lab, A1).await;
     futures_util::future::join_all(nodes.iter().map(Process::stop)).await;
     let _locks = WEST.map(|host| {

@@ -12,14 +12,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub(crate) struct ClientPermit {
     _slot: OwnedSemaphorePermit,
     _thread_slot: ThreadSlot,
-    /// Counts the client in the session that serves it, if any.
+    /// Keeps the client included in the client count of the session that serves it. `None` if no session serves the client.
     session_guard: Option<ClientCountGuard>,
     /// The memory that the client's replies use.
     pub(crate) charge: BudgetShare,
 }
 
 impl ClientPermit {
-    /// Counts the client in the session that owns `client_count`.
+    /// Adds the client to a session's `client_count`, unless the client is already counted.
     pub(crate) fn enter(&mut self, client_count: &ClientCount) {
         self.session_guard.get_or_insert_with(|| client_count.enter());
     }

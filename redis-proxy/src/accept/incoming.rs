@@ -1,4 +1,4 @@
-//! Carries a client to the task that serves it, or refuses a client that can't be served.
+//! Defines the value that passes a client to the task that serves it. Also refuses clients that can't be served.
 
 use super::client_limit::ClientPermit;
 use crate::forward::resp_version::Protocol;
@@ -9,10 +9,10 @@ use redoubt_env::net::Conn;
 use redoubt_types::limits::CLIENT_LINGER;
 use tokio::io::AsyncWriteExt;
 
-/// The error for a client beyond the limit. It is the same as in Redis.
+/// The error for a client that exceeds the maximum number of clients. Redis uses the same text.
 pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 
-/// A client that is new, or returns from a dedicated connection.
+/// A client that has just connected, or that no longer needs its own dedicated connection to the server.
 pub(crate) struct IncomingClient {
     pub(crate) conn: Box<dyn Conn>,
     /// The client's address.
@@ -37,7 +37,7 @@ impl IncomingClient {
     }
 }
 
-/// Sends a client the error that says why it is not served. None of its commands was forwarded.
+/// Sends a client the error that says why the proxy does not serve it. None of the client's commands was forwarded.
 pub(crate) async fn reject_client(env: &Env, mut conn: Box<dyn Conn>, error: &str) {
     let line = format!("-{error}\r\n");
     // The line fits any socket's buffer. Don't wait long for a client that does not accept even this line.

@@ -1,4 +1,4 @@
-//! Opens the ports for clients: plain, TLS, behind a load balancer, or through another cell.
+//! Opens the ports for clients. A client connects without TLS or with TLS, and may come through a load balancer or through another cell.
 
 use super::proxy_protocol::read_header;
 use crate::config::Config;
@@ -30,7 +30,7 @@ pub async fn listen(
         tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
         let roles = PortRoles::new(env, &config.cluster_tls, config.tls_client_role);
         let roles = roles.map_err(|e| (at.clone(), e))?;
-        // A client of this port can write.
+        // A client of this port can write, so the role that it needs is `Writer`.
         let tls = tls.map(|tls| (tls.clone(), roles, Role::Writer));
         let journal = config.journal.clone();
         listeners.push(prepared(env, listener, config.proxy_protocol, tls, journal));
@@ -47,8 +47,8 @@ pub async fn listen(
     Ok(Box::new(Listeners::new(listeners)))
 }
 
-/// Makes `listener` take the steps that precede a connection's first command, if there are any: the load balancer's PROXY header, and then
-/// the TLS handshake.
+/// Wraps `listener` so that each new connection is prepared before its first command. The wrapper reads the load balancer's PROXY header if
+/// one is expected, and then does the TLS handshake if `tls` is set.
 pub(crate) fn prepared(
     env: &Env,
     listener: Box<dyn Listener>,

@@ -1,7 +1,7 @@
-//! Reads the PROXY protocol header, in which a load balancer names the client before the client's first byte.
+//! Reads the PROXY protocol header. A load balancer sends this header before the client's first byte, to pass on the client's address.
 //!
-//! It accepts versions 1 and 2, and reads no byte past the header. A connection without a valid header is refused. The header is not
-//! authenticated, so only trusted hosts should be able to reach the port.
+//! This module accepts versions 1 and 2, and reads no byte past the header. A connection without a valid header is refused. The header is
+//! not authenticated, so only trusted hosts should be able to reach the port.
 
 use ppp::{v1, v2};
 use redoubt_env::net::Conn;

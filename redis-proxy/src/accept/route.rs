@@ -40,7 +40,7 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
                     Some(()) => true,
                     None => return,
                 },
-                // The client may be silent for long, and this cell may serve by then.
+                // The client may send nothing for a long time. This cell may become the serving cell during that wait.
                 _ = wait_for_session(&mut serving) => false,
                 () = drain_requested(&common) => return,
             };
@@ -55,7 +55,8 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
     tracing::debug!(arrival.peer, "nothing was served up to the deadline");
 }
 
-/// Waits until some cell serves. Returns `Some(None)` for this cell, and `None` if the proxy must stop.
+/// Waits until some cell serves. Returns `Some(None)` if this cell serves, and `Some(Some(cell))` if another cell serves. Returns `None` if
+/// the proxy must stop.
 async fn serving_location(common: &ThreadContext) -> Option<Option<ServingCell>> {
     let mut serving = common.serving.clone();
     tokio::select! {
@@ -66,7 +67,7 @@ async fn serving_location(common: &ThreadContext) -> Option<Option<ServingCell>>
     }
 }
 
-/// Serves a client under this cell's session. Returns the client if another cell serves by now.
+/// Serves a client under this cell's session. If another cell has started to serve meanwhile, returns the client to the caller.
 async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<IncomingClient> {
     if !common.options.shared {
         return serve_dedicated_only(common, arrival).await;
@@ -80,8 +81,9 @@ async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<I
     })
 }
 
-/// Passes a client to the current session's worker. A later session's worker may take it too, since none of its bytes were forwarded yet.
-/// Returns the client if another cell serves by now.
+/// Passes a client to the current session's worker. If that session ends first, the worker of a later session may take the client. That is
+/// safe, because none of the client's bytes were forwarded yet. If another cell has started to serve meanwhile, returns the client to the
+/// caller.
 async fn send_to_worker(common: &ThreadContext, mut arrival: IncomingClient) -> Option<IncomingClient> {
     let mut worker_sender = common.worker_sender.subscribe();
     loop {

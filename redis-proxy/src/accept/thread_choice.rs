@@ -1,18 +1,20 @@
 //! Chooses the thread that serves a new client.
 //!
-//! Clients on one thread share pipeline batches. The first thread also captures and commits, so it releases replies without waking another
-//! thread. A small number of clients is therefore served fastest on that one thread. The threads are filled in order, up to
-//! `clients_per_thread` clients each. After that a new client goes to the thread with the least work. A client stays on its thread until it
-//! disconnects.
+//! Clients on one thread share pipeline batches. The first thread also captures the server's stream and commits it to the journal, so it
+//! releases replies without waking another thread. A small number of clients is therefore served fastest on the first thread. The threads
+//! are filled in order, up to `clients_per_thread` clients each. After that a new client goes to the thread with the least work. A client
+//! stays on its thread until it disconnects.
 
 use std::sync::Arc;
 
-/// The first thread also captures and appends. That counts as one extra client for every this many clients of the proxy.
+/// The first thread also captures the stream and appends it to the journal. To estimate that work in clients, divide the proxy's number of
+/// clients by this value. For example, with 1,000 clients the work counts as 50 extra clients.
 const CAPTURE_COST_DIVISOR: usize = 20;
 
 /// Counts the clients of each thread.
 pub(crate) struct ThreadLoads {
-    /// Each [`ThreadSlot`] holds a clone.
+    /// Holds one `Arc` for each thread. Each [`ThreadSlot`] holds a clone of that `Arc`, so the reference count gives the thread's number
+    /// of clients.
     threads: Vec<Arc<usize>>,
     clients_per_thread: usize,
 }

@@ -1,4 +1,5 @@
-//! Holds the settings and the state that the clients of one thread share, and lets those clients wait for a session or a stop.
+//! Holds the settings and the state that the clients of one thread share. It also lets those clients wait until a session opens or the
+//! proxy stops.
 
 use super::incoming::IncomingClient;
 use crate::config::Config;
@@ -19,23 +20,25 @@ const DRAIN_DELAY: Duration = Duration::from_millis(1);
 /// The settings for serving clients.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How long a reply is held, or a new connection waits for a session, before the connection is closed.
+    /// The time limit for holding a reply, and for a new connection to wait for a session. After this time, the client's connection is
+    /// closed.
     pub release_deadline: Duration,
     /// Whether clients share a connection to the server as long as their commands allow it.
     pub shared: bool,
-    /// The most dedicated connections that shared clients may have.
+    /// The maximum number of dedicated connections for clients that began on a shared connection.
     pub own_max: usize,
     /// How many clients a thread gets before the next thread is used.
     pub clients_per_thread: usize,
     /// How long the server may give invalid replies to barriers before the session ends.
     pub fence_failing_max: Duration,
-    /// Whether a read leaves before a commit if no uncommitted effect can have touched its keys.
+    /// Whether the reply to a read may be sent without waiting for a commit. This applies only if no uncommitted effect can have touched
+    /// the read's keys.
     pub clean_reads: bool,
     /// Whether connections to cells begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
     /// The TLS port for reaching other cells. With `None` they are reached at their plain port.
     pub peer_port: Option<PeerPort>,
-    /// The journal whose cells clients may be forwarded to.
+    /// The journal of this cell. Clients may be forwarded only to cells of the same journal.
     pub journal: JournalName,
 }
 
@@ -58,15 +61,16 @@ impl From<&Config> for Options {
 /// The state that the connections of one thread share.
 pub(crate) struct ThreadContext {
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
-    /// Which cell serves, if not this one.
+    /// Which other cell serves, when this cell does not.
     pub(crate) writer_location: watch::Receiver<WriterLocation>,
     pub(crate) options: Options,
     /// Whether the proxy is stopping. It then accepts no new clients and no new commands.
     pub(crate) draining: watch::Receiver<bool>,
-    /// The prefix of every marker, an unknown command that the proxy sends in place of a refused command. It is random per process, so that
-    /// no client can guess it.
+    /// The prefix of every marker. A marker is an unknown command that the proxy sends to the server in place of a refused command. Each
+    /// process picks a random prefix, so that no client can guess it.
     pub(crate) marker_prefix: Arc<str>,
-    /// The introductions that this cell confirms or sends when a client is forwarded.
+    /// The introductions that this cell sends or confirms. Before a standby forwards a client, it sends an introduction to check that it
+    /// has reached the serving cell.
     pub(crate) introductions: relay::Introductions,
     /// The channel to the current session's worker.
     pub(crate) worker_sender: watch::Sender<Option<mpsc::Sender<IncomingClient>>>,
@@ -113,7 +117,7 @@ pub(crate) fn leave_requested(
     }
 }
 
-/// Waits for an open session. Returns `None` if the proxy must stop first.
+/// Waits for an open session. Returns `None` if the proxy begins to stop before a session opens.
 pub(crate) async fn session_before_drain(
     common: &ThreadContext,
     serving: &mut watch::Receiver<Option<Arc<Session>>>,

@@ -1,6 +1,7 @@
-//! Copies the running server's stream from the link to the spool, and from there to the journal.
+//! Copies the running server's replication stream to the journal. The bytes arrive on a replica link, and wait in a spool on disk until the
+//! journal can take them.
 //!
-//! The follower keeps reading the server, however slow the journal is. The journal receives the stream without a gap.
+//! The follower keeps reading from the server, even if the journal is slow. The journal receives the stream without a gap.
 
 use super::AdoptError;
 use super::spool::Spool;
@@ -23,7 +24,7 @@ const ACK_EVERY: Duration = Duration::from_secs(1);
 const ATTACHES_MAX: u32 = 10;
 /// The pause between two attempts.
 const ATTACH_PAUSE: Duration = Duration::from_millis(500);
-/// The most bytes that the journal may lag behind the server when a proxy takes over. The server's backlog is many times larger.
+/// When a proxy takes over, the journal may lag behind the server by at most this many bytes. The server's backlog is many times larger.
 const NEAR_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The link, spool and buffer that carry the stream from the server to the journal.
@@ -52,7 +53,7 @@ enum StreamEvent {
 }
 
 impl Follower {
-    /// Attaches to the server at `target`. `db` is the database that the stream has selected at that offset.
+    /// Attaches to the server at `target`. `db` is the database that the stream has selected at the offset `target.from`.
     pub(super) async fn attach(env: &Env, target: Target, db: Db, spool: &Path) -> Result<Self, AdoptError> {
         let bounds = Bounds {
             entry_max: ENTRY_PAYLOAD_BYTES_MAX,
@@ -118,7 +119,7 @@ impl Follower {
             StreamEvent::Bytes => {}
             StreamEvent::AckDue => {
                 self.ack_due = self.env.now().plus(ACK_EVERY);
-                // The next read detects a cut link. The ACK covers only committed bytes (H12).
+                // Ignore an error here, because the next read detects a broken link. The ACK covers only committed bytes (H12).
                 let _cut = self.link.ack(self.acked).await;
             }
             StreamEvent::Cut => {
@@ -144,8 +145,8 @@ impl Follower {
         let mut goal = None;
         loop {
             if goal.is_none() && self.spool.len() <= NEAR_BYTES {
-                // Set the goal once, or the journal would never catch up with a busy server. Past the goal, only the rest of a partly sent
-                // transaction is appended.
+                // Set the goal only once. If the goal moved with the stream, the journal would never catch up with a busy server. If the
+                // goal lies inside a transaction, the rest of that transaction is appended too, but nothing more.
                 goal = Some(self.sent);
             }
             while (!self.has_left_spool(goal) || self.buffer.is_inside_transaction())

@@ -1,6 +1,7 @@
-//! Downloads the running server's dataset at one offset into a file.
+//! Downloads a snapshot of the running server's dataset into a file. The snapshot corresponds to one replication offset.
 //!
-//! The connection asks for the RDB only. The server therefore buffers no stream for it, and no output buffer limit can cut a long transfer.
+//! The connection asks for the RDB only. The server therefore buffers no replication stream for this connection, and no output buffer limit
+//! can abort a long transfer.
 
 use super::AdoptError;
 use crate::upstream::{Control, OWN, Upstream};
@@ -15,9 +16,10 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long the server may take to name the offset. It first waits for other replicas that want an RDB, and for a running child process.
+/// How long the server may take to reply with the snapshot's offset. Before it replies, the server waits for other replicas that want an
+/// RDB, and for any running child process to end.
 const REPLY_DEADLINE: Duration = Duration::from_secs(120);
-/// The longest silence during the transfer of the RDB.
+/// The longest time that the server may send nothing during the transfer of the RDB.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The size of one read.
 const READ_BYTES: usize = 256 * 1024;
@@ -37,7 +39,7 @@ fn failed(reason: impl std::fmt::Display) -> AdoptError {
 }
 
 impl Snapshot {
-    /// Asks the process `run_id` for its dataset.
+    /// Asks the server for its dataset. The request fails if the server is no longer the process with `run_id`.
     pub(crate) async fn request(env: &Env, upstream: &Upstream, run_id: RunId) -> Result<Self, AdoptError> {
         let mut control = Control::connect(env, upstream, SILENCE_MAX)
             .await

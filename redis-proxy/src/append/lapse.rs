@@ -1,11 +1,11 @@
 //! Announces a lapse (an expiry) of the lease to clients that only wait for messages (H30).
 //!
-//! Holding replies protects only clients that send commands. A caching client, a subscriber and a blocked client send no commands, so they
-//! would not notice that another cell acknowledges writes.
+//! After a lapse, the proxy holds back replies, but that protects only clients that send commands. A caching client, a subscriber and a
+//! blocked client send no commands, so they would not notice that another cell acknowledges writes.
 //!
-//! The lease also lapses at each Raft election, and the proxy then renews it without a takeover. Clients must drop their caches even in
-//! that case. Subscribers and blocked clients stay connected while a majority of the nodes still reports this epoch as the writer's,
-//! because those nodes would also report a takeover.
+//! The lease also lapses at each Raft election, and the proxy then renews the lease without a takeover. Clients must drop their caches even
+//! in that case. Subscribers and blocked clients stay connected as long as a majority of the nodes reports that this session's epoch is the
+//! current one. If another cell had taken over, those nodes would report the takeover.
 
 use super::lease::Lease;
 use crate::session::Session;
@@ -38,7 +38,7 @@ impl LapseWatch {
                 self.env.sleep(left - self.period).await;
                 continue;
             }
-            // The nodes are asked before the lapse, so their silence does not delay its announcement.
+            // Ask the nodes before the lease lapses. Nodes that do not answer then can't delay the announcement of the lapse.
             let period = if left.is_zero() { self.period } else { left };
             let confirmation = self
                 .env
@@ -48,7 +48,8 @@ impl LapseWatch {
             if matches!(is_confirmed, Ok(true)) {
                 confirmed_at = Some(now);
             }
-            // After a late renewal, the nodes may have too little time to respond. In that case their previous response counts.
+            // If the lease was renewed shortly before its end, the nodes may have had too little time to respond. In that case their
+            // previous confirmation still counts.
             let is_cut_off = confirmed_at.is_none_or(|at| now.since(at) >= self.period);
             if now >= until() {
                 session.lapse.send_modify(|lapse| {

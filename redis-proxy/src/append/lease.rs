@@ -1,8 +1,10 @@
-//! Computes, for the holder, until when the lease is certainly valid and when to renew it.
+//! Computes, for the holder of a lease, how long the lease is certainly valid and when to renew it.
 //!
-//! The holder never trusts the lease for longer than the journal does. It counts from when a request was *sent*, and the journal counts
-//! from when it was *applied*, which is later. A margin covers clocks that run at different rates. A lapsed lease is not lost: only the
-//! journal can fence an epoch. This module knows no clock and no journal.
+//! The holder never trusts the lease for longer than the journal does. The holder counts from the time when a request was *sent*. The
+//! journal counts from the time when the request was *applied*, which is later. A margin allows for clocks that run at different rates.
+//!
+//! A lease that has expired is not yet lost, because only the journal can fence the holder's epoch. This module reads no clock and does no
+//! I/O.
 
 use redoubt_types::BootTime;
 use std::time::Duration;
@@ -27,7 +29,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Returns the lease of a grant whose request was sent at `sent_at`. A grant counts as a renewal.
+    /// Returns a newly granted lease. `sent_at` is the time when the request for the lease was sent. A grant counts as a renewal.
     pub fn granted(terms: LeaseTerms, sent_at: BootTime) -> Self {
         Lease {
             terms,
@@ -35,8 +37,9 @@ impl Lease {
         }
     }
 
-    /// Records a successful renewal, or a newly committed append, that was sent at `sent_at`. Responses may come in any order, and an older
-    /// one changes nothing. A retry with the response "duplicate" renews nothing and MUST NOT be reported here.
+    /// Records a successful renewal, or a newly committed append, that was sent at `sent_at`. Responses may come in any order, and the
+    /// response to an older request changes nothing. If the journal answers a retry with "duplicate", that retry has not renewed the lease
+    /// and MUST NOT be reported here.
     pub fn renewed(&mut self, sent_at: BootTime) {
         self.renewed_at = self.renewed_at.max(sent_at);
     }

@@ -1,7 +1,9 @@
-//! Asks a quorum to confirm that this proxy is still the writer, whenever held replies need that. One such request is a *round*.
+//! Asks a quorum to confirm that this proxy is still the writer, whenever a reply to a client is held until that confirmation. One such
+//! request is a *round*.
 //!
-//! Sessions that don't trust their lease (`--reads quorum`) use rounds. One round is in flight at a time, and the next covers all replies
-//! that began to wait meanwhile. So there is at most one round per round trip, however many clients read. This module never sees a reply.
+//! With `--reads quorum`, a session does not rely on its lease, and uses rounds instead. Only one round is in flight at a time. The next
+//! round covers all replies that began to wait meanwhile. So there is at most one round per network round trip, however many clients read.
+//! This module never handles the held replies themselves.
 
 use crate::session::{EndReason, Session};
 use redoubt_client::{Client, WriterError};

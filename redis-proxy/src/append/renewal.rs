@@ -1,8 +1,8 @@
-//! Renews the writer's lease, from when the journal grants it until the session ends.
+//! Renews the writer's lease, from the moment the journal grants it until the session ends.
 //!
-//! The keeper reports that the epoch is fenced (excluded by a higher epoch) as soon as the journal says so, and only then. It retries while
-//! the journal is unreachable, because an expired lease can still be renewed (H14). It knows nothing of the takeover, and renews during all
-//! its steps.
+//! An epoch is *fenced* when a higher epoch excludes it. The [`LeaseKeeper`] reports this as soon as the journal says so, and only then.
+//! The keeper retries while the journal is unreachable, because an expired lease can still be renewed (H14). The keeper runs independently
+//! of the takeover, so it renews the lease during every step of the takeover.
 
 use super::lease::{Lease, LeaseTerms};
 use crate::session::{EndReason, Session};
@@ -72,7 +72,7 @@ impl LeaseKeeper {
         self.shared.lease.send_modify(|lease| lease.renewed(sent_at));
     }
 
-    /// Reports all further renewals to `session`, and ends it when the epoch is fenced.
+    /// Reports all further renewals to `session`, and ends the session when the epoch is fenced.
     pub fn bind(&self, session: &Arc<Session>) {
         let _ = self.shared.session.set(Arc::clone(session));
         if let Some(why) = &*self.shared.fenced.borrow() {
@@ -92,17 +92,17 @@ impl LeaseKeeper {
 }
 
 async fn renew_until_fenced(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: Arc<Shared>) {
-    // How long to wait for one node before asking the next. It starts short, so that a dead node does not cost the lease, and grows if
-    // renewals are slow.
+    // `node_timeout` is how long to wait for one node before asking the next. It starts short, so that the lease does not expire while the
+    // proxy waits for a dead node. It grows if renewals are slow.
     let shortest = shared.terms.duration / 3;
     let mut node_timeout = shortest;
-    // The first renewal is sent at once. It is a journal entry, so it shows all nodes that the earlier entries are committed. This cell's
-    // server then gets the last bytes of the previous epoch without waiting for a heartbeat.
+    // The first renewal is sent at once. A renewal is a journal entry, and all nodes learn from its replication that the earlier entries
+    // are committed. This cell's server then gets the last bytes of the previous epoch without waiting for a heartbeat.
     let mut is_first = true;
     loop {
         let due = shared.lease.borrow().renewal_due();
         if !std::mem::take(&mut is_first) && env.now() < due {
-            // Appends may postpone the renewal during the sleep.
+            // An append during the sleep also renews the lease, so check again afterwards whether a renewal is due.
             env.sleep_until(due).await;
             continue;
         }
@@ -112,7 +112,7 @@ async fn renew_until_fenced(env: Env, client: Client, epoch: Epoch, holder: Hold
         let renewed = client
             .renew_within(epoch, holder, node_timeout, RPC_DEADLINE)
             .await;
-        // A deleted journal counts as being fenced.
+        // If the journal was deleted, treat the epoch as fenced.
         let renewed = renewed.map_err(|error| match error {
             WriterError::Refused { reason, .. } => client.why_gone(reason).map_or(error, WriterError::Fenced),
             error => error,

@@ -1,10 +1,13 @@
 //! Decides whether to repeat the last ACK to the master (H12).
 //!
 //! A master with `min-replicas-to-write` refuses writes when too few replicas have sent an ACK in the last S seconds
-//! (`min-replicas-max-lag`). It checks the time of an ACK and ignores its offset. Repeating an old offset each second would therefore allow
-//! writes while nothing becomes durable, and the setting exists to prevent that. So such a master gets no repeated ACK once bytes have
-//! waited for S seconds without a commit. Any other master gets an ACK every second, or it would drop the capture link. This module knows
-//! no clock and no link.
+//! (`min-replicas-max-lag`). The master checks the time of an ACK and ignores its offset. If the proxy repeated an old offset each second,
+//! the master would keep accepting writes while nothing becomes durable. The setting exists to prevent that. So the proxy stops repeating
+//! the ACK once captured bytes have waited for S seconds without a commit.
+//!
+//! A master without that setting gets an ACK every second, because it would otherwise drop the capture link.
+//!
+//! This module does no I/O and reads no clock.
 
 use redoubt_types::BootTime;
 use std::time::Duration;
@@ -14,7 +17,7 @@ use std::time::Duration;
 pub struct Acks {
     /// The master's `min-replicas-max-lag`, if it has `min-replicas-to-write` set.
     max_lag: Option<Duration>,
-    /// The time since which bytes have waited without a commit.
+    /// When the captured bytes began to wait for the next commit. `None` if all captured bytes are committed.
     waiting_since: Option<BootTime>,
 }
 

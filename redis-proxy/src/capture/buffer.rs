@@ -1,11 +1,11 @@
 //! Cuts captured bytes into entries and decides when they are appended.
 //!
-//! One of two equal buffers fills while the other is in flight to the journal. They swap when everything in flight is committed. So a
-//! slower journal automatically gets larger batches.
+//! There are two equal buffers. One fills while the other is in flight to the journal. They swap when everything in flight is committed. So
+//! a slower journal automatically gets larger batches.
 //!
-//! Every entry is either *whole transactions*, or *a fragment of exactly one transaction* that is too large for an entry (H3). The entries,
-//! in order, equal the captured bytes. The amount of captured but uncommitted bytes is bounded. This module knows no socket, journal or
-//! clock.
+//! Every entry is either *whole transactions*, or *a fragment of exactly one transaction* that is too large for an entry (H3). Joined in
+//! order, the entries equal the captured bytes. The amount of captured but uncommitted bytes is bounded. This module does no I/O and reads
+//! no clock.
 
 use bytes::{Bytes, BytesMut};
 use redoubt_env::planted;
@@ -13,7 +13,7 @@ use redoubt_resp::stream::{StreamError, StreamScanner};
 use redoubt_types::{Db, Offset, WallTime};
 use std::collections::VecDeque;
 
-/// The space to reserve for a read. It matches what a socket buffers from a busy master.
+/// The space to reserve for a read. It is about as much as a socket holds when a busy master writes to it.
 const READ_BYTES: usize = 64 * 1024;
 /// More space is reserved once less than this is free. Until then, small reads share one allocation.
 const READ_BYTES_MIN: usize = 16 * 1024;
@@ -65,7 +65,8 @@ pub struct DoubleBuffer {
 }
 
 impl DoubleBuffer {
-    /// Creates an empty buffer at `start`, a transaction boundary where `db` is selected.
+    /// Creates an empty buffer at offset `start`, which must be a transaction boundary. `db` is the database that is selected at that
+    /// offset.
     pub fn new(start: Offset, db: Db, bounds: Bounds) -> Self {
         DoubleBuffer {
             bounds,
@@ -93,8 +94,10 @@ impl DoubleBuffer {
         &mut self.uncut
     }
 
-    /// Scans the bytes that were appended to [`DoubleBuffer::space`] at `now`. Calls `on_transaction` with the bytes and the end of each
-    /// transaction that they complete. The bytes are `None` if the transaction's start was already cut off as a fragment.
+    /// Scans the bytes that the caller appended to [`DoubleBuffer::space`]. `now` is the time of their capture.
+    ///
+    /// Calls `on_transaction` for each transaction that is now complete, with the transaction's bytes and its end offset. The first
+    /// argument is `None` if the transaction's start was already cut off as a fragment.
     ///
     /// # Errors
     /// When the bytes are not a replication stream. Whole transactions before the error stay and can be appended. The rest is dropped, and
@@ -147,7 +150,7 @@ impl DoubleBuffer {
         while left > self.bounds.entry_max {
             left -= self.cut(self.bounds.entry_max);
         }
-        // The last fragment ends with its transaction.
+        // The last fragment must end where its transaction ends, so no later transaction shares its entry.
         self.cut(left);
         self.inside_transaction = false;
         end
@@ -229,8 +232,8 @@ impl DoubleBuffer {
         self.inside_transaction
     }
 
-    /// Whether capture may read more. Its limit is twice that of the clients, because commands that were sent before the backpressure still
-    /// produce effects.
+    /// Whether capture may read more. Clients are held back at `uncommitted_max`, but capture continues up to twice that amount. The reason
+    /// is that commands which the master has already received still add bytes to the stream.
     pub fn may_read(&self) -> bool {
         self.uncommitted() < 2 * self.bounds.uncommitted_max
     }

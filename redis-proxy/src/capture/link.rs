@@ -1,7 +1,7 @@
 //! Opens the capture link, on which the proxy acts as the master's replica.
 //!
-//! Before it sends PSYNC, it checks the server's run_id and role on that same connection (H9). It accepts only `+CONTINUE`, because a full
-//! sync would begin a new history. This module knows no session, journal or buffer.
+//! Before the proxy sends PSYNC, it checks the server's run_id and role on that same connection (H9). The proxy accepts only `+CONTINUE`,
+//! because a full sync would begin a new history. This module must not depend on sessions, the journal or the capture buffer.
 
 use crate::inspect::protected_connections::{OwnConnection, Purpose};
 use crate::upstream::{Control, OWN, Upstream};
@@ -26,7 +26,7 @@ const WRITE_DEADLINE: Duration = Duration::from_secs(5);
 pub struct Target {
     /// The server's address and credentials.
     pub upstream: Upstream,
-    /// The process that must answer.
+    /// The run_id that the server must report. It identifies the server's process.
     pub run_id: RunId,
     /// The replid to send in PSYNC.
     pub under: ReplId,
@@ -45,7 +45,7 @@ pub enum AttachError {
     /// Nothing listens at the address. The process is dead or restarting.
     #[error("nobody listens at the server's address: {0}")]
     Gone(String),
-    /// The server is loading or busy with a script, which may take any time (H11). Retry.
+    /// The server is loading or is busy with a script. There is no limit on how long that takes (H11). Retry.
     #[error("the server can't be captured now: {0}")]
     NotNow(String),
     /// The server is another process, or is not a master.
@@ -60,7 +60,8 @@ fn unreachable(e: impl ToString) -> AttachError {
     AttachError::Unreachable(e.to_string())
 }
 
-/// The first commands on the link. They ask for the server's identity, its `min-replicas` settings, and its description of this connection.
+/// The first commands on the link. They ask the server for its identity, its `min-replicas` settings, and its `CLIENT INFO` line for this
+/// connection.
 const FIRST_COMMANDS: [&[&[u8]]; 4] = [
     &[b"INFO", b"default", OWN],
     &[b"CONFIG", b"GET", b"min-replicas-to-write"],
@@ -88,8 +89,8 @@ async fn connect_and_check_identity(env: &Env, target: &Target) -> Result<(Contr
         .await
         .map_err(unreachable)?;
     if let Some(error) = replies.iter().find_map(Value::as_error) {
-        // Only a busy or loading server gets unlimited time to recover. Otherwise a server that refuses for another reason would keep every
-        // client waiting for ever.
+        // Only a busy or loading server gets unlimited time to recover. If other errors were also retried without limit, they would keep
+        // every client waiting for ever.
         let is_temporary = ["BUSY", "LOADING"].iter().any(|word| error.starts_with(word));
         let error = error.to_owned();
         return Err(if is_temporary {
@@ -111,7 +112,7 @@ async fn connect_and_check_identity(env: &Env, target: &Target) -> Result<(Contr
     let setting = |nth: usize, name| replies.get(nth)?.field(name)?.as_int();
     let wanted = setting(1, "min-replicas-to-write");
     let lag = setting(2, "min-replicas-max-lag");
-    // A 0 in either setting turns the check off.
+    // If either setting is 0, the master accepts writes however far its replicas lag.
     let seconds = lag.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
     let max_lag = seconds.filter(|_| wanted > Some(0)).map(Duration::from_secs);
     let purpose = Purpose::Captures(target.listening_port);
@@ -121,9 +122,10 @@ async fn connect_and_check_identity(env: &Env, target: &Target) -> Result<(Contr
 
 /// Removes the master's output buffer limit for replicas.
 ///
-/// By default a master disconnects a replica that is more than 256 MB behind. A single value or script can cause that, however fast the
-/// replica reads, and the session would end with its capture. The buffer stays bounded, because clients are held back
-/// ([`backpressure`](crate::forward::backpressure)). The limits of other client classes don't change.
+/// By default a master disconnects a replica that is more than 256 MB behind. A single value or script can produce that much data, even if
+/// the replica reads fast. The master would then close the capture link, and the session would end. Without the limit, the buffer still
+/// stays bounded, because the proxy holds clients back ([`backpressure`](crate::forward::backpressure)). The limits of other client classes
+/// don't change.
 async fn remove_replica_output_limit(control: &mut Control) -> io::Result<()> {
     const NAME: &[u8] = b"client-output-buffer-limit";
     if planted::on("replicas_output_is_limited") {
@@ -146,7 +148,8 @@ async fn remove_replica_output_limit(control: &mut Control) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether `limits` leaves replicas unlimited. It looks like `normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60`.
+/// Whether `limits` sets no limit for replicas. An example of `limits` is `normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608
+/// 60`.
 fn replicas_are_unlimited(limits: &str) -> bool {
     let words: Vec<&str> = limits.split_whitespace().collect();
     let mut classes = words.chunks_exact(4);
@@ -163,7 +166,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Connects and asks for the stream. Returns the link and the replid that the master writes under.
+    /// Connects and asks for the stream. Returns the link and the master's current replid.
     ///
     /// # Errors
     /// When the server is unreachable, is not the expected master, or can't continue the stream. See [`AttachError`].
@@ -240,8 +243,8 @@ impl Link {
         }
     }
 
-    /// Appends the master's next bytes to `into`, as many as fit its spare capacity. Returns their number, or 0 when the link is cut.
-    /// Cancel-safe.
+    /// Appends the master's next bytes to `into`, up to the spare capacity of `into`. Returns the number of bytes, or 0 when the link is
+    /// closed. This function is cancel-safe.
     ///
     /// # Errors
     /// When the read fails.

@@ -1,7 +1,8 @@
-//! Compares the server's last bytes before the journal's tail with the same bytes in the journal (H16).
+//! Checks that the server and the journal have the same bytes in the overlap (H16). The overlap is the part of the replication stream just
+//! before the journal's tail, which both of them hold.
 //!
-//! A matching replid and offset only suggest that the server holds the journal's history. This overlap check confirms it, as far back as
-//! the server's backlog goes.
+//! A matching replid and offset only suggest that the server holds the journal's history. Comparing the bytes confirms this for the part of
+//! the history that is still in the server's backlog.
 
 use super::link::Link;
 use bytes::{Bytes, BytesMut};
@@ -10,7 +11,7 @@ use redoubt_env::Env;
 use redoubt_types::Offset;
 use std::time::Duration;
 
-/// How long reading the overlap from both sides may take.
+/// The time limit for reading the overlap from both the server and the journal.
 const OVERLAP_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Why the overlap check failed.
@@ -31,7 +32,7 @@ pub enum OverlapError {
     },
 }
 
-/// Reads the stream from `from` to `to` off `link`, and compares it with the journal.
+/// Reads the server's stream between the offsets `from` and `to` on `link`, and compares those bytes with the journal.
 ///
 /// # Errors
 /// When the bytes differ, or one side can't be read in time. See [`OverlapError`].

@@ -11,10 +11,12 @@ pub(crate) struct TlsAddresses {
 }
 
 impl Config {
-    /// Returns the plain Sentinel address that this cell reports to other cells. The host of --advertise replaces a wildcard host.
+    /// Returns the plain Sentinel address that this cell reports to other cells. If the address has a wildcard host such as `0.0.0.0`, the
+    /// host from `--advertise` is used instead.
     pub fn sentinel_at(&self) -> String {
         match self.sentinel_tls_listen {
-            // A loopback address may be the same in all cells. The TLS address then identifies this Sentinel.
+            // All cells may have the same loopback address. So don't report a plain address that other hosts can't reach. The TLS address
+            // then identifies this Sentinel.
             Some(_) => self.announced_if_reachable(self.sentinel.as_deref()),
             None => self.announced(self.sentinel.as_deref()),
         }
@@ -40,7 +42,8 @@ impl Config {
         }
     }
 
-    /// Refuses a TLS Sentinel port that could never name this cell as the master. `reached_at` is the result of [`Config::reached_at`].
+    /// Refuses a configuration in which the TLS Sentinel port could never give its clients this cell's address as the master's address.
+    /// `reached_at` is the result of [`Config::reached_at`].
     pub(crate) fn check_tls_sentinel(&self, reached_at: Option<&str>) -> Result<(), String> {
         let Some(listen) = self.sentinel_tls_listen.as_ref().and(self.tls_listen.as_deref()) else {
             return Ok(());
@@ -61,7 +64,8 @@ impl Config {
         self.announced(listen.filter(|at| self.is_reachable(at)))
     }
 
-    /// Replaces a wildcard host by the host of --advertise.
+    /// Returns `listen`, with a wildcard host replaced by the host from `--advertise`. Returns an empty string if there is no address to
+    /// announce.
     fn announced(&self, listen: Option<&str>) -> String {
         let Some((host, port)) = listen.and_then(|at| at.rsplit_once(':')) else {
             return String::new();

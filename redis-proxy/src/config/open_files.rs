@@ -3,9 +3,10 @@
 use super::Config;
 use redoubt_types::limits::{OTHER_OPEN_FILES, SPARES_MAX};
 
-/// The most connections to the port of --stale-reads, if the open files allow that many.
+/// The maximum number of connections to the port of --stale-reads. A low limit on open files reduces it.
 const STALE_READERS_MAX: usize = 4096;
-/// The open files that each additional thread needs: those of its runtime, and for each RESP version a shared connection and its spares.
+/// The number of open files that each additional thread needs. Its runtime takes 4. For each of the two RESP versions, the thread also has
+/// one shared server connection and some spare connections.
 const THREAD_FILES: usize = 4 + 2 * (1 + SPARES_MAX);
 
 impl Config {
@@ -21,7 +22,8 @@ impl Config {
             return self.clients_max;
         };
         let files = files.saturating_sub(self.other_files());
-        // Allow for half of the shared clients to need a dedicated connection at the same time.
+        // Each client takes one file, and a dedicated server connection takes a second. With shared connections, assume that half of the
+        // clients need a dedicated connection at the same time. Two clients then take three files.
         let fit = if self.shared_upstream {
             files / 3 * 2
         } else {

@@ -1,14 +1,17 @@
-//! Limits how much clients may send, so that the server's replica buffer never overflows. An overflow would cut the capture link
-//! permanently, and end the session.
+//! Limits how much clients may send, so that the server's replica buffer never overflows. An overflow would permanently cut the capture
+//! link (the replication connection on which the proxy receives the server's writes), and end the session.
 //!
 //! There are two limits:
 //!
 //! - Clients stop when the uncommitted bytes exceed a maximum, and resume below half of that maximum.
-//! - At most a fixed number of request bytes is forwarded between two barriers, since only barriers show how much the server has written.
-//!   Otherwise clients that resume all at once, as after an outage, could write any amount unnoticed.
+//! - At most a fixed number of request bytes is forwarded between two barriers. A barrier is a request for the server's replication offset,
+//!   and only its reply shows how much the server has written. Without this limit, clients that resume all at once, as after an outage,
+//!   could write any amount unnoticed.
 //!
-//! Each barrier's reply is checked against the first limit before it resets the second limit. If the capture task did that check, several
-//! barriers could let more requests pass before the task ran. This module must not know a socket.
+//! When a barrier's reply arrives, this module checks the first limit, and only then resets the byte count of the second limit. The check
+//! is not left to the capture task, because several barriers could reset the count before that task runs.
+//!
+//! This module does no I/O.
 
 pub(crate) mod permit;
 
@@ -76,8 +79,8 @@ impl Pressure {
         }
     }
 
-    /// Records capture's progress. While capture is down clients may not write, because their writes could not be confirmed as durable
-    /// (H12).
+    /// Records how far the server's stream is captured and committed. While the capture link is down, clients may not write, because their
+    /// writes could not be confirmed as durable (H12).
     pub fn capture(&self, captured: Offset, committed: Offset, is_down: bool) {
         let mut progress = self.lock();
         progress.captured = captured;
@@ -91,7 +94,8 @@ impl Pressure {
         self.lock().uncommitted()
     }
 
-    /// Returns how much has been forwarded. Call it *before* sending a barrier, which does not cover later requests.
+    /// Returns how many request bytes have been forwarded so far. Call this *before* sending a barrier, because a barrier does not cover
+    /// the requests that are forwarded after it.
     pub(crate) fn mark(&self) -> Mark {
         Mark(self.passed.load(Ordering::Relaxed))
     }
@@ -110,9 +114,11 @@ impl Pressure {
         self.count_until(counted);
     }
 
-    /// Records that the server refused a barrier with `-BUSY`. `sent_at` is the mark that was taken before the barrier was sent. The
-    /// requests right before the barrier were refused too, and wrote nothing. Requests from just before the server became busy may have
-    /// written, but no more of them than may pass between two barriers.
+    /// Records that the server refused a barrier with `-BUSY`. `sent_at` is the mark that was taken before the barrier was sent.
+    ///
+    /// More requests may now pass, although the server's offset is unknown. This is safe because the busy server also refused the requests
+    /// right before the barrier, so they wrote nothing. Requests that arrived before the server became busy may have written. But their
+    /// total size is within the limit that applies between two barriers.
     pub(crate) fn on_barrier_refused(&self, sent_at: Mark) {
         self.count_until(sent_at);
     }
@@ -122,8 +128,8 @@ impl Pressure {
         self.barrier_replied.notify_waiters();
     }
 
-    /// Turns backpressure on or off. Bytes count as soon as the server has written them, even if they are not captured. After an outage
-    /// such bytes fill the server's replica buffer, and more writes would overflow it.
+    /// Turns backpressure on or off. Bytes count as uncommitted as soon as the server has written them, even if they are not captured yet.
+    /// After an outage, the uncaptured bytes fill the server's replica buffer, and more writes would overflow that buffer.
     fn update_backpressure(&self, mut progress: MutexGuard<'_, StreamProgress>) {
         let uncommitted = progress.uncommitted();
         progress.is_over_limit |= uncommitted > self.uncommitted_max;
@@ -152,7 +158,7 @@ impl Pressure {
         since < PASSED_BYTES_MAX || planted::on("passed_without_bound")
     }
 
-    /// Requests a barrier with `request_barrier` and waits for it, unless requests may already be forwarded. Cancel-safe.
+    /// Returns at once if requests may be forwarded. Otherwise calls `request_barrier`, and waits for a barrier's reply. Cancel-safe.
     pub(crate) async fn wait_for_barrier(&self, request_barrier: impl FnOnce()) {
         let barrier_replied = self.barrier_replied.notified();
         // Check after subscribing, so that a barrier that is answered in between is not missed.
@@ -170,7 +176,7 @@ impl Pressure {
         barrier_replied.await;
     }
 
-    /// Subscribes to whether clients are held back.
+    /// Returns a receiver whose value is `true` while clients must stop sending.
     pub fn watch(&self) -> watch::Receiver<bool> {
         self.is_active.subscribe()
     }

@@ -1,10 +1,12 @@
-//! Moves clients to a dedicated connection and back. A *proven* connection is known to reach the session's server process.
+//! Moves clients from a shared connection to a dedicated one, and back. A connection is *proven* once the proxy has checked that it reaches
+//! the session's server process.
 //!
 //! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. If no
 //! connection is available, the client gets an error, and none of its pending commands has been executed.
 //!
-//! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. The client
-//! stays while it has `client_state` on the connection. `while_busy` serves it while a script keeps the server from proving a connection.
+//! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. A client
+//! stays on its dedicated connection as long as it has state there, which `client_state` tracks. The proxy cannot prove a connection while
+//! a script keeps the server busy, so `while_busy` serves the client during that time.
 
 mod client_state;
 pub(crate) mod connection;
@@ -68,8 +70,8 @@ pub(crate) async fn serve_dedicated(
     serve_or_reject(&common, session, proven, moving).await
 }
 
-/// Serves a client over a dedicated connection from the start. If the session ends before any of its commands was read, a later session
-/// serves it. Returns the client if another cell serves by now.
+/// Serves a client over a dedicated connection from the start. If the session ends before the proxy has read any of the client's commands,
+/// a later session serves the client. Returns the client to the caller if another cell has taken over in the meantime.
 pub(crate) async fn serve_dedicated_only(
     common: &ThreadContext,
     arrival: IncomingClient,
@@ -109,7 +111,7 @@ pub(crate) async fn serve_dedicated_only(
     None
 }
 
-/// Serves a client over the connection that was found for it, or sends it the reason why there is none.
+/// Serves a client over the connection in `proven`. If no connection was found, sends the client the reason.
 async fn serve_or_reject(
     common: &ThreadContext,
     session: Arc<Session>,
@@ -119,7 +121,8 @@ async fn serve_or_reject(
     let (arrival, deadline) = (moving.arrival, common.options.release_deadline);
     let mut proven = match proven {
         Ok(proven) => proven,
-        // Send the error only if no replies are pending. Otherwise the client would mistake it for one of them, or for part of one.
+        // Send the error only if no replies are pending. Otherwise the client would mistake the error for a pending reply, or for part of
+        // one.
         Err(Some(error)) if moving.moved.unsent_replies.is_empty() => {
             reject_client(&common.env, arrival.conn, &error).await;
             return None;

@@ -1,11 +1,12 @@
 //! The memory budget for the replies of all clients.
 //!
-//! A shared connection can't wait for one client, so the proxy must read every reply that the server sends there. When the buffered replies
-//! exceed the budget, the proxy closes (*evicts*) the client with the most buffered bytes.
+//! Many clients share a server connection, so the proxy can't stop reading from it when one client is slow. The proxy must read every reply
+//! that the server sends on that connection. When the buffered replies exceed the budget, the proxy closes (*evicts*) the client with the
+//! most buffered bytes.
 //!
-//! While a client keeps reading, its largest reply does not count. The reason is that many clients may ask for one large value at once, and
-//! none of them can get a byte before the barrier that ends their pipeline batch. [`OUTBOXES_BYTES_MAX`] still limits the total, including
-//! those replies.
+//! While a client keeps reading, its largest reply does not count against the budget. The reason is that many clients may ask for one large
+//! value at once. The proxy must then buffer all those replies, because it can release none of them before the barrier at the end of their
+//! pipeline batch. [`OUTBOXES_BYTES_MAX`] still limits the total, including those replies.
 
 use crate::hold::Outbox;
 use redoubt_env::Env;
@@ -20,11 +21,12 @@ use std::time::Duration;
 
 /// A client's buffered bytes are rounded down to a multiple of this size, so small replies need no lock.
 const STEP_BYTES: usize = CLIENT_READ_BYTES_MIN;
-/// The accounts are summed up again after this much growth.
+/// While the total exceeds the budget, the proxy looks for clients to evict each time this many bytes have been added.
 const REVIEW_BYTES: usize = 1024 * 1024;
-/// At least this many bytes don't count for a client that keeps reading. That covers the buffer of a dedicated connection.
+/// The minimum number of bytes that don't count against the budget for a client that keeps reading. It is large enough for the buffer of a
+/// dedicated connection.
 const EXEMPT_BYTES_MIN: usize = 1024 * 1024;
-/// A client that takes none of its released replies for this long counts as not reading.
+/// A client counts as not reading if it takes none of its released replies for this long. A reply is *released* once the proxy may send it.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 /// The budget of one process.
@@ -39,7 +41,7 @@ struct Accounts {
     bytes_max: usize,
     accounts: Slab<Account>,
     total: usize,
-    /// Bytes that were added since the last review.
+    /// The bytes that were added since the proxy last looked for clients to evict.
     growth: usize,
 }
 
@@ -49,7 +51,7 @@ struct Account {
     bytes: usize,
     /// The bytes that don't count while the client reads.
     exempt: usize,
-    /// Since when the client has read none of its released replies. `None` while the proxy holds all of its replies.
+    /// The time since which the client has read none of its released replies. `None` while no released reply waits for the client.
     unread_since: Option<BootTime>,
     /// Signals the client's task to close the connection.
     evicted: Arc<AtomicBool>,
@@ -116,7 +118,7 @@ impl Budget {
     }
 }
 
-/// One client's share of the budget. It follows the client between shared and dedicated connections.
+/// One client's share of the budget. The client keeps its share when it moves between a shared and a dedicated connection.
 #[derive(Debug)]
 pub(crate) struct BudgetShare {
     budget: Arc<Budget>,
@@ -136,7 +138,7 @@ impl BudgetShare {
         }
     }
 
-    /// Records the size of the client's replies. The largest of them may have `largest` bytes. An eviction wakes `waker`.
+    /// Records the size of the client's replies. `largest` is the size that the largest reply may have. An eviction wakes `waker`.
     pub(crate) fn set(&mut self, replies: &Outbox, largest: usize, env: &Env, waker: impl FnOnce() -> Waker) {
         let bytes = replies.len() - replies.len() % STEP_BYTES;
         let state = (bytes, bytes > 0 && replies.has_unread());
@@ -183,7 +185,8 @@ impl BudgetShare {
         flag.is_some_and(|evicted| evicted.load(Ordering::Relaxed))
     }
 
-    /// Whether the client must take its replies before the proxy reads more for it. The server buffers them meanwhile.
+    /// Whether the client must take its buffered replies before the proxy reads more replies for it. The server buffers the further replies
+    /// meanwhile.
     pub(crate) fn must_wait(&self) -> bool {
         self.bytes > 0 && self.budget.is_exceeded.load(Ordering::Relaxed)
     }

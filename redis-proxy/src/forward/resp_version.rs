@@ -1,8 +1,8 @@
 //! Tracks which RESP version a client speaks.
 //!
-//! A client may return to a shared connection after a `HELLO` that sets only a version and perhaps a name. The server answers that `HELLO`
-//! on a dedicated connection. Before the client shares again, the proxy asks that connection for its version, so it never guesses. This
-//! module must not know a connection.
+//! The proxy sends a client's `HELLO` to the server on a dedicated connection. If that `HELLO` sets only a version and perhaps a name, the
+//! client may return to a shared connection. Before the client returns, the proxy asks the server which version the dedicated connection
+//! uses, so the proxy never guesses. This module does no I/O.
 
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
@@ -20,9 +20,10 @@ pub(crate) enum Protocol {
 /// The state that a `HELLO` sets on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hello<'a> {
-    /// It sets only a version, if the server accepts that version, and possibly this client name.
+    /// The `HELLO` sets only the RESP version, provided that the server accepts it. If the field holds a name, the `HELLO` also sets that
+    /// client name.
     Version(Option<&'a [u8]>),
-    /// It may set other state too.
+    /// The `HELLO` may set other state too.
     OtherState,
 }
 
@@ -40,7 +41,8 @@ pub(crate) fn parse_hello(head: &RequestHead) -> Option<Hello<'_>> {
     })
 }
 
-/// Whether every server accepts `name` as a client name, library name or library version, and the head shows all of it.
+/// Whether every server accepts `name` as a client name, library name or library version. The name must also be so short that a
+/// `RequestHead` holds all of it.
 pub(crate) fn is_plain_name(name: &[u8]) -> bool {
     name.len() < 256 && name.iter().all(|b| (b'!'..=b'~').contains(b))
 }

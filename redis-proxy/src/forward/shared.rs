@@ -1,15 +1,17 @@
 //! Serves many clients over one shared connection to the server.
 //!
-//! Most clients never need a dedicated connection. One task, the *worker*, reads all clients that have input. It sends their commands in
-//! one write (a *pipeline batch*), followed by a *barrier*, which asks for the server's replication offset. It delivers the replies when
-//! the journal has committed that offset. So the server makes few system calls for many clients, and the barrier costs no extra round trip.
+//! Most clients never need a dedicated connection. One task, the *worker*, reads from all clients that have input. The worker sends their
+//! commands in one write (a *pipeline batch*), followed by a *barrier*, which asks for the server's replication offset. The worker delivers
+//! the replies when the journal has committed that offset. So the server makes few system calls for many clients, and the barrier costs no
+//! extra round trip.
 //!
-//! If a command needs a dedicated connection, its client moves there once it has all its replies, and returns when it no longer needs that
-//! connection. Each thread has one worker for each version of RESP.
+//! If a command needs a dedicated connection, the client first receives all its outstanding replies, and then moves to a dedicated
+//! connection. The client returns to the shared connection when it no longer needs the dedicated one. Each thread has one worker for each
+//! version of RESP.
 //!
 //! `pipeline` matches replies to clients. `client` decides which of a client's bytes may go to the shared connection. [`shareable`] decides
-//! which commands may go there, and `in_flight_limit` how many at once. `worker` moves the bytes, and [`crate::hold`] decides when replies
-//! may leave.
+//! which commands may go there, and `in_flight_limit` decides how many may be in flight at once. `worker` moves the bytes, and
+//! [`crate::hold`] decides when replies may be sent to clients.
 
 mod client;
 mod client_info;

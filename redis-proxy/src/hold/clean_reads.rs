@@ -1,19 +1,22 @@
-//! Lets a read leave without waiting for a commit if no uncommitted effect has touched its keys. Such a read is *clean*.
+//! Lets the proxy send a read's reply without waiting for a commit, if no uncommitted effect has touched the read's keys. Such a read is
+//! *clean*. An *effect* is a change that the server has written to its replication stream.
 //!
 //! This module wraps the index [`DirtyKeys`] in a lock, and lets tasks wait until the stream is indexed up to an offset. Capture feeds the
 //! index, and the tasks that hold replies query it.
 //!
-//! **Why a clean read may leave at once.** The read was executed before its barrier, so every effect that it can have seen ends at or
-//! before the barrier offset. Once the stream is captured up to that offset, all of those effects are indexed. If all effects that may have
-//! touched its keys are committed, the read shows only durable data, even if the other effects are lost. The rule that keeps any reply from
-//! being stale applies to the read too (H14).
+//! **Why the reply to a clean read may be sent at once.** After the read, the proxy sends a barrier, which asks for the server's
+//! replication offset. So every effect that the read can have seen ends at or before that offset. Once the stream is captured up to that
+//! offset, all of those effects are indexed. If all effects that may have touched the read's keys are committed, the read shows only
+//! durable data, even if the other effects are lost. Like every reply, this reply must also pass the lease check that prevents stale
+//! replies (H14).
 //!
-//! In the order of all commands, the read counts as executed at the offset that is committed when its reply leaves. Every write that was
-//! acknowledged before the read was sent lies before that offset. No effect between that offset and the read's real execution touches its
-//! keys, so the read has the same result at both points. This also holds for several keys at once. A read never overtakes its client's
-//! earlier write, because replies leave in order.
+//! **Where a clean read stands in the order of all commands.** Let C be the committed offset at the time when the reply is sent. The read
+//! counts as executed at C. If a write was acknowledged before the client sent the read, that write lies before C. No effect between C and
+//! the read's real execution touches the read's keys, so the read has the same result at both points. This also holds for a read of several
+//! keys. A read never overtakes an earlier write of the same client, because replies are sent in order.
 //!
-//! Each condition has a test that fails without it: `h21_…` in `hold`, `forward/shared` and `redis-proxy/tests`.
+//! Each of these conditions has a test that fails if the condition is removed: see `h21_…` in `hold`, `forward/shared` and
+//! `redis-proxy/tests`.
 
 pub mod command_keys;
 pub(crate) mod dirty_keys;
@@ -28,13 +31,14 @@ use tokio::sync::watch;
 /// One session's index.
 pub struct CleanReads {
     dirty_keys: Mutex<DirtyKeys>,
-    /// The server's command table, which is read when the session begins. Until then every effect counts as touching all keys.
+    /// The server's command table, which is read when the session begins. Until the table is known, every effect counts as touching all
+    /// keys.
     command_table: OnceLock<KeyedCommands>,
     indexed: watch::Sender<Offset>,
 }
 
 impl CleanReads {
-    /// Creates the index of a session that begins with everything before `start` committed.
+    /// Creates the index of a new session. All bytes before `start` are already committed.
     pub fn new(start: Offset) -> Self {
         CleanReads {
             dirty_keys: Mutex::new(DirtyKeys::new(start)),
@@ -43,7 +47,7 @@ impl CleanReads {
         }
     }
 
-    /// Sets the server's command table. The table does not change within a session, so the first one stays.
+    /// Sets the server's command table. The table does not change within a session, so later calls have no effect.
     pub fn set_keyed(&self, keyed: KeyedCommands) {
         let _ = self.command_table.set(keyed);
     }
@@ -65,12 +69,12 @@ impl CleanReads {
         result
     }
 
-    /// Subscribes to the end of the indexed stream.
+    /// Returns a receiver for the offset up to which the stream is indexed.
     pub fn indexed(&self) -> watch::Receiver<Offset> {
         self.indexed.subscribe()
     }
 
-    /// Whether no indexed effect beyond `committed` may have touched these keys.
+    /// Whether these keys are clean. They are not clean if any indexed effect beyond `committed` may have touched them.
     pub fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
         self.lock().are_clean(keys, committed)
     }

@@ -1,9 +1,10 @@
-//! Decides which replies reveal nothing about the data, and so may leave while a script keeps the server busy.
+//! Decides which replies reveal nothing about the data. The proxy may send such replies to clients while a script keeps the server busy.
 //!
 //! A busy server refuses barriers for as long as the script runs. It refuses nearly every command at once (`-BUSY …`), but lets clients
 //! authenticate, begin transactions and kill the script. The client that kills the script must get its replies, and all other clients must
-//! learn that the server is busy. So some replies leave without a barrier. None of them depends on data, whether uncommitted or not. This
-//! module must not know a connection, or whether the server is busy.
+//! learn that the server is busy. So the proxy sends some replies without waiting for a barrier. None of these replies depends on any data,
+//! committed or uncommitted. This module only classifies commands and replies: it must do no I/O, and must not depend on whether the server
+//! is busy.
 //!
 //! **A reply's text proves nothing by itself.** A script can return something that looks like a refusal:
 //!
@@ -11,11 +12,11 @@
 //!  EVAL "redis.call('SET', 'k', 1) return redis.error_reply('BUSY Redis is busy running a script. …')" 0
 //! ```
 //!
-//! This script has written, and its author can conclude that from the reply. So the proxy also considers the command. Only for a built-in
-//! command that runs no script does such an error prove that the command was not executed.
+//! This script has written a key, and the reply shows the script's author that the write happened. So the proxy also considers the command.
+//! Such an error proves that the command was not executed only if the command is built in and runs no script.
 //!
-//! Inside a transaction nothing is executed before EXEC, not even a script. A sent MULTI does not prove that a transaction has begun,
-//! because the user may lack the permission for it. Only the reply to MULTI proves it.
+//! Inside a transaction nothing is executed before EXEC, not even a script. Sending MULTI does not prove that a transaction has begun,
+//! because the user may lack the permission for MULTI. Only the reply to MULTI proves it.
 
 use crate::upstream::command_table::{Command, CommandMap};
 use redoubt_env::planted;
@@ -78,12 +79,13 @@ pub(crate) fn kills_script(head: &RequestHead) -> bool {
 /// The commands whose replies come from the server itself, and not from a script or module.
 #[derive(Clone, Debug, Default)]
 pub struct ServerCommands {
-    /// Maps each of these commands to whether it is read-only.
+    /// Maps each of these commands to a flag that is true if the command is read-only.
     built_in: CommandMap<bool>,
 }
 
 impl ServerCommands {
-    /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed counts as able to return anything.
+    /// Builds the table from the reply to `COMMAND`. If a command's entry can't be parsed, the proxy assumes that the command can return
+    /// any reply.
     pub fn of(reply: &Value) -> Self {
         let is_read_only = |command: &Command<'_>| {
             let can_return_any_reply =
@@ -106,7 +108,8 @@ impl ServerCommands {
                 RequestKind::NoData
             }
             () if kills_script(head) => RequestKind::NoData,
-            // This reply does show the functions, so `Replies` holds it while a change to the functions is uncommitted.
+            // The reply to `FUNCTION STATS` is an exception, because it shows information about the stored functions. So `Replies` holds it
+            // while a change to the functions is uncommitted.
             () if is("function") && head.is(1, "stats") => RequestKind::NoData,
             () => match self.built_in.get(head.name(), None) {
                 Some(true) => RequestKind::Read,
@@ -134,7 +137,7 @@ impl ReplyClass {
     };
 }
 
-/// The commands that a connection's next replies belong to.
+/// The commands of one connection that still wait for their replies.
 #[derive(Debug, Default)]
 pub struct ExpectedReplies {
     pending: VecDeque<RequestKind>,
@@ -152,7 +155,7 @@ impl ExpectedReplies {
         }
     }
 
-    /// Stops matching replies to commands, because a command may have any number of replies.
+    /// Stops matching replies to commands. Call it when the client sends a command whose number of replies is unknown.
     pub fn lose_count(&mut self) {
         *self = ExpectedReplies {
             is_out_of_step: true,
@@ -197,7 +200,7 @@ impl ExpectedReplies {
 
     fn reveals_nothing(&mut self, kind: RequestKind, reply: &[u8]) -> bool {
         match kind {
-            // `NOTBUSY` reveals that the script has ended.
+            // `NOTBUSY` reveals that the script has ended, so it does not count as a reply that reveals nothing.
             RequestKind::NoData => !reply.starts_with(b"-NOTBUSY"),
             RequestKind::Read | RequestKind::Command | RequestKind::Anything => {
                 // A reply that is neither QUEUED nor an error means that no transaction is open. A renamed command may have ended it.

@@ -1,21 +1,23 @@
-//! The gate seals batches of replies, learns their offsets and releases them.
+//! The gate collects replies in batches, and decides when each batch is released to the clients. To *seal* a batch means to close it to
+//! further replies.
 //!
 //! Every reply passes a gate. All dedicated connections use the session's gate, and each shared connection has its own. The gate decides
-//! for whole batches, and a client's [`Outbox`](super::Outbox) applies the decision to single replies. Neither knows a socket, a task or a
-//! clock.
+//! for whole batches, and a client's [`Outbox`](super::Outbox) applies the decision to single replies. Neither of them does I/O, starts a
+//! task or reads a clock.
 //!
 //! ```text
 //!  join ─▶ open ─seal─▶ sealed ─barrier reply (offset, time, round)─▶ waiting ─▶ released
 //! ```
 //!
-//! Once its barrier is answered, a batch waits for four conditions. Batches meet each condition in order, and a met condition stays met.
+//! Once its barrier is answered, a batch waits for four conditions. An older batch never meets a condition later than a newer batch. Once a
+//! batch has met a condition, that never changes.
 //!
 //! | condition | meaning |
 //! |---|---|
 //! | committed | The journal has committed the stream up to the barrier offset. |
-//! | current | The lease or a quorum round proves that no other writer existed at some moment after the barrier's reply (H14). |
+//! | current | The lease or a quorum round proves that this proxy was still the only writer at some moment after the barrier's reply (H14). |
 //! | indexed | The keys of all uncommitted effects up to the barrier offset are known (H21). |
-//! | invalidated | Caching clients have confirmed the barrier's round, so they have the batch's invalidations. |
+//! | invalidated | Each barrier begins a round of invalidations. Caching clients have confirmed that round, so they have the batch's invalidations. |
 //!
 //! **The server MUST execute the barrier after every command of the batch.** Then the barrier offset covers all effects that the replies
 //! can show. On a dedicated connection a reply joins the batch when it is received, so its command has run. On a shared connection it joins
@@ -24,7 +26,7 @@
 //!
 //! **So a batch is sealed before its barrier is sent.** Suppose that the batch stayed open until the barrier's reply came. The server
 //! answers the barrier with offset 100. Then another client's `INCR` moves the offset to 130, and its reply joins the batch. That reply
-//! would leave once 100 is committed, while its effects are in no journal.
+//! would leave once 100 is committed, although the journal does not have its effects yet.
 
 use super::{ReleasePoint, Round};
 use redoubt_env::planted;
@@ -65,12 +67,13 @@ pub struct BarrierWentBack {
     pub now: Offset,
 }
 
-/// How many batches a gate has released. It applies only to that gate's tickets. An outdated copy is safe, because it releases less.
+/// How many batches a gate has released. This value applies only to the tickets of that gate. An outdated copy is safe to use, because it
+/// releases fewer batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Released {
     /// The number of batches that are committed and current.
     pub(super) end: u64,
-    /// The number of batches whose round all caching clients have confirmed.
+    /// The number of batches for which all caching clients have confirmed the round of invalidations.
     pub(super) invalidated_end: u64,
     /// The number of batches that are indexed and current.
     pub(super) reads_end: u64,
@@ -152,8 +155,8 @@ impl Gate {
         batch
     }
 
-    /// Gives `batch` its barrier offset, and also all earlier batches that have none. The caller MUST read the clock for `received_at`, and
-    /// begin `round`, after it has received the barrier's reply.
+    /// Records the barrier offset for `batch`, and for all earlier batches that have no offset yet. The caller MUST first receive the
+    /// barrier's reply. Only then may the caller read the clock for `received_at` and begin `round`.
     ///
     /// # Errors
     /// When the offset is below an earlier one. The session must then end.
@@ -195,7 +198,8 @@ impl Gate {
 
     /// Records that this writer's lease lasts until `until`. That time is exclusive, and the safety margin is already subtracted.
     ///
-    /// A renewal fails if another writer came in between. So a successful renewal also covers barriers that were received before it.
+    /// A renewal of the lease fails if another writer has taken over since the last renewal. So a successful renewal also covers the
+    /// barrier replies that were received before the renewal.
     pub fn lease(&mut self, until: BootTime) {
         self.release_point.lease(until);
         self.advance();
@@ -246,12 +250,12 @@ impl Gate {
         }
     }
 
-    /// Returns the end of the batches that are committed and current.
+    /// Returns the first batch that is not yet both committed and current.
     pub fn released_end(&self) -> BatchId {
         BatchId(self.released().end)
     }
 
-    /// Returns the end of the batches that have a barrier offset.
+    /// Returns the first batch that has no barrier offset yet.
     pub fn barrier_end(&self) -> BatchId {
         self.barrier_end
     }

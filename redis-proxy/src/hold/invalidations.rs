@@ -1,28 +1,31 @@
 //! Delivers a write's invalidations to caching clients before the writer gets its reply.
 //!
-//! A server sends invalidations (`CLIENT TRACKING`) together with the reply to the write that causes them. So with a plain server, the
-//! writer never learns of its write before a reader's cache does. Behind the proxy, writer and reader use different connections, and
-//! different tasks read, hold and write their replies:
+//! A server sends invalidations (`CLIENT TRACKING`) together with the reply to the write that causes them. So without the proxy, the writer
+//! never gets its reply before the reader's cache gets the invalidation. Behind the proxy, writer and reader use different connections, and
+//! different tasks read, hold and write their replies. The writer's reply could therefore overtake the invalidation:
 //!
 //! ```text
 //!  writer  SET k 2 ──▶ +OK ─▶ barrier ─▶ committed ─▶ leaves
 //!  reader              invalidate k ─▶ read when its task next runs, behind replies that wait for their own barriers
 //! ```
 //!
-//! So each barrier begins a *round*, and the barrier's replies leave only when every caching client has *confirmed* that round. A client
-//! confirms a round after two steps. First, the proxy reads everything that the server had sent for the client when the round began.
-//! Second, it writes the invalidations among those bytes to the client, unless the client does not read. Rounds cost nothing while no
-//! client caches. Otherwise they cost a short wait, in parallel with the commit.
+//! To prevent this, each barrier begins a *round*. The replies that wait for the barrier are sent only when every caching client has
+//! *confirmed* that round. The proxy's task for a client confirms the round after two steps. First, the task reads everything that the
+//! server had sent for the client when the round began. Second, it writes the invalidations among those bytes to the client, unless the
+//! client is not reading its socket. Rounds cost nothing while no client caches. Otherwise they cost a short wait, in parallel with the
+//! commit.
 //!
-//! An invalidation itself waits for no barrier. It shows no value, and if it comes too early it costs only an extra read. But it must stay
-//! behind earlier replies, or the client would cache an old value for ever. Two writers that both cache could thus wait for each other's
-//! replies. So a client also confirms a round if its invalidations are only queued behind a reply that waits for this same round. The reply
-//! and the invalidations then leave together.
+//! An invalidation itself waits for no barrier. It reveals no value, and if it comes too early it costs only an extra read. But it must not
+//! overtake earlier replies to the same client, or the client would cache an old value for ever.
+//!
+//! That rule could cause a deadlock between two writers that both cache: each writer's reply would wait for an invalidation that is queued
+//! behind the other writer's reply. So a client also confirms a round if its invalidations wait only behind a reply that waits for this
+//! same round. The reply and the invalidations are then sent together.
 //!
 //! Most clients are *idle*: their task has read everything, and waits. When bytes arrive, the runtime wakes the task, and the client is
 //! active again. A round asks only the active clients to confirm, so idle clients cost nothing.
 //!
-//! This module must not know a connection or a reply.
+//! This module does no I/O and parses no replies.
 
 use futures_util::task::AtomicWaker;
 use redoubt_env::planted;
@@ -37,8 +40,8 @@ use tokio::sync::{Notify, watch};
 /// The wait before clients are asked to confirm a round. A timer fires only after the runtime has polled the network, so all bytes that
 /// arrived before the wait can then be read.
 const SETTLE_TIME: Duration = Duration::from_millis(1);
-/// The server needs about `SETTLE_TIME` to write to this many clients. While clients keep waking, the wait is repeated, at most once for
-/// every this many caching clients.
+/// The number of clients to which the server can write in about `SETTLE_TIME`. If a client wakes during the wait, the wait is repeated. The
+/// number of repeats is at most the number of caching clients divided by this constant. For example, 600 caching clients allow 3 repeats.
 const CLIENTS_PER_SETTLE_TIME: usize = 200;
 
 /// The number of a round of invalidations. Each barrier begins a new round, and 0 means that none has begun.
@@ -116,7 +119,8 @@ impl Caches {
         Cache { client }
     }
 
-    /// Whether no client caches. A client joins before the server gets its tracking command, so an earlier write can't affect its cache.
+    /// Whether no client caches. A client is added before the server gets the client's tracking command. So a write that ran before the
+    /// client was added can't affect that client's cache.
     pub(super) fn is_empty(&self) -> bool {
         self.count.load(Ordering::SeqCst) == 0
     }
@@ -137,7 +141,8 @@ impl Caches {
         self.confirmed_round.subscribe()
     }
 
-    /// Publishes the last round that all clients have confirmed. Returns the newest round, if clients were not yet asked to confirm it.
+    /// Publishes the last round that all clients have confirmed. Returns the newest round if the clients have not yet been asked to confirm
+    /// it, and `None` otherwise.
     fn publish_progress(&self) -> Option<Round> {
         let state = self.lock();
         let confirmed_by_idle = if self.is_empty() {
@@ -166,7 +171,7 @@ impl Caches {
         state.active.values().for_each(|(_, client)| client.task.wake());
     }
 
-    /// Runs the rounds for as long as it is polled.
+    /// Drives the rounds: waits for each new round, and asks the clients to confirm it. This future never completes.
     pub(super) async fn run<F: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> F) {
         loop {
             let Some(round) = self.publish_progress() else {
@@ -188,7 +193,7 @@ impl Caches {
                     break;
                 }
             }
-            // Ask only about `round`. Later rounds have not waited long enough.
+            // Ask the clients to confirm only `round`. A later round began during or after the wait, so its bytes may not have arrived yet.
             self.request_confirmation(round);
         }
     }
@@ -205,8 +210,8 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// Registers `waker` for the next request to confirm a round. Returns the last round that the client was asked to confirm. Bytes that
-    /// can be read from now on arrived before that round, or soon after.
+    /// Registers `waker`, to be woken at the next request to confirm a round. Returns the last round that the client was asked to confirm.
+    /// The bytes that the caller reads next arrived before that round, or soon after it.
     pub fn asked(&self, waker: &Waker) -> Round {
         self.client.task.register(waker);
         self.begin_reading()
@@ -224,8 +229,11 @@ impl Cache {
         self.client.caches.lock().requested_round
     }
 
-    /// Confirms `round`. The caller has read all the client's bytes since the confirmation was requested. Any remaining invalidation waits
-    /// only for the client to read, or is queued behind a reply that waits for `round`.
+    /// Confirms `round`. Call this only if both conditions hold:
+    ///
+    /// - Since the confirmation was requested, the caller has read all bytes that the server had sent for the client.
+    /// - Each invalidation that is still unsent either waits only for the client to read its socket, or is queued behind a reply that waits
+    ///   for `round`.
     pub fn confirm_round(&self, round: Round) {
         self.report(round, false);
     }
@@ -240,7 +248,7 @@ impl Cache {
         let CachingClient { id, caches, .. } = &*self.client;
         let mut state = caches.lock();
         let requested = state.requested_round;
-        // The client may be idle here: a task that was woken for another reason can find an invalidation too.
+        // The client may still be recorded as idle here, because its task can be woken for another reason and then find an invalidation.
         let (confirmed, _) = state
             .active
             .entry(*id)

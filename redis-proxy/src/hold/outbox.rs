@@ -1,12 +1,13 @@
-//! Holds one client's replies, and applies the rule by which each may leave.
+//! Holds one client's replies, and decides when each reply may leave for the client.
 //!
 //! ```text
 //!  client ◀─ released │ held, in pieces │ incoming ◀─ server
 //! ```
 //!
-//! Incoming bytes become held only with a [`Ticket`]. Held bytes can't be read, and become released only through a gate's [`Released`]. A
-//! *piece* is a run of held bytes that leave together. Pieces leave in order, so a waiting piece blocks all later ones. The first piece
-//! leaves when its batch meets these [conditions](super::gate):
+//! Incoming bytes become held only with a [`Ticket`], which identifies their batch of replies. The outbox gives no access to held bytes. It
+//! releases them only when it is given a [`Released`], which says how far the gate has released the batches. A *piece* is a run of held
+//! bytes that leave together. Pieces leave in order, so a waiting piece blocks all later ones. The first piece leaves when its batch meets
+//! these [conditions](super::gate):
 //!
 //! | piece | conditions | why these are enough |
 //! |---|---|---|
@@ -16,7 +17,7 @@
 //! | reveals nothing | none while the server is busy | It depends on no data ([`ExpectedReplies`](super::ExpectedReplies)). |
 //! | invalidation | none | It shows no value ([`Cache`](super::Cache)). |
 //!
-//! The outbox must not know RESP, a socket or a clock.
+//! The outbox must not parse RESP, do I/O or read a clock.
 
 use super::{ReadKeys, Released, ReplyClass, Ticket};
 use bytes::{Buf, BufMut, BytesMut};
@@ -44,12 +45,13 @@ pub enum Invalidates {
     Maybe,
 }
 
-/// The facts that the outbox needs in order to release a reply before its batch.
+/// The facts that the outbox needs in order to release a reply before the reply's whole batch is released.
 pub trait EarlyRelease {
     /// Whether a script keeps the server busy, so that it refuses barriers.
     fn server_is_busy(&self) -> bool;
 
-    /// MUST be false if an indexed effect past `committed` may have touched one of the keys.
+    /// Whether no uncommitted write has touched `keys`. MUST return false if the index of clean reads holds a write after offset
+    /// `committed` that may have touched one of the keys.
     fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool;
 }
 
@@ -114,7 +116,7 @@ impl Outbox {
         }
     }
 
-    /// Appends incoming bytes, which count as waiting from `now` on.
+    /// Appends incoming bytes. Their waiting time is measured from the time `now`.
     pub fn receive(&mut self, bytes: &[u8], now: BootTime) {
         self.bytes.extend_from_slice(bytes);
         self.incoming_since.get_or_insert(now);
@@ -226,7 +228,8 @@ impl Outbox {
         self.invalidations > 0
     }
 
-    /// Whether `released` would let all invalidations leave. Also true if the client itself delays them, because it does not read.
+    /// Whether `released` would let all invalidations leave. Also returns true if the client has not read its released bytes, because the
+    /// client itself then delays the invalidations.
     pub(super) fn would_deliver_invalidations(&self, released: &Released, early: &impl EarlyRelease) -> bool {
         let mut still_held = self
             .held

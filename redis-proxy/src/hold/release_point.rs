@@ -1,14 +1,15 @@
-//! The release point is the session's progress. A barrier's replies may leave only when this progress covers the barrier.
+//! The release point decides when the proxy may send held replies to its clients. The replies before a barrier may be sent only when the
+//! journal has committed up to the barrier's offset. The proxy must also still have been the only writer after the barrier was answered.
 
 use redoubt_env::planted;
 use redoubt_types::{BootTime, Offset};
 
-/// How far the journal has committed, and until when this proxy is known to have been the only writer.
+/// Records how far the journal has committed, and until what time this proxy was certainly the only writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReleasePoint {
     committed: Offset,
-    /// Barriers that were answered *before* this time are current: no other writer existed yet. The proof is a lease that lasts until this
-    /// time, or a quorum round that began at this time and was confirmed.
+    /// No other writer existed before this time. So a barrier that was answered *before* this time saw current data. The proof is a lease
+    /// that lasts until this time, or a quorum round that began at this time and was confirmed.
     sole_writer_until: BootTime,
     /// Whether the lease extends `sole_writer_until`. Otherwise only quorum rounds extend it.
     trusts_lease: bool,
@@ -40,8 +41,9 @@ impl ReleasePoint {
 
     /// Records that the lease lasts until `until`, by this machine's clock.
     ///
-    /// A clock that stood still while the machine was paused shows a valid lease long after the lease has ended. On such machines only
-    /// quorum rounds count. Rounds use the clock only to order events in this process.
+    /// On some machines the clock stops while the machine is paused. By such a clock, a lease still looks valid long after it has ended. A
+    /// session on such a machine ignores the lease, and relies only on quorum rounds. Rounds use the clock only to order events in this
+    /// process.
     pub fn lease(&mut self, until: BootTime) {
         if self.trusts_lease || planted::on("h14_quorum_reads_by_lease") {
             self.extend(until);
@@ -58,9 +60,10 @@ impl ReleasePoint {
         self.committed
     }
 
-    /// Whether this writer was the only one at some moment after a barrier's reply was received at `at`.
+    /// Whether this writer was still the only one at some moment after `at`, the time when a barrier's reply was received.
     ///
-    /// An earlier moment proves nothing, since the process may have been stopped in between (H14).
+    /// A moment before `at` proves nothing. The process may have been stopped between that moment and `at`, while another writer took over
+    /// (H14).
     pub fn is_present(&self, at: BootTime) -> bool {
         at < self.sole_writer_until || planted::on("h14_release_without_lease")
     }

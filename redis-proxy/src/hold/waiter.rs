@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 
-/// One client's handle on the hold.
+/// One client's handle on the `Hold`, which holds replies back until they may be released.
 pub struct Waiter {
     hold: Hold,
     waker: Arc<AtomicWaker>,
-    /// The first and the last batch that the client has joined. The range starts anew once all its batches are released.
+    /// The first and the last batch that the client has joined. Once all batches in this range are released, the client's next reply starts
+    /// a new range.
     joined: Option<(BatchId, BatchId)>,
 }
 
@@ -49,7 +50,8 @@ impl Waiter {
         ticket
     }
 
-    /// Returns what the session's gate has released. Dedicated connections get no clean reads.
+    /// Returns what the session's gate has released. It allows no clean reads (reads that are released before a commit), because dedicated
+    /// connections don't support them.
     pub fn progress(&self) -> Released {
         // Both counters only rise, so the order of these loads does not matter.
         Released {
@@ -60,13 +62,15 @@ impl Waiter {
         }
     }
 
-    /// Whether the invalidations in `outbox` wait only for `round`, or for the client to read.
+    /// Whether nothing delays the invalidations in `outbox`, except that caching clients have yet to confirm `round`, or that this client
+    /// has yet to read its released bytes.
     pub fn has_delivered_invalidations(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);
         outbox.would_deliver_invalidations(&released, self)
     }
 
-    /// Whether the ticket's batch is committed and current.
+    /// Whether the ticket's batch is committed and current. A batch is current if this proxy is proven to have been the only writer after
+    /// the reply to the batch's barrier.
     pub fn is_released(&self, ticket: Ticket) -> bool {
         self.progress().allows_unchanging(ticket)
     }
@@ -112,7 +116,7 @@ impl EarlyRelease for Waiter {
 }
 
 impl Drop for Waiter {
-    /// Removes the waker, so that clients that come and go while nothing is committed leak no memory.
+    /// Removes this client's waker. Otherwise, while the journal commits nothing, each client that disconnects would leak memory.
     fn drop(&mut self) {
         let mut state = self.hold.lock();
         let Some((first, last)) = self.joined.filter(|(_, last)| *last >= state.gate.released_end()) else {

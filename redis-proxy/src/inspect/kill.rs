@@ -1,8 +1,8 @@
 //! Decides whether a `CLIENT KILL` could close one of the proxy's own connections.
 //!
-//! A server closes the connections that match all filters. So the proxy's connections are safe if each of them fails at least one filter.
-//! If the proxy does not know the property that a filter tests, it assumes a match. A malformed command closes nothing on any server, so it
-//! is forwarded and the server returns the error. A command with an unknown filter is forwarded too.
+//! A server closes the connections that match all filters. So the proxy's connections are safe if each of them fails to match at least one
+//! filter. If the proxy does not know the property that a filter tests, it assumes a match. A malformed command closes nothing on any
+//! server, so it is forwarded and the server returns the error. A command with an unknown filter is forwarded too.
 
 use super::parse_number;
 use crate::inspect::protected_connections::{OwnConnection, Peers, Purpose, SHARED_NAME};
@@ -33,7 +33,8 @@ pub(super) fn is_own_id(arg: &[u8], peers: &Peers) -> bool {
 pub(super) fn may_kill_own_connection(args: &[Bytes], peers: &Peers) -> bool {
     match args {
         [] => false,
-        // This is the old form, `CLIENT KILL addr`. All connections of a unix socket have the same address, including the proxy's own.
+        // This is the old form, `CLIENT KILL addr`. All connections to a unix socket have the same address, so that address also matches
+        // the proxy's own connections.
         [addr] => peers.own().iter().any(|own| own.addr.as_bytes() == addr),
         _ => parse_filters(args).is_some_and(|filters| {
             let may_end = |own: &OwnConnection| {

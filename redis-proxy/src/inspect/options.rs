@@ -1,10 +1,11 @@
-//! Finds options that have no fixed position, without mistaking a client's data for them.
+//! Finds command options that have no fixed position, without mistaking a client's data for an option.
 //!
-//! Each function returns `None` when the head does not show the deciding argument.
+//! The functions see only the request's head, which holds its first arguments. Each function returns `None` if it would need an argument
+//! beyond the head.
 
 use redoubt_resp::request::RequestHead;
 
-/// Whether an `XADD` has `IDMP` or `IDMPAUTO` among its options. They come in any order, before the entry's id.
+/// Whether an `XADD` has `IDMP` or `IDMPAUTO` among its options. The options of `XADD` come in any order, before the entry's id.
 pub(super) fn has_idmp_option(head: &RequestHead) -> Option<bool> {
     let mut at = 2;
     while at < head.arg_count {
@@ -15,7 +16,7 @@ pub(super) fn has_idmp_option(head: &RequestHead) -> Option<bool> {
         }
         at += match () {
             () if is(&["nomkstream", "keepref", "delref", "acked", "=", "~"]) => 1,
-            // These take a value, which `=` or `~` may precede.
+            // These options take a value. There may be a `=` or `~` between the option and its value.
             () if is(&["maxlen", "minid", "limit"]) => {
                 let exactness = head.is(at + 1, "=") || head.is(at + 1, "~");
                 2 + usize::from(exactness)

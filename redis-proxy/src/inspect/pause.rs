@@ -1,10 +1,12 @@
 //! Implements CLIENT PAUSE in the proxy.
 //!
-//! The server would pause the proxy's own connections too, and with them every barrier. So the server never gets the command, and the proxy
-//! holds the clients' requests instead. The proxy follows the server's rules: when pauses overlap, the later end and the stronger kind
-//! apply, and UNPAUSE ends any pause. The server's command table says which commands may write.
+//! The server would pause the proxy's own connections too, and that would stop every barrier. So the server never gets the command, and the
+//! proxy holds the clients' requests instead. The proxy follows the server's rules. When two pauses overlap, the combined pause lasts until
+//! the later end, and has the stronger kind (`ALL` is stronger than `WRITE`). UNPAUSE ends any pause. The server's command table says which
+//! commands may write.
 //!
-//! A pause begins only after the server has confirmed that the client has the permission. This module must not know a client's connection.
+//! A pause begins only after the server has confirmed that the client has the permission to pause. This module must do no I/O on a client's
+//! connection.
 
 mod watcher;
 mod writes;
@@ -53,7 +55,7 @@ pub enum PauseAction {
     Asks(PauseRequest),
     /// The command is invalid, and the server returns the error.
     Wrong,
-    /// Some servers would execute the command, and others would refuse it.
+    /// Some servers would execute the command, and others would refuse it. The proxy refuses it.
     Odd,
 }
 
@@ -84,7 +86,8 @@ pub fn classify_pause_command(head: &RequestHead) -> Option<PauseAction> {
 }
 
 impl PauseRequest {
-    /// Encodes the request for a marker: the command that the proxy sends to the server in place of the client's command.
+    /// Encodes the request as text for a *marker*. The marker is the command that the proxy sends to the server in place of the client's
+    /// command.
     pub fn code(self) -> String {
         match self {
             PauseRequest::Pause(PauseKind::All, ms) => format!("pause-all-{ms}"),

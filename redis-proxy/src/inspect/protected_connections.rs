@@ -1,8 +1,9 @@
-//! Tracks the proxy's own server connections and their users, which a client's command must not touch.
+//! Tracks the proxy's own connections to the server, and the ACL users that the proxy relies on. A client's command must not kill those
+//! connections or change those users.
 //!
-//! Each connection is registered from when the server reports its id until it is closed. A connection that is still being opened is not
-//! registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection no longer
-//! counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
+//! A connection is registered when the server reports its id, and stays registered until it is closed. A connection that is still being
+//! opened is not registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection
+//! no longer counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
 
 use super::server_bugs::Faults;
 use crate::upstream::DEFAULT_USER;
@@ -19,7 +20,7 @@ pub const SHARED_NAME: &str = "redoubt-shared";
 /// The purpose of one of the proxy's own connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It carries the proxy's own commands, or is a spare for a client.
+    /// The connection carries the proxy's own commands, or is kept ready to become a client's dedicated connection.
     Asks,
     /// Clients share it.
     Shared,
@@ -54,7 +55,7 @@ struct Shared {
     arities: CommandMap<i64>,
 }
 
-/// A guard that marks a connection as the proxy's own until it is dropped.
+/// A guard. While it exists, its connection counts as the proxy's own.
 #[derive(Debug)]
 pub struct Registered {
     peers: Peers,
@@ -77,7 +78,8 @@ impl OwnConnection {
         })
     }
 
-    /// Whether `addr` is the address of this connection and of no other. The connections of a unix socket share one address.
+    /// Whether `addr` is the address of this connection and of no other. This is never true for a unix socket, because all its connections
+    /// share one address.
     pub fn is_all_from(&self, addr: &[u8]) -> bool {
         let is_alone = self.addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0);
         is_alone && self.addr.as_bytes() == addr
@@ -117,12 +119,12 @@ impl Peers {
         self.lock().protected_users.contains(name)
     }
 
-    /// Records the faults of the server's version. Returns whether they were unknown before.
+    /// Records the replication bugs that the server's version has. Returns `true` if nothing was recorded before.
     pub fn set_faults(&self, faults: Faults) -> bool {
         self.lock().faults.replace(faults).is_none()
     }
 
-    /// Returns the faults of the server's version, or all faults while the version is unknown.
+    /// Returns the replication bugs that the server's version has. While the version is unknown, the server is assumed to have all of them.
     pub fn faults(&self) -> Faults {
         self.lock().faults.unwrap_or_default()
     }
@@ -134,7 +136,8 @@ impl Peers {
         });
     }
 
-    /// Whether the server's own table says that it rejects the command for its number of arguments.
+    /// Whether the server would reject the command because it has the wrong number of arguments, according to the server's reply to
+    /// `COMMAND`.
     pub(crate) fn has_wrong_arity(&self, head: &RequestHead) -> bool {
         let subcommand = head.args.get(1).map(|word| &word[..]);
         let arity = self.lock().arities.get(head.name(), subcommand);
@@ -142,8 +145,8 @@ impl Peers {
         arity.is_some_and(|arity| if arity > 0 { count != arity } else { count < -arity })
     }
 
-    /// Registers one of the proxy's own connections. The guard MUST be dropped before the connection is closed, because another connection
-    /// may then get its address.
+    /// Registers one of the proxy's own connections. The guard MUST be dropped before the connection is closed. After the close, another
+    /// connection may get the same address, and would be mistaken for the proxy's own.
     pub fn register(&self, own: OwnConnection) -> Registered {
         let id = own.id;
         self.lock().own.insert(id, own);

@@ -1,8 +1,8 @@
-//! Lists the commands that some server versions replicate wrongly (H23). Their effects mean something else on a replica, or when they are
-//! replayed later.
+//! Lists the commands that some server versions replicate wrongly (H23). In the form in which such a command is replicated, it has a
+//! different result on a replica, or when it is replayed later.
 //!
-//! The server's reported flavor and version decide. For a version newer than the tested ones, the proxy assumes the worst.
-//! `docs/reference/semantics.md` lists the versions and the consequences.
+//! The flavor and version that the server reports determine which faults it has. For a version newer than the tested ones, the proxy
+//! assumes the worst. `docs/reference/semantics.md` lists the versions and the consequences.
 
 use redoubt_resp::info::{Flavor, ServerInfo};
 
@@ -11,7 +11,8 @@ use redoubt_resp::info::{Flavor, ServerInfo};
 pub struct Faults {
     /// `HPERSIST`, and `HGETEX` with `PERSIST`, lose the field if they are replayed after its expiry time.
     pub late_hpersist: bool,
-    /// `XADD` with `IDMP` or `IDMPAUTO` adds an entry for a duplicate that is replayed after the window.
+    /// `XADD` with `IDMP` or `IDMPAUTO` ignores a duplicate only for a limited time. If the duplicate is replayed after that time, it adds
+    /// an entry.
     pub late_idmp: bool,
     /// `HINCRBYFLOAT` makes a replica forget the field's time to live.
     pub hincrbyfloat: bool,
@@ -28,7 +29,8 @@ impl Default for Faults {
 }
 
 impl Faults {
-    /// Returns the faults of `server`. A server that lacks a command refuses it by itself.
+    /// Returns the faults of `server`. If the server lacks a command, no fault needs to be set for it, because the server itself refuses
+    /// that command.
     pub fn of(server: &ServerInfo) -> Self {
         let version = server.version;
         match server.flavor {

@@ -6,8 +6,8 @@ use CommandAction::{Forward, Refuse};
 use bytes::BytesMut;
 use redoubt_resp::request::{RequestEvent, RequestScanner};
 
-/// Returns the action for a command in wire format. The proxy has two connections of its own: 43 from `127.0.0.1:5001`, and the capture
-/// link, 44 from `127.0.0.1:5002`.
+/// Returns the action for a command in wire format. The proxy has two connections of its own. One has client id 43 and the address
+/// `127.0.0.1:5001`. The other is the capture link, with client id 44 and the address `127.0.0.1:5002`.
 fn inspect_bytes(bytes: &[u8], peers: &Peers) -> CommandAction {
     let own = |id, purpose| {
         peers.register(OwnConnection {
@@ -272,7 +272,8 @@ fn a_script_is_judged_by_all_of_its_code_and_by_nothing_else() {
         inspect_args(&[b"EVAL", long.as_bytes(), b"0", script.as_bytes()]),
         Forward
     );
-    // A script that is too large to hold is judged by its first bytes, as they arrive.
+    // This script is too large to parse as an argument. The caller must search the raw bytes for `set_repl` as they arrive. A dedicated
+    // connection searches only the command's first `REQUEST_HOLD_BYTES_MAX` bytes.
     let action = inspect_args(&[b"EVAL", script.repeat(50).as_bytes(), b"0"]);
     assert!(
         matches!(action, CommandAction::ForwardUnlessSetRepl(_)),

@@ -1,9 +1,9 @@
 //! Implements `WAIT` and `WAITAOF`. The journal counts as one replica, and a write to its disks counts as the fsync.
 //!
-//! A reply leaves only when all earlier writes of its client are committed. So a fixed reply of 1 is true by the time that the client reads
-//! it, and the proxy need not check anything. In place of the command, the server gets a script that reads nothing and returns that reply.
-//! This keeps the replies in order, and works inside MULTI and under CLIENT REPLY. If a client asks for more replicas than exist, the proxy
-//! first waits for the command's timeout. This module must not know a clock.
+//! The proxy sends a reply only when all earlier writes of that client are committed. So the reply can always be 1: it is true by the time
+//! that the client reads it, and the proxy need not check anything. In place of the command, the server gets a script that reads nothing
+//! and returns that reply. This keeps the replies in order, and works inside MULTI and under CLIENT REPLY. If a client asks for more than
+//! one replica, the proxy first waits for the command's timeout. This module only computes that pause, and must not read a clock.
 
 use super::parse_number;
 use bytes::{Bytes, BytesMut};
@@ -11,7 +11,8 @@ use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;
 use std::time::Duration;
 
-/// The Lua comments make these scripts differ from any client's script. The server caches each script, and SCRIPT EXISTS would reveal that.
+/// The server caches every script that it runs. If a client had an identical script, SCRIPT EXISTS would report it as cached although the
+/// client never loaded it. The Lua comments make these scripts differ from any client's script.
 const WAIT: &str = "return 1 -- Redoubt: WAIT";
 const WAITAOF: &str = "return {1,1} -- Redoubt: WAITAOF";
 
@@ -28,12 +29,14 @@ pub struct Wait {
     pub script: &'static str,
     /// The client's command, which MONITOR shows.
     pub asked: Vec<Bytes>,
-    /// How long the proxy waits before it sends the script. [`Duration::MAX`] means for ever, for a command without a timeout.
+    /// How long the proxy waits before it sends the script. If the command has no timeout, the value is [`Duration::MAX`], and the proxy
+    /// waits forever.
     pub pause: Option<Duration>,
 }
 
 impl Wait {
-    /// Appends the command that makes the server return the reply, at its place in a pipeline or a transaction.
+    /// Appends the `EVAL_RO` command to `output`. It takes the place of the client's command in a pipeline or a transaction, so the server
+    /// returns the reply at that place.
     pub fn encode(&self, output: &mut BytesMut) {
         let mut args: Vec<&[u8]> = vec![b"EVAL_RO", self.script.as_bytes(), b"0"];
         args.extend(self.asked.iter().map(|arg| &arg[..]));

@@ -1,11 +1,11 @@
 //! Hides the proxy's own commands from MONITOR.
 //!
 //! The filter decides from a line's text alone, by the rules in [`super::proxy_commands`]. AUTH is special, because the server shows none
-//! of its arguments. The proxy's AUTH always comes right before one of its marked commands, so an AUTH line is held back until the next
-//! line arrives.
+//! of its arguments. The proxy always follows its own AUTH with a command that is marked as the proxy's. So the filter holds back an AUTH
+//! line until the next line shows who sent the AUTH.
 //!
-//! A client's line is shown as the server sent it, except that the script that replaces a WAIT is shown as that WAIT. This module must not
-//! know a connection.
+//! A client's command is shown as the server reported it, with one exception. The proxy replaces a client's WAIT with a script, and the
+//! filter shows that script as the original WAIT. This module must not do I/O.
 
 use super::proxy_commands::{OwnCommands, is_marked};
 use bytes::BytesMut;
@@ -13,7 +13,7 @@ use redoubt_resp::reply::FrameEnd;
 
 /// How MONITOR shows AUTH.
 const AUTH: &[u8] = b"\"AUTH\" \"(redacted)\" \"(redacted)\"";
-/// The longest line for one of the proxy's commands: time, address and three words.
+/// The maximum length of a MONITOR line for one of the proxy's commands. Such a line has a time, an address and three words.
 const OWN_LINE_BYTES_MAX: usize = 512;
 
 /// The state of the frame in progress.
@@ -37,7 +37,8 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Starts at a frame boundary or inside a frame. `authenticates` says whether the proxy's own connections log in.
+    /// Creates a filter. `at_boundary` says whether the next byte starts a new frame. `authenticates` says whether the proxy's own
+    /// connections log in.
     pub fn new(at_boundary: bool, authenticates: bool) -> Self {
         let frame = if at_boundary {
             Frame::Undecided(BytesMut::new())
@@ -80,7 +81,7 @@ impl Monitor {
         }
     }
 
-    /// Shows a whole frame, or leaves it out.
+    /// Appends a complete frame to `out`, unless the frame must be hidden.
     fn filter_frame(&mut self, frame: &[u8], out: &mut BytesMut) {
         let line = parse_line(frame);
         if let Some(auth) = self.auth.take() {
@@ -112,7 +113,7 @@ impl Monitor {
     }
 }
 
-/// Returns the length of the first of `prefixes` that `text` starts with.
+/// Finds the first prefix in `prefixes` that `text` starts with, and returns the length of that prefix.
 fn matching_prefix_len(text: &[u8], prefixes: [&str; 2]) -> Option<usize> {
     let found = prefixes.iter().find(|b| text.starts_with(b.as_bytes()));
     found.map(|b| b.len())

@@ -1,16 +1,17 @@
-//! Recognises the proxy's own commands in output that lists the commands of all clients.
+//! Recognises the proxy's own commands in server output that lists the commands of all clients, such as the output of `MONITOR`.
 //!
-//! It uses a command's text, as the server shows it, and its origin. Every command of the proxy either ends with a marker word
-//! ([`OWN`](crate::upstream::OWN)), or follows such a command on the same connection. The server ignores the word but shows it. A client
-//! that uses the word hides only its own commands.
+//! The filter looks at a command's text, as the server shows it, and at the address that sent the command. Each of the proxy's commands
+//! either ends with a marker word ([`OWN`](crate::upstream::OWN)), or follows a marked command on the same connection. The marker word has
+//! no effect on the server, but appears in the output. If a client uses the marker word too, only that client's commands are wrongly
+//! hidden.
 
 use std::collections::VecDeque;
 
 /// The end of a marked command, as the server shows it. The command must also start with one of `MARKED_PREFIXES`.
 const MARKED_SUFFIX: &[u8] = b" \"redoubt\"";
 const MARKED_PREFIXES: [&[u8]; 2] = [b"\"INFO\" ", b"\"PING\" "];
-/// For each marked command, its *followers*: the commands that come after it and can't carry the marker word. Some outputs omit some of
-/// them.
+/// Lists the *followers* of each marked command. Followers are the commands that the proxy sends next on the same connection and that can't
+/// carry the marker word. The server's output may omit some followers.
 const FOLLOWERS: [(&[u8], Followers); 5] = [
     // These commands check that a connection reaches the session's server process.
     (b"\"INFO\" \"server\" \"redoubt\"", &[b"\"CLIENT\" \"INFO\""]),
@@ -37,20 +38,21 @@ const FOLLOWERS: [(&[u8], Followers); 5] = [
         ],
     ),
 ];
-/// The most connections on which followers are expected. The most recent ones are kept.
+/// The maximum number of connections on which the filter waits for followers. At this limit, the filter forgets the oldest connection.
 const RECENT_MAX: usize = 16;
 
 type Followers = &'static [&'static [u8]];
 
-/// A filter over commands, in the order in which the server executed them.
+/// Picks out the proxy's own commands. It must see the commands in the order in which the server executed them.
 #[derive(Debug, Default)]
 pub(crate) struct OwnCommands {
-    /// The origin of each recent marked command and its possible followers, oldest first.
+    /// For each recent marked command, the address that sent it and the followers that may still come. The oldest entry is first.
     recent: VecDeque<(Vec<u8>, Followers)>,
 }
 
 impl OwnCommands {
-    /// Whether the next command, shown as `"GET" "key"`, is the proxy's own. It came from the address `from`.
+    /// Whether `command` is one of the proxy's own. `command` is the text that the server shows, such as `"GET" "key"`. `from` is the
+    /// address that sent the command.
     pub(crate) fn is_own_command(&mut self, from: &[u8], command: &[u8]) -> bool {
         let position = self.recent.iter().position(|(address, _)| address == from);
         let followers = position.and_then(|at| self.recent.remove(at)).map(|(_, f)| f);

@@ -1,8 +1,11 @@
 //! Hides the proxy's own connections and commands in replies that list the server's connections or their commands.
 //!
-//! For example, `ROLE` and `INFO` list replicas that clients may read from, but no client can connect to the capture link. Every other byte
-//! stays as the server sent it. This module must not know a connection: it asks [`crate::inspect::protected_connections`] which ones are
-//! the proxy's own.
+//! For example, `ROLE` and `INFO` list the server's replicas, and clients may try to read from those replicas. The proxy's replication
+//! connection (the capture link) is listed there too, but no client can connect to it, so it is hidden. Every other byte stays as the
+//! server sent it.
+//!
+//! This module does no I/O and does not track connections. It asks [`crate::inspect::protected_connections`] which connections are the
+//! proxy's own.
 
 use super::proxy_commands::{OwnCommands, is_marked};
 use crate::inspect::protected_connections::{OwnConnection, Peers, Purpose};
@@ -13,8 +16,9 @@ use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::REDACTED_BYTES_MAX;
 use std::collections::VecDeque;
 
-/// How many replies are examined by content when the proxy does not know the position of the reply to redact. The number exceeds the
-/// messages that usually come first. It is kept small, because a client may have stored a value that looks like such a reply.
+/// Sometimes the proxy does not know the position of the reply to redact. It then examines the content of this many replies. The number is
+/// larger than the number of messages that usually arrive before that reply. It is still kept small, because a client may have stored a
+/// value that looks like such a reply.
 const REPLIES_TO_EXAMINE: u32 = 64;
 /// The default number of entries that `SLOWLOG GET` shows.
 const SLOWLOG_ENTRIES: usize = 10;
@@ -28,7 +32,8 @@ pub enum Redacted {
     Info,
     /// The reply to `CLIENT LIST`.
     ClientList,
-    /// The reply to `SLOWLOG GET` or `COMMANDLOG GET`, with this many entries, or all.
+    /// The reply to `SLOWLOG GET` or `COMMANDLOG GET`. The value is the number of entries that the client asked for. `None` means all
+    /// entries.
     SlowLog(Option<usize>),
     /// The reply to `SLOWLOG LEN` or `COMMANDLOG LEN`.
     SlowLogLength,
@@ -57,7 +62,8 @@ impl Redacted {
         }
     }
 
-    /// Returns the command to send instead, if redacting needs more than the client asked for.
+    /// Returns the command to send in place of the client's command, if the proxy needs more data to redact the reply. For example,
+    /// `SLOWLOG LEN` becomes `SLOWLOG GET -1`, so that the proxy can count only the clients' entries.
     pub fn question(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
         if !matches!(self, Redacted::SlowLog(_) | Redacted::SlowLogLength) {
             return None;
@@ -111,9 +117,9 @@ pub struct Redactor {
     awaited: VecDeque<(u64, Redacted)>,
     /// How many more replies are examined by their content.
     replies_to_examine: u32,
-    /// The bytes so far of a reply that may need redacting.
+    /// The bytes received so far of a reply that may need redacting.
     partial_reply: BytesMut,
-    /// Whether that reply is too large to examine, and passes unchanged.
+    /// Whether the reply that is being received is too large to examine. Such a reply passes unchanged.
     is_too_large: bool,
 }
 
@@ -133,8 +139,8 @@ impl Redactor {
         self.replies_to_examine > 0 || !self.awaited.is_empty()
     }
 
-    /// Appends the redacted `bytes` to `out`. `frames` lists the frames that end in `bytes`, and is updated to their new ends. `answered`
-    /// is the number of replies before these frames.
+    /// Redacts `bytes`, and appends the result to `out`. `frames` lists the frames that end in `bytes`. Redacting can change a frame's
+    /// length, so this function updates the end position of each frame. `answered` is the number of replies before these frames.
     pub fn show(
         &mut self,
         bytes: &[u8],
@@ -161,7 +167,8 @@ impl Redactor {
                         .or_else(|| redact_exec_by_content(&partial_reply, peers)),
                     None => None,
                 };
-                // The awaited reply may be inside an EXEC's reply, after any number of `+QUEUED`.
+                // Don't count `+QUEUED` replies. The awaited reply may be inside the reply to an EXEC, which comes after any number of
+                // `+QUEUED`.
                 let counts = partial_reply != b"+QUEUED\r\n"[..];
                 self.replies_to_examine = self.replies_to_examine.saturating_sub(u32::from(counts));
                 match shown {
@@ -355,7 +362,8 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// Returns the entry as the client sees it. The script that answers a WAIT is shown as that WAIT, which is in its arguments.
+    /// Returns the entry as the client should see it. The proxy replaces a client's WAIT with a script that has the WAIT command in its
+    /// arguments. An entry for that script is shown as the original WAIT.
     fn show(&self) -> Option<Vec<u8>> {
         let mut fields: Vec<Vec<u8>> = self.fields.iter().map(|field| field.to_vec()).collect();
         if wait::MONITOR_PREFIXES
@@ -368,9 +376,9 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Returns the entries of clients' commands, newest first as on the server.
+/// Returns only the slow log entries that come from clients' commands. They are ordered newest first, as on the server.
 fn redact_slow_log(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<Vec<u8>>> {
-    /// The proxy refuses these commands from clients.
+    /// The proxy does not let clients send these commands, so their entries never come from a client.
     const REPLICAS: [&str; 2] = ["\"REPLCONF\"", "\"PSYNC\""];
     let entries: Option<Vec<Entry<'_>>> = elements(frame)?.into_iter().map(Entry::parse).collect();
     let (entries, mut commands) = (entries?, OwnCommands::default());

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 /// The age at which an observation of the server is out of date.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(3);
-/// The default for a replica's allowed lag, in bytes. A busy journal has about this much in flight.
+/// The default for a replica's allowed lag, in bytes. Under heavy load, about this amount of data is on its way to a replica at any time.
 const DEFAULT_LAG_BYTES: u64 = 1024 * 1024;
 
 /// The state that the health checks read.
@@ -81,7 +81,8 @@ impl Health {
             "/live" => Ok("the proxy runs".to_owned()),
             "/primary" | "/master" | "/leader" => self.primary(),
             "/ready" if parameter(&query, "caught-up").is_none() => self.ready(),
-            // A proxy of an earlier release answers `/ready?caught-up` like `/ready`, so one probe suits both.
+            // A proxy of an earlier release answers `/ready?caught-up` like `/ready`. So a probe can use that URL with both old and new
+            // proxies.
             "/caught-up" | "/ready" => {
                 match parameter(&query, "after").map_or(Ok(Duration::ZERO), redoubt_config::duration) {
                     Ok(after) => self.caught_up(after),
@@ -146,7 +147,7 @@ impl Health {
         }
     }
 
-    /// Whether some cell serves a client that connects here.
+    /// Whether a client that connects to this proxy is served, either by this cell or by the cell to which the proxy forwards it.
     fn ready(&self) -> Result<String, String> {
         if self.serving_session().is_some() {
             return self.primary();
@@ -160,9 +161,11 @@ impl Health {
         }
     }
 
-    /// Whether another cell may stop. It may if this cell serves, or if this cell forwards clients and could take over at once.
+    /// Whether it is safe to stop another cell, as in a rolling restart. It is safe if this cell serves. It is also safe if this cell
+    /// forwards clients and could take over at once.
     ///
-    /// A standby must also have run for `after`. Until then, DNS caches may give other cells the address of its predecessor.
+    /// A standby must also have run for at least the duration `after`. Until then, DNS caches may still give other cells the address of the
+    /// process that this standby has replaced.
     fn caught_up(&self, after: Duration) -> Result<String, String> {
         if self.serving_session().is_some() {
             return self.primary();

@@ -1,8 +1,9 @@
 //! Makes a proxy's holder id, which identifies its process in the journal.
 //!
 //! A standby reads the writer's holder id from the journal, and asks the process at the writer's address to confirm the id (H26). A proxy
-//! of an earlier release can't do that, and neither can an unrelated process. So the standby must know beforehand whether to demand the
-//! confirmation. A tag in the id says so. The tag is part of the id because nodes of all releases store the id unchanged.
+//! of an earlier release can't do that, and neither can an unrelated process. The standby can't tell these two apart by asking, so it must
+//! know beforehand whether the writer is able to confirm. A writer that is able to confirm has a tag in its id. The tag is part of the id
+//! because nodes of all releases store the id unchanged.
 
 use redoubt_env::Env;
 use redoubt_types::HolderId;
@@ -22,7 +23,7 @@ pub(crate) fn new(env: &Env) -> HolderId {
     }
 }
 
-/// Whether the process with this id confirms it to other cells.
+/// Whether the process with this id is able to confirm the id when another cell asks.
 pub(crate) fn confirms_itself(holder: HolderId) -> bool {
     holder.get() >> RANDOM_BITS == TAG
 }

@@ -1,8 +1,8 @@
-//! Runs TLS between cells, on the port where a cell accepts the clients that other cells forward.
+//! Runs TLS between cells. A cell uses its *peer port* to accept the clients that other cells forward to it.
 //!
-//! Both sides show their cluster certificate, and both demand the role `writer` in their journal. Inside TLS, a PROXY protocol header names
-//! the client. All cells use the same port number, so the journal need not know it. A cell that has this port never falls back to a plain
-//! one.
+//! Each side shows its cluster certificate, and requires that the other side has the role `writer` for the journal. Inside the TLS
+//! connection, a PROXY protocol header gives the client's address. All cells use the same number for the peer port, so the journal does not
+//! need to store that number. A cell that has a peer port never falls back to a port without TLS.
 
 use crate::accept::proxy_protocol::read_header;
 use redoubt_env::Env;
@@ -39,7 +39,7 @@ impl PeerPort {
         })
     }
 
-    /// Connects to the peer port of the cell whose client address is `advertised`. The caller sets the deadline.
+    /// Connects to another cell's peer port. `advertised` is the address at which that cell accepts clients. The caller sets the deadline.
     pub(crate) async fn connect(&self, advertised: &str) -> io::Result<Box<dyn Conn>> {
         let (host, _) = advertised.rsplit_once(':').unwrap_or_default();
         let (_, port) = self.address.rsplit_once(':').unwrap_or_default();

@@ -6,7 +6,7 @@ use redoubt_security::limits::{Limited, PortLimits, Protocol};
 use redoubt_types::limits::ACCEPT_PAUSE;
 use std::io;
 
-/// Runs `serve_connection` on each connection that `limits` admit, for ever. `port` names the port in the log.
+/// Runs `serve_connection` on each connection that `limits` allows. This function never returns. `port` is the port's name in log messages.
 pub(super) async fn serve<F>(
     env: &Env,
     listener: Box<dyn Listener>,

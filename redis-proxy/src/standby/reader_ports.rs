@@ -1,4 +1,4 @@
-//! Opens the Sentinel ports and the stale-reads ports, plain and with TLS.
+//! Opens the Sentinel ports and the ports for stale reads. Each kind has a plain port and a TLS port.
 
 use super::sentinel::PortKind;
 use crate::Error;

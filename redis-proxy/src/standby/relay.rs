@@ -6,11 +6,12 @@
 //! ```
 //!
 //! No client is forwarded twice: a standby that receives the marker refuses it and closes the connection. So a standby must read a client's
-//! first bytes before it forwards. That costs nothing, since a client always speaks first.
+//! first bytes before it forwards the client. Waiting for these bytes adds no delay, because a client always sends before it receives.
 //!
-//! A stock server or another journal's cell may have taken a dead writer's address (H26). So the standby first sends an *introduction* that
-//! names the writer's holder id, and forwards a client only if the other proxy confirms that id. A writer of an earlier release can confirm
-//! only the name of a named journal. Such a writer gets clients only while it renews its lease.
+//! The serving cell is the journal's *writer*. After a writer has died, a stock server or another journal's cell may listen at its address
+//! (H26). So the standby first sends an *introduction* that names the writer's holder id. The standby forwards a client only if the other
+//! proxy confirms that id. A writer of an earlier release can't confirm a holder id. It can confirm only its journal's name, and only if
+//! that name is not `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
 
 use crate::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use crate::accept::thread_state::{ThreadContext, drain_requested};
@@ -35,7 +36,8 @@ const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
 const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
 /// A proxy's reply to an introduction that names it or its journal. No server sends this reply.
 const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
-/// How long a cell of `default` waits for an introduction before it serves a silent client. A standby that is too late tries again.
+/// How long a cell of the journal `default` waits for an introduction on a new connection. After this time, the cell serves the connection
+/// as an ordinary client. A standby whose introduction arrives too late tries again.
 const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
 /// The longest reply to `FORWARD_MARKER`.
 const REPLY_BYTES_MAX: usize = 1024;
@@ -55,7 +57,7 @@ pub(crate) enum RelayOutcome {
 /// The introductions that this cell confirms.
 pub(crate) struct Introductions {
     holder_introduction: Vec<u8>,
-    /// `None` for the journal `default`. Its cells of earlier releases neither send nor confirm an introduction.
+    /// `None` for the journal `default`. In earlier releases, the cells of that journal neither send nor confirm an introduction.
     journal_introduction: Option<Vec<u8>>,
 }
 
@@ -67,7 +69,7 @@ impl Introductions {
         }
     }
 
-    /// Returns the strongest introduction that `writer` can confirm.
+    /// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
     fn for_writer(&self, writer: HolderId) -> Option<Vec<u8>> {
         match holder::confirms_itself(writer) {
             true => Some(introduction_of_holder(writer)),
@@ -76,7 +78,8 @@ impl Introductions {
     }
 }
 
-/// Returns the introduction that names `holder`. It can't match a journal's name, which has no space.
+/// Returns the introduction that names `holder`. This name contains a space character and a journal's name never does, so the two can't be
+/// confused.
 fn introduction_of_holder(holder: HolderId) -> Vec<u8> {
     introduction(&format!("holder {}", holder.get()))
 }
@@ -117,7 +120,8 @@ pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut I
     read_first_bytes(common, arrival).await
 }
 
-/// Reads a client's first bytes. Returns `None` when the client is gone, or is another cell, which is refused.
+/// Reads a client's first bytes. Returns `None` when the client is gone. If the client is another cell, refuses that cell and returns
+/// `None` too.
 pub(crate) async fn read_first_bytes(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
     let IncomingClient { conn, input, .. } = arrival;
     if begins_with(conn, input, FORWARD_MARKER).await? || begins_with(conn, input, INTRODUCTION).await? {
@@ -227,7 +231,7 @@ async fn connect_to_cell(
             None => return Err(io::Error::other("it closed the connection")),
         }
     }
-    // There is no deadline: a cell that is about to serve makes this connection wait like any client.
+    // This wait has no deadline. A cell that is about to serve makes all its clients wait, including this connection.
     loop {
         if is_full(&reply) {
             // The client gets this error.

@@ -15,9 +15,9 @@ use tokio::sync::watch;
 
 /// How often the proxy inspects the server and reports to the leader.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
-/// A cell whose last report is older may be dead.
+/// If a cell's last report is older than this limit, the cell may be dead.
 pub(crate) const REPORT_AGE_MAX: Duration = Duration::from_millis(2500);
-/// The settings and the stream rarely change, so they are checked only once in this many rounds.
+/// The number of reports from one check of the server's settings and replication stream to the next check. Both rarely change.
 const SETTINGS_EVERY: u32 = 10;
 
 /// The last observation of the cell's server.
@@ -94,7 +94,8 @@ struct StreamCheck {
 }
 
 impl StreamCheck {
-    /// Asks the journal if the replid is new, or if `is_due` is set. If the stream belongs to another history, returns the reason.
+    /// Compares the stream with the journal's lineage if the replid is new or `is_due` is set. Otherwise reuses the last result. If the
+    /// stream belongs to another history, returns the reason.
     async fn run(&mut self, client: &Client, server_state: &ServerState, is_due: bool) -> Option<String> {
         if !server_state.replication.link_up {
             return None;
@@ -112,7 +113,7 @@ impl StreamCheck {
 
 impl Reporter {
     /// Inspects the server and reports to the leader, for ever. Publishes each observation in `observations`. When the leader requests a
-    /// handover, publishes the epoch that must end in `hand_over`.
+    /// handover, `hand_over` receives the epoch that must end.
     pub(crate) async fn run(
         mut self,
         observations: watch::Sender<ServerObservation>,
@@ -181,7 +182,8 @@ impl Reporter {
                 && catch_up
                     .check(&self.client, observation.offset, REPORT_EVERY)
                     .await;
-            // The Sentinel ports send readers to the reported stale-reads ports. So a replica that is still catching up reports none.
+            // The Sentinel ports direct readers to the stale-reads ports that the cells report. A replica that is still catching up must
+            // get no readers, so its cell reports no stale-reads port.
             let offered = |port: &str| match observation.is_fed && !observation.has_caught_up {
                 true => String::new(),
                 false => port.to_owned(),
@@ -220,8 +222,8 @@ impl Reporter {
                 Ok(epoch) => {
                     hand_over.send_if_modified(|requested| std::mem::replace(requested, epoch) != epoch);
                 }
-                // The failure is harmless: a journal without a leader can't request a handover anyway. A node of an earlier release never
-                // accepts reports.
+                // The failure is harmless. Either the journal has no leader, and so can't request a handover anyway, or the node runs an
+                // earlier release that never accepts reports.
                 Err(error) => tracing::debug!(%error, "the journal was not told of this cell"),
             }
             self.env.sleep(REPORT_EVERY).await;

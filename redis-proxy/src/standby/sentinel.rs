@@ -1,8 +1,9 @@
 //! Serves the ports that speak Sentinel's protocol, so that a Sentinel client finds the serving cell and the standbys.
 //!
-//! `poll` asks the journal's leader in the background, and `topology` keeps the result. No request waits for a node. A connection reads
-//! a `view` of the topology with the ports for its kind of client. Its `session` answers commands from that view, and `events` are the
-//! differences between two views. Only this file, `poll` and `links` do I/O.
+//! The module `poll` asks the journal's leader in the background, and `topology` keeps the result. So no request waits for a node. Each
+//! connection reads a `view` of the topology, which lists either the plain ports or the TLS ports. The connection's `session` answers
+//! commands from that view. The module `events` turns the differences between two views into events. Only this file, `poll` and `links` do
+//! I/O.
 
 mod events;
 mod glob;
@@ -36,7 +37,7 @@ use tokio::sync::{Notify, watch};
 use topology::Topology;
 use wire::Reply;
 
-/// Maximum connections to each port. A client of an application keeps one or two.
+/// The maximum number of connections to each port. An application's Sentinel client keeps one or two connections open.
 const CONNECTIONS_MAX: usize = 4096;
 
 /// A cell's Sentinel.
@@ -50,7 +51,7 @@ pub(crate) struct Sentinel {
     pub(crate) options: PortOptions,
     /// The master's name.
     pub(crate) name: String,
-    /// This Sentinel's address in the cell's reports.
+    /// The address under which the cell's reports list this Sentinel.
     pub(crate) own_address: String,
     pub(crate) writer_location: watch::Receiver<WriterLocation>,
 }
@@ -122,7 +123,8 @@ async fn follow_writer(common: Arc<SharedState>, mut writer_location: watch::Rec
 
 async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn>) -> io::Result<()> {
     let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
-    // Another cell keeps an idle connection here to watch this process. It sends nothing, and does not count as a client.
+    // Another cell keeps an idle connection to this port, to notice when this process ends. That connection sends nothing, so a connection
+    // counts as a client only after its first bytes.
     if conn.read_buf(&mut input).await? == 0 {
         return Ok(());
     }
@@ -159,8 +161,8 @@ async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn
                 for event in events::between(&common.name, &published, &view) {
                     session.publish(&event, &mut output);
                 }
-                // A new master's TLS address may arrive after the switch. Keep the old view until then, because `+switch-master` names the
-                // former master.
+                // A new master's TLS address may arrive after the switch, so the view may have no master for a while. Keep the old view
+                // until the address arrives, because the `+switch-master` event must also name the former master.
                 if view.master.is_some() {
                     published = view;
                 }

@@ -1,7 +1,8 @@
 //! Tracks which other cell serves clients, if this one does not.
 //!
-//! A report of the writer is accepted only if it is newer than the known one, and a quorum confirms the first report from each node. So
-//! when cells forward to each other in a chain, each step leads to a higher epoch, and the chain never forms a loop.
+//! The journal nodes report which cell is the writer. A report is accepted only if it names a newer writer than the known one, and a quorum
+//! confirms the first report from each node. So if cell A forwards clients to B, and B forwards them to C, each step leads to a higher
+//! epoch. Forwarding therefore never forms a loop.
 
 use super::holder;
 use redoubt_client::{Client, Description, Writer};
@@ -11,7 +12,7 @@ use redoubt_types::{BootTime, Epoch, HolderId};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often the renewals of a writer of an earlier release are checked.
+/// How often this cell checks that the writer still renews its lease. The check is needed only if the writer runs an earlier release.
 const RENEWALS_EVERY: Duration = Duration::from_millis(100);
 
 /// Another cell that serves.
@@ -54,14 +55,14 @@ impl WriterLocation {
         self.own_holder
     }
 
-    /// Whether the serving cell is another one that can't prove its identity.
+    /// Whether another cell serves, and that cell can't prove its identity because its proxy runs an earlier release.
     fn is_unproven(&self) -> bool {
         self.other_serving_cell()
             .is_some_and(|other| !holder::confirms_itself(other.holder))
     }
 
-    /// Whether the serving cell may be dead: it can't prove its identity, and no current renewal of its lease was seen. Any process may
-    /// have taken its address, so no new clients are forwarded there (H26).
+    /// Whether the serving cell may be dead. That is so if the cell can't prove its identity, and no recent renewal of its lease was seen.
+    /// Another process may now listen at the cell's address, so no new clients are forwarded there (H26).
     pub(crate) fn may_be_gone(&self, now: BootTime) -> bool {
         let (epoch, until) = self.renewed;
         self.is_unproven()
@@ -86,7 +87,8 @@ impl WriterLocation {
         })
     }
 
-    /// Forgets the writer of a deleted journal, since a cell of another journal may take its address. Returns whether there was one.
+    /// Forgets the writer after its journal was deleted, because a cell of another journal may take the writer's address. Returns whether a
+    /// writer was known.
     pub(crate) fn forget(&mut self) -> bool {
         self.writer.take().is_some()
     }
@@ -115,8 +117,8 @@ pub async fn follow_writer(client: Client, location: watch::Sender<WriterLocatio
     }
 }
 
-/// Watches the renewals of a writer that can't prove its identity, for ever. A valid lease alone is not enough, because each new leader
-/// grants a dead writer a full lease.
+/// Watches for ever whether a writer that can't prove its identity still renews its lease. Only a renewal shows that the writer is alive. A
+/// valid lease does not, because each new leader restarts the lease, even for a dead writer.
 pub(crate) async fn follow_renewals(env: Env, client: Client, location: watch::Sender<WriterLocation>) {
     let (mut last, mut was_gone) = (None, false);
     loop {
@@ -148,9 +150,10 @@ pub(crate) async fn follow_renewals(env: Env, client: Client, location: watch::S
     }
 }
 
-/// Whether the writer renewed its lease between two responses. A renewal usually changes `renewed_wall`. But the journal's wall time never
-/// goes back, so it stands still if an earlier writer's clock was ahead. In that case a renewal shows as more remaining time on the same
-/// leader.
+/// Whether the writer renewed its lease between two responses.
+///
+/// A renewal usually changes `renewed_wall`. But the journal's wall time never goes back, so `renewed_wall` stays the same if an earlier
+/// writer's clock was ahead. So it also counts as a renewal if the same leader reports more remaining lease time than before.
 fn has_renewed(earlier: &Description, later: &Description) -> bool {
     let (before, now) = (&earlier.writer, &later.writer);
     let counts = before.lease_remaining.zip(now.lease_remaining);
@@ -195,7 +198,7 @@ mod tests {
         assert!(!known.record_writer(writer(5, 2, "b:1")));
         assert!(known.record_writer(writer(6, 1, "a:1")));
         assert_eq!(known.other_serving_cell(), None, "this cell itself");
-        // This cell's proxy before its restart.
+        // The writer has this cell's address but another holder id: it is this cell's proxy from before a restart.
         assert!(known.record_writer(writer(7, 9, "a:1")));
         assert_eq!(known.other_serving_cell(), None);
         assert!(known.record_writer(writer(8, 2, "")));

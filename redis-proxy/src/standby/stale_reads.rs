@@ -1,7 +1,7 @@
 //! The stale-reads port serves reads and subscriptions from a standby's server, to clients that accept data of a bounded age.
 //!
-//! A replica holds only committed data, so no read is dirty. `commands` decides which commands may pass, and `freshness` whether the server
-//! is recent enough. `connection` serves one client, and `replies` picks its replies from the server's bytes.
+//! A replica holds only committed data, so no read is dirty. `commands` decides which commands may pass. `freshness` decides whether the
+//! server's data is recent enough. `connection` serves one client, and `replies` picks that client's replies from the server's bytes.
 
 mod commands;
 mod connection;
@@ -35,7 +35,7 @@ pub(crate) struct StaleReads {
     /// The greatest age of the data in a reply.
     pub(crate) age_max: Duration,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
-    /// Shows whether the server may take over. If it may not, its data can't be trusted.
+    /// Shows whether the server is fit to take over as master. If it is not, its data can't be trusted for reads either.
     pub(crate) server: watch::Receiver<ServerObservation>,
 }
 
@@ -45,7 +45,8 @@ struct SharedState {
     upstream: Upstream,
     serving: watch::Receiver<Option<Arc<Session>>>,
     freshness: Freshness,
-    /// Says whether clients may subscribe or must be closed. The server is polled only while this channel has a receiver.
+    /// Says whether clients may subscribe, or whether their connections must be closed. The server is polled only while this channel has a
+    /// receiver.
     subscriber_status: watch::Sender<SubscriberStatus>,
     /// The commands that the server flags as read-only.
     read_commands: watch::Receiver<BTreeSet<String>>,

@@ -1,7 +1,7 @@
-//! Finds the settings of a cell that work, but are unsafe. The log, `redoubt status` and the metrics show them.
+//! Finds the settings of a cell that work, but are unsafe. The log, `redoubt status` and the metrics show these settings.
 //!
-//! To the server, every client's connection comes from the proxy, on loopback. So the server's protected mode admits all clients, and
-//! settings with the value `local` apply to all clients.
+//! The server sees every client's connection as a loopback connection from the proxy. So the server's protected mode admits all clients,
+//! and settings with the value `local` apply to all clients.
 
 use crate::config::Config;
 use crate::takeover::server::Server;
@@ -50,7 +50,7 @@ pub(crate) struct Audit {
     remote_port: Option<String>,
     /// A port that other hosts can reach, and that requires no client certificate.
     open_port: Option<String>,
-    /// The process whose RDB version is known.
+    /// The run id of the server process whose RDB version has been checked.
     checked: Option<RunId>,
     warnings: Warnings,
 }

@@ -1,4 +1,5 @@
-//! Defines the actions and events that pass between the takeover's core and its driver.
+//! Defines the actions and events that pass between the takeover's state machine and its driver. The driver performs each action, and
+//! reports the result as an event.
 
 use super::server_state::{LastWriter, Promotion, ServerState};
 use crate::session::EndReason;
@@ -14,9 +15,9 @@ pub enum Action {
     Look,
     /// Ask the journal for its state, confirmed by a quorum.
     Describe,
-    /// Set the server's backlog (H13), on this process and only while it is a replica.
+    /// Set the server's replication backlog (H13), but only if the server still has this run_id and is a replica.
     Prepare(RunId),
-    /// Acquire the next epoch, and renew its lease from the grant on.
+    /// Acquire the next epoch. Start renewing its lease as soon as the epoch is granted.
     Acquire,
     /// Commit the session record.
     RecordSession(SessionRecord),
@@ -28,7 +29,7 @@ pub enum Action {
     RecordLineage(LineageStep),
     /// Serve clients until the session ends.
     Serve(Box<SessionStart>),
-    /// Make the server a replica of the replay, if it still has this run_id and is not yet such a replica.
+    /// Make the server a replica of the replay, if the server still has this run_id and does not yet replicate from the replay.
     Demote(RunId),
     /// Release the epoch's lease.
     Release(Epoch),
@@ -72,16 +73,16 @@ impl fmt::Display for Action {
     }
 }
 
-/// Where and how capture attaches.
+/// Where and how the proxy attaches to the master to capture its replication stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaptureStart {
     /// The process that must answer.
     pub run_id: RunId,
-    /// The replid to send in PSYNC: the lineage's last.
+    /// The replid to send in PSYNC. It is the last replid in the journal's lineage.
     pub under: ReplId,
     /// The journal's tail, from which capture continues.
     pub at: Offset,
-    /// How many bytes before the tail are requested too, and compared with the journal's.
+    /// The size of the overlap. The proxy also requests this many bytes before the tail, and compares them with the journal's bytes.
     pub overlap: u64,
 }
 
@@ -115,7 +116,7 @@ pub enum Event {
     Promoted(Box<ServerState>),
     /// The check before REPLICAOF NO ONE failed, and nothing was done.
     NotPromoted(String),
-    /// The server replied +CONTINUE under this replid, and the overlap is equal.
+    /// The server replied +CONTINUE under this replid, and the overlap matches the journal's bytes.
     Captured(ReplId),
     /// The server did not reply +CONTINUE.
     CaptureRefused(String),
@@ -134,7 +135,7 @@ pub enum Event {
         /// How long it had served.
         served: Duration,
     },
-    /// A newer epoch than the held one exists.
+    /// An epoch exists that is newer than the epoch that this proxy holds.
     Fenced(String),
 }
 

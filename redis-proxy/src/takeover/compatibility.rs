@@ -1,4 +1,5 @@
-//! Decides whether a server may be fed or promoted, by comparing it with the last master (H17). It does no I/O.
+//! Decides whether a server may replicate from the journal ("be fed") or be promoted, by comparing the server with the last master (H17).
+//! This module does no I/O.
 
 use super::server_state::ServerState;
 use redoubt_client::Session;
@@ -35,7 +36,7 @@ pub fn why_not_compactable(dump: &[u8]) -> Option<String> {
 }
 
 impl ServerState {
-    /// Returns why this server must not be fed from a journal whose last session is `last`.
+    /// Returns why this server must not replicate from a journal whose last session is `last`, or `None` if it may.
     pub fn not_to_be_fed(&self, last: Option<&Session>) -> Option<String> {
         let last = ServerCapabilities::parse(&last?.server)?;
         fitness_of(self)

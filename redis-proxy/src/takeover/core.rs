@@ -1,29 +1,30 @@
-//! The one way to become master, as a pure state machine.
+//! A pure state machine that makes the cell's server the master. There is no other way to become master.
 //!
-//! It decides the order of the steps, and what happens when a step fails. To *feed* a server is to replicate the journal to it through the
-//! cell's replay. A replica goes through these steps:
+//! The state machine decides the order of the steps, and what happens when a step fails. To *feed* a server is to replicate the journal to
+//! it through the cell's replay. A replica goes through these steps:
 //!
 //! 1. Acquire the next epoch.
 //! 2. Wait until the replica is fed exactly to the journal's final tail.
 //! 3. Record the session.
 //! 4. Send REPLICAOF NO ONE.
-//! 5. Attach capture, and check that the server's last bytes equal the journal's (the *overlap*).
+//! 5. Attach capture, and check that the server's last bytes equal the journal's last bytes (the *overlap*).
 //! 6. Record the lineage.
 //! 7. Serve.
 //!
 //! A server that is already a master is either resumed or demoted. A *foreign* server, whose data is not from this journal, is refused.
-//! Exactly one action is pending at a time, and every event is its result. The exception is [`Event::Fenced`], which may come at any time
-//! while an epoch is held. This module knows no socket, journal or clock. It follows the rules in docs/internals/protocol.md.
+//! Exactly one action is pending at a time, and every event is the result of that action. The exception is [`Event::Fenced`], which may
+//! come at any time while an epoch is held. This module does no I/O and reads no clock. It follows the rules in docs/internals/protocol.md.
 //!
 //! No two steps may be swapped:
 //!
-//! - The session record precedes REPLICAOF NO ONE. Otherwise a proxy could die between the two and leave a master without a record. The
-//!   journal could not distinguish that master from a master that wrote under an older epoch.
-//! - When a live master is resumed, capture precedes the session record. An adopted server may hold data that exists nowhere else, and it
-//!   is safe from being fed only while there is no record. So no record may exist if its capture is refused (H22).
-//! - The lineage record precedes serving and the first append. Otherwise a takeover finds bytes under an unknown replid, or clients write
-//!   to a server whose replid the journal does not know.
-//! - The check of the replica's position (H16) follows the grant of the epoch, because the tail is not final before the grant.
+//! - The session is recorded before REPLICAOF NO ONE is sent. Otherwise a proxy could die between the two steps and leave a master without
+//!   a record. The journal could not distinguish that master from a master that wrote under an older epoch.
+//! - When a live master is resumed, capture is attached before the session is recorded. The reason is adoption, in which a journal begins
+//!   with the data of a running server. An adopted server may hold data that exists nowhere else. Once a session record exists, that server
+//!   may be demoted and fed, and would lose that data. So the record must not be written if the server refuses capture (H22).
+//! - The lineage is recorded before the cell serves, and before the first append. Otherwise a takeover finds bytes under an unknown replid,
+//!   or clients write to a server whose replid the journal does not know.
+//! - The replica's position is checked (H16) after the epoch is granted, because the tail is not final before the grant.
 
 mod phase;
 
@@ -37,11 +38,12 @@ use redoubt_env::planted;
 use redoubt_types::{Epoch, LineageStep, Offset, ReplId, RunId};
 use std::time::Duration;
 
-/// How often to inspect a server that is being fed, or is not running. On average a takeover waits half of this.
+/// How often to inspect a server that is being fed, or is not running. On average, this interval delays a takeover by half its length.
 const INSPECT_EVERY: Duration = Duration::from_millis(50);
-/// How often to inspect a server at the start of feeding. It usually lacks only the bytes that were in flight.
+/// How often to inspect a server at the start of feeding. The interval is short, because the server usually lacks only the bytes that were
+/// in flight.
 const FAST_INSPECT_EVERY: Duration = Duration::from_millis(5);
-/// How long that faster polling lasts.
+/// How long the interval `FAST_INSPECT_EVERY` is used.
 const FAST_INSPECT_FOR: Duration = Duration::from_millis(500);
 /// The pause before retrying a server or a journal that did not answer.
 const NO_REPLY_PAUSE: Duration = Duration::from_millis(200);
@@ -52,8 +54,8 @@ const LEASE_EVERY: Duration = Duration::from_millis(100);
 pub(super) const STANDBY_REASON: &str = "another writer has the lease";
 /// How often to inspect a refused server. An administrator has to act first.
 const REFUSED_EVERY: Duration = Duration::from_secs(3);
-/// How long a replica may make no progress before the lease is released for another cell (H18). It is longer than the second that a replica
-/// needs to reconnect.
+/// How long a replica may make no progress before the lease is released for another cell (H18). A replica needs one second to reconnect, so
+/// this limit is longer than that.
 const FEED_STALL_MAX: Duration = Duration::from_millis(2500);
 /// The pause after the second failure in a row. It doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_millis(100);
@@ -61,7 +63,8 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// A session that lasted this long counts as a success, so the next attempt begins at once.
 const STABLE_SESSION_MIN: Duration = Duration::from_secs(10);
-/// The longest wait for this cell's wall clock to reach the previous writer's (H10). A clock that is years ahead must not stop everything.
+/// The longest wait for this cell's wall clock to catch up with the previous writer's clock (H10). Without a limit, a previous writer whose
+/// clock was years ahead would keep this cell from serving.
 const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The state machine. One per process.
@@ -72,14 +75,15 @@ pub struct Takeover {
     phase: Phase,
     /// The last epoch that was granted to this process.
     last_epoch: Option<Epoch>,
-    /// Whether another process may have served since this one did (H10).
+    /// Whether another process may have served since this process last served (H10).
     other_writer_may_have_served: bool,
     /// The server process whose backlog is configured.
     prepared: Option<RunId>,
-    /// A live master that can't be resumed. It has refused capture once, and would refuse again.
+    /// A live master that can't be resumed, because it refused capture once and would refuse again.
     unresumable: Option<RunId>,
-    /// A server process whose data no feeding can repair, and the reason. Its bytes differed from the journal's, or it may have skipped
-    /// commands (H17). The reason is remembered, because the evidence disappears once the server has received enough further bytes.
+    /// A server process whose data can't be repaired by feeding, and the reason. Either its bytes differed from the journal's bytes, or it
+    /// may have skipped commands (H17). The reason is remembered, because the evidence disappears once the server has received enough
+    /// further bytes.
     poisoned: Option<(RunId, String)>,
     /// Set if the last lease was released because the replay did not feed the server to the tail. The cell asks for no new epoch until the
     /// replay works. Otherwise it would keep winning the lease against cells that can serve (H18).
@@ -98,7 +102,7 @@ enum FeedFailure {
 }
 
 impl Takeover {
-    /// Creates the state machine of a cell. Its server must be a replica of `replay` whenever it does not serve.
+    /// Creates the state machine of a cell. The cell's server must be a replica of `replay` whenever the cell does not serve.
     pub fn new(replay: String) -> Self {
         Takeover {
             replay,
@@ -135,7 +139,7 @@ impl Takeover {
             }
             (Phase::Acquiring(before_grant), Event::Granted(grant)) => self.on_granted(*grant, before_grant),
             (Phase::Acquiring(_), Event::LeaseHeld(after, why)) => {
-                // Drop the remaining time, which would change the text at each attempt.
+                // Remove the lease's remaining time from the message. Otherwise the text would change at each attempt.
                 let holder_text = why.split(" for another ").next().unwrap_or_default();
                 let why = format!("{STANDBY_REASON}: {holder_text}");
                 self.wait(after.clamp(INSPECT_EVERY, LEASE_EVERY), why)
@@ -180,8 +184,8 @@ impl Takeover {
             }
             (Phase::AwaitingWallClock(held, run_id, replid), _) => self.serve(held, run_id, replid),
             (Phase::RecordingSession(held, _), Event::Failed(why)) if held.last_writer.is_unserved() => {
-                // Don't retry the record, because the capture link may be gone by then. Once the record exists, the adopted server can be
-                // demoted, even if it has writes that the journal lacks.
+                // Don't retry the session record, because the capture link may be gone by the time of the retry. Once the record exists,
+                // the adopted server can be demoted, even if it has writes that the journal lacks.
                 self.start_over(why)
             }
             // The record may or may not exist. Repeating it is safe, because the journal accepts the same record twice.
@@ -197,7 +201,7 @@ impl Takeover {
         }
     }
 
-    /// Whether the cell holds an epoch that serves or is about to. Its lease must then be renewed.
+    /// Whether the cell holds an epoch in which it serves or is about to serve. The cell's lease must then be renewed.
     pub fn holds_epoch(&self) -> bool {
         self.phase.holds_epoch()
     }
@@ -234,7 +238,7 @@ impl Takeover {
         }
     }
 
-    /// Starts over: at once after a first failure, and with growing pauses after more.
+    /// Starts over. There is no pause after the first failure. After further failures in a row, the pause grows.
     fn start_over(&mut self, why: String) -> Action {
         let pause = match self.failures {
             0 => Duration::ZERO,
@@ -244,7 +248,8 @@ impl Takeover {
         self.wait(pause, why)
     }
 
-    /// Releases the lease first, so that a cell that can't use it does not keep others waiting.
+    /// Releases the lease before the cell starts over or refuses the server. A cell that can't use the lease must not keep other cells
+    /// waiting.
     fn release(&mut self, epoch: Epoch, why: String, refused: bool) -> Action {
         self.phase = Phase::Releasing(why, refused);
         Action::Release(epoch)
@@ -288,7 +293,8 @@ impl Takeover {
                 "the replay {} has stopped feeding the server at {}",
                 self.replay, at.0
             );
-            // The cell reports itself unfit, so that no handover chooses it. The replay may resume at any moment.
+            // The cell reports itself unfit, so that no handover chooses this cell. The pause is short all the same, because the replay may
+            // resume at any moment.
             return Action::Wait {
                 pause: NO_REPLY_PAUSE,
                 why,
@@ -327,10 +333,11 @@ impl Takeover {
         {
             return self.refuse(why);
         }
-        // Demote no server during an adoption, not even a replica of the adopted server. If that server is gone, its replicas may hold its
-        // data.
+        // Do not demote any server during an adoption, not even a replica of the adopted server. If the adopted server is gone, its
+        // replicas may still hold its data.
         if last_writer.is_unserved() && !planted::on("h22_demotes_what_is_being_adopted") {
-            // Allow another try. A resumed adoption may move the journal's tail back into the range of the server's backlog.
+            // Allow another try to resume this server. If the adoption continues, the journal's tail may advance to an offset that the
+            // server's backlog still holds.
             self.unresumable = None;
             return self.refuse(unserved_adoption_reason(state));
         }
@@ -369,7 +376,8 @@ impl Takeover {
     ) -> Action {
         let resumable = self.can_resume(&state, &held.last_writer);
         if held.last_writer.is_unserved() && !resumable {
-            // The adopted server is still running, and this one does not have all its writes.
+            // An adoption is unfinished. The adopted server is still running, and this cell's server does not have all writes of the
+            // adopted server.
             return self.release(held.grant.epoch, unserved_adoption_reason(&state), true);
         }
         if !state.is_master() {
@@ -401,8 +409,8 @@ impl Takeover {
         moment: Moment,
     ) -> Action {
         if state.why_stream_is_foreign(&held.last_writer).is_some() {
-            // Either the replay feeds another journal, or this epoch is fenced and the server has the next epoch's bytes. The next
-            // description of the journal shows which.
+            // There are two possible causes. Either the replay feeds the server from another journal, or this epoch is fenced and the
+            // server has the next epoch's bytes. The next description of the journal shows the actual cause.
             self.feed_failure = Some(FeedFailure::Foreign);
             let why = format!("the server holds bytes that the journal lacked at the grant: it is {state}");
             return self.release(held.grant.epoch, why, false);
@@ -497,7 +505,8 @@ impl Takeover {
         Action::Capture(attach)
     }
 
-    /// Refuses a server whose last bytes differ from the journal's. It is left alone until it is restarted.
+    /// Refuses a server whose last bytes differ from the journal's last bytes. The proxy does not change this server until the server is
+    /// restarted.
     fn refuse_diverged(&mut self, epoch: Epoch, run_id: RunId, why: &str) -> Action {
         let why = format!(
             "the server's last bytes are not the journal's, so its data can't be trusted: {why}; stop it, move its \
@@ -528,14 +537,15 @@ impl Takeover {
         self.ensure_lineage(held, run_id, replid, moment)
     }
 
-    /// Records the server's replid in the lineage, unless it is already there. Serving must wait for that.
+    /// Records the server's replid in the lineage, unless the replid is already there. The cell must not serve before the replid is
+    /// recorded.
     fn ensure_lineage(&mut self, held: HeldEpoch, run_id: RunId, replid: ReplId, moment: Moment) -> Action {
         if planted::on("serve_before_lineage") {
             return self.serve(held, run_id, replid);
         }
         if replid == held.last_writer.lineage.last().replid {
-            // Still wait for the wall clock. The proxy that recorded the replid may have died before its clock had reached the previous
-            // writer's.
+            // Wait for the wall clock in this case too. The proxy that recorded the replid may have died before its clock had caught up
+            // with the previous writer's clock.
             return self.await_wall_clock(held, run_id, replid, moment);
         }
         self.record_lineage(held, run_id, replid)
@@ -551,8 +561,8 @@ impl Takeover {
         Action::RecordLineage(step)
     }
 
-    /// Waits until the wall clock has passed the previous writer's, and then serves. Keys expire by the master's clock, so a new cell with
-    /// a slow clock would show keys that the previous cell had shown as expired (H10).
+    /// Waits until this cell's wall clock has passed the previous writer's clock, and then serves. Keys expire by the master's clock. So a
+    /// new cell whose clock is behind would show keys that the previous cell had shown as expired (H10).
     fn await_wall_clock(&mut self, held: HeldEpoch, run_id: RunId, replid: ReplId, moment: Moment) -> Action {
         let lease_ms = u64::try_from(held.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
         let passed_at = held.grant.previous_wall.ms().saturating_add(lease_ms);
@@ -582,12 +592,13 @@ impl Takeover {
     }
 
     fn on_session_ended(&mut self, run_id: RunId, reason: EndReason, served: Duration) -> Action {
-        // A handover is no failure, however short the session was.
+        // A handover does not count as a failure, even if the session was short.
         if served >= STABLE_SESSION_MIN || reason == EndReason::Shutdown {
             self.failures = 0;
         }
         if matches!(reason, EndReason::CaptureLost(_) | EndReason::BadStream(_)) {
-            // The stream can't be read from the tail on, or can't be journalled. The server has to be fed again.
+            // The server's stream can't be read starting at the journal's tail, or can't be appended to the journal. The server has to be
+            // fed again.
             self.unresumable = Some(run_id);
         }
         match reason {

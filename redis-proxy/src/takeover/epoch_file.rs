@@ -1,8 +1,9 @@
-//! Records a proxy's epoch in a file, so that the next proxy process on the same machine can release the lease.
+//! Records a proxy's epoch in a file. If the proxy dies, the next proxy process on the same machine can then release the dead proxy's
+//! lease.
 //!
-//! Otherwise every cell has to wait until that lease lapses. The kernel keeps the file locked for as long as the process that wrote it
-//! lives. So a new process that can lock the file knows that nothing is served under that epoch any more. A copy of the file proves
-//! nothing, and neither does a record from before the machine's last boot.
+//! Without the file, every cell would have to wait until that lease expires. A proxy locks the file, and the kernel keeps the lock until
+//! that process ends. So if a new process can lock the file, no client is served under the recorded epoch any more. This reasoning does not
+//! hold for a copy of the file, or for a record from before the machine's last boot. The proxy ignores both.
 
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Mode, read_small};
@@ -71,7 +72,8 @@ impl EpochFile {
         Some((epoch_file, previous))
     }
 
-    /// Records this process's epoch. The record is not synced, because a machine's crash also ends every process that served there.
+    /// Records this process's epoch. The record is not synced to disk. Only a crash of the machine could lose it, and a record from before
+    /// the last boot is ignored anyway.
     pub(super) fn write(&self, record: PreviousEpoch) {
         let state = if record.served { "served" } else { "granted" };
         let text = format!(
@@ -109,7 +111,7 @@ mod tests {
         assert!(EpochFile::open(&env, dir.path(), &journal).is_none(), "it lives");
         let other = JournalName::parse("orders").unwrap();
         assert_eq!(EpochFile::open(&env, dir.path(), &other).unwrap().1, None);
-        // A copy proves nothing, although it is not locked.
+        // A copy of the file is not locked, but that does not prove that the process has died.
         let copy = tempfile::tempdir().unwrap();
         let copied_file = env
             .files()

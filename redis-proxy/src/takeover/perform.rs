@@ -1,4 +1,5 @@
-//! Performs the actions of the takeover's core, one at a time, and returns their results.
+//! Performs the actions that the takeover's core asks for, one at a time, and returns their results. The core only makes decisions, and
+//! this module does the I/O.
 
 use super::actions::{Action, CaptureStart, Event};
 use super::save_diverged::FormerMaster;
@@ -14,12 +15,13 @@ use redoubt_types::{HolderId, Offset, RunId};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long one operation on the journal is retried. It is longer than an election, so that losing a leader does not restart the takeover.
+/// How long one operation on the journal is retried. This is longer than a Raft election takes, so that the takeover does not restart when
+/// the journal loses its leader.
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
 /// When a test has paused a step, this is how often the step checks whether it may continue.
 const HELD_PAUSE: Duration = Duration::from_millis(100);
-/// The number of attempts to save a former master's dataset. There is a limit because a full disk must not leave a cluster without a
-/// standby.
+/// The number of attempts to save a former master's dataset. The server can become a standby only after these attempts. So without a limit,
+/// a full disk could leave the cluster without a standby.
 const ASIDE_ATTEMPTS: u32 = 3;
 /// The pause between those attempts, so that a brief fault does not use them all up.
 const ASIDE_PAUSE: Duration = Duration::from_secs(2);
@@ -110,7 +112,7 @@ impl Performer {
             },
             Action::Capture(attach) => self.capture(attach).await,
             Action::RecordLineage(step) => {
-                // For a test that kills the proxy between REPLICAOF NO ONE and the lineage record.
+                // A test can pause the takeover here, to kill the proxy after REPLICAOF NO ONE but before the lineage is recorded.
                 while planted::held("pause_before_lineage") {
                     tracing::warn!("held before the lineage record");
                     self.env.sleep(HELD_PAUSE).await;
@@ -136,7 +138,8 @@ impl Performer {
         }
     }
 
-    /// If the server is a master with writes that the journal lacks, saves its dataset before the demotion overwrites it.
+    /// Saves the server's dataset if the server is a master with writes that the journal lacks. This must happen before the demotion, which
+    /// overwrites the dataset.
     ///
     /// # Errors
     /// When the server must not be demoted yet.
@@ -172,7 +175,8 @@ impl Performer {
         Ok(())
     }
 
-    /// Attaches as the master's replica, and compares the overlap before any byte of the stream is used.
+    /// Attaches to the master as a replica, starting at an offset that the journal already holds. The bytes that both the master and the
+    /// journal have are the overlap. They are compared before any byte of the stream is used.
     async fn capture(&mut self, attach: CaptureStart) -> Event {
         let from = Offset::new(attach.at.get().saturating_sub(attach.overlap));
         let target = Target {

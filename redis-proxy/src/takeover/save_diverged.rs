@@ -1,8 +1,11 @@
-//! Saves a former master's dataset to a file if it holds writes that the journal lacks. This happens before the server becomes a replica.
+//! Saves a former master's dataset to a file if the dataset holds writes that the journal lacks. This happens before the server becomes a
+//! replica.
 //!
-//! Usually these writes were never acknowledged, but an administrator may still want them. After most of the journal's nodes were lost
-//! (docs/run/recovery.md), they may even be the last copy of acknowledged writes. So the dataset is saved whenever there is doubt. It is
-//! not saved if the extra bytes are only commands that every master writes by itself, such as PING. That is the case after each handover.
+//! Usually these writes were never acknowledged, but an administrator may still want them. If most of the journal's nodes were lost
+//! (docs/run/recovery.md), the dataset may even hold the last copy of acknowledged writes. So the dataset is saved whenever there is doubt.
+//!
+//! The dataset is not saved if the journal lacks only commands that every master writes by itself, such as PING. That is the case after
+//! each handover.
 
 use super::server_state::{LastWriter, ServerState};
 use crate::adopt::snapshot::Snapshot;
@@ -21,7 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The most bytes beyond the journal that are inspected. A master rarely writes more by itself, so with more the dataset is simply saved.
+/// The maximum number of extra bytes that are inspected. Extra bytes are stream bytes that the journal lacks. A master rarely writes more
+/// than this by itself. So if there are more extra bytes, the dataset is saved without inspection.
 const INSPECTED_BYTES_MAX: u64 = 64 * 1024;
 /// How long the server may take to send the inspected bytes.
 const READ_DEADLINE: Duration = Duration::from_secs(5);
@@ -38,11 +42,11 @@ pub(super) struct FormerMaster<'a> {
 }
 
 impl FormerMaster<'_> {
-    /// Saves the dataset in `dir` if it holds a write that the journal lacks. Returns the file's path, and how many bytes of the stream the
-    /// journal lacks.
+    /// Saves the dataset in `dir` if the dataset holds a write that the journal lacks. Returns the file's path, and how many bytes of the
+    /// stream the journal lacks.
     ///
     /// # Errors
-    /// When the dataset can't be saved. The error is a sentence.
+    /// When the dataset can't be saved. The error is a message for people.
     pub(super) async fn save_if_diverged(&self, dir: &Path) -> Result<Option<(PathBuf, u64)>, String> {
         let (run_id, offset) = (self.state.server.run_id, self.state.replication.offset);
         let extra_bytes = match self.client.describe(RPC_DEADLINE).await {
@@ -71,7 +75,7 @@ impl FormerMaster<'_> {
         Ok(Some((path, extra_bytes)))
     }
 
-    /// Writes the dataset to `part`, and makes it durable as `path`. Both lie in `dir`.
+    /// Writes the dataset to the temporary file `part`, syncs that file, and durably renames it to `path`. Both paths are in `dir`.
     async fn save(&self, part: &Path, path: &Path, dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
         // Test first that the directory is writable, so that the server does not fork for nothing.
         self.env.files().open(part, Mode::CreateNew)?;
@@ -85,7 +89,7 @@ impl FormerMaster<'_> {
             files.rename(&part, &path)?;
             files.sync_dir(&dir)
         };
-        // Sync on another thread, because this cell forwards clients meanwhile.
+        // The sync blocks, and this cell must keep forwarding client requests meanwhile. So sync on another thread.
         let (done, synced) = oneshot::channel();
         self.env.spawn_thread("aside", move || drop(done.send(sync())))?;
         Ok(synced.await??)

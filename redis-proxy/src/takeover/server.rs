@@ -14,7 +14,8 @@ use redoubt_types::limits::BACKLOG_BYTES;
 use std::io;
 use std::time::Duration;
 
-/// How long one command may take. It is longer than the fork of a large server.
+/// The time limit for one command. A server does not reply while it forks, so this limit is longer than the time that a large server needs
+/// to fork.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Why a request to the server failed. A later attempt may succeed.
@@ -88,7 +89,8 @@ impl Server {
         })
     }
 
-    /// Returns the settings that the stream does not carry, each as `name=value`. It omits those that the proxy's user may not read.
+    /// Returns the server's settings that are not replicated through the stream, each as `name=value`. Omits the settings that the proxy's
+    /// Redis user has no permission to read.
     pub(crate) async fn settings(&mut self) -> Vec<String> {
         let mut settings = Vec::new();
         for name in ["databases", "maxmemory", "maxmemory-policy"] {
@@ -121,9 +123,10 @@ impl Server {
         Ok(value.unwrap_or_default().to_owned())
     }
 
-    /// Makes the replica's backlog permanent, and large enough for a burst of expiries while the capture link is down (H13). A larger
-    /// configured size is kept. This is done while the server is still a replica, because some versions empty the backlog when it is
-    /// resized.
+    /// Configures the replica's backlog so that it is never freed. Also makes the backlog large enough for the writes that a burst of
+    /// expiring keys causes while the proxy's replication link is down (H13). If the backlog is already larger, its size stays.
+    ///
+    /// This is done while the server is still a replica, because some versions empty the backlog when it is resized.
     pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), ServerError> {
         let state = self.inspect_same_process(run_id).await?;
         if state.is_master() {
@@ -132,7 +135,8 @@ impl Server {
         self.keep_backlog().await
     }
 
-    /// Like [`Server::prepare`], for a server of any role. From 7.0 on, no server empties a backlog that it enlarges.
+    /// Configures the backlog as [`Server::prepare`] does, but also accepts a master. That is safe because servers from version 7.0 on keep
+    /// the backlog's contents when they enlarge it.
     pub(crate) async fn keep_backlog(&mut self) -> Result<(), ServerError> {
         let size: u64 = self.config_get("repl-backlog-size").await?.parse().unwrap_or(0);
         if size < BACKLOG_BYTES {
@@ -142,8 +146,8 @@ impl Server {
         self.config_set("repl-backlog-ttl", "0").await
     }
 
-    /// Returns why no base can be made of this server's data (H24). If the proxy's user lacks the permission for this check, the problem
-    /// shows only at the first compaction.
+    /// Returns the reason why a compaction can't read this server's RDB files, if there is such a reason (H24). If the proxy's Redis user
+    /// may not run this check, the result is `None`, and any such problem appears only at the first compaction.
     pub(crate) async fn unreadable_rdb(&mut self) -> Option<String> {
         let dump = self.call("FUNCTION DUMP", &[b"FUNCTION", b"DUMP"]).await.ok()?;
         why_not_compactable(dump.as_bytes().unwrap_or_default())
@@ -169,8 +173,9 @@ impl Server {
         Ok(Ok(self.inspect().await?))
     }
 
-    /// Closes the replica's direct clients, and promotes it. Such a client would read uncommitted writes from the master, and get replies
-    /// that were not held (H27). The commands go in one write, so no client can connect between them.
+    /// Closes the connections of all clients that are connected directly to the replica, and then promotes the replica. Those clients
+    /// bypass the proxy. After the promotion they could read uncommitted writes, and would get replies without waiting for a commit (H27).
+    /// All three commands are sent in one socket write, so no client can connect between them.
     async fn close_clients_and_promote(&mut self) -> Result<(), ServerError> {
         let mut control = self.take_control()?;
         let commands: [&[&[u8]]; 3] = [
@@ -191,7 +196,7 @@ impl Server {
         expect_ok(asked, &reject_error_reply(asked, promoted)?)
     }
 
-    /// Makes the server a replica of the replay, unless it already is one.
+    /// Makes the server a replica of the replay (the process that feeds replicas from the journal), unless it already is one.
     pub(crate) async fn demote(&mut self, run_id: RunId) -> Result<(), ServerError> {
         let state = self.inspect_same_process(run_id).await?;
         let (host, port) = self.replay.clone();
@@ -200,8 +205,8 @@ impl Server {
         }
         self.call_expecting_ok("REPLICAOF", &[b"REPLICAOF", host.as_bytes(), port.as_bytes()])
             .await?;
-        // A handover may have paused the server's writes, and a paused replica does not apply the stream. If the proxy's user may not
-        // unpause, the pause ends by itself within a second.
+        // A handover may have paused the server's writes, and a paused replica does not apply the stream. If the proxy's Redis user lacks
+        // the permission for `CLIENT UNPAUSE`, the pause ends by itself within a second.
         let _ = self.call("CLIENT UNPAUSE", &[b"CLIENT", b"UNPAUSE"]).await;
         Ok(())
     }
@@ -225,7 +230,8 @@ impl Server {
         expect_ok(asked, &self.call(asked, args).await?)
     }
 
-    /// Sends one command on the connection of the last inspection, and so to the same process.
+    /// Sends one command on the connection that the last inspection used. So the command reaches the same server process that was
+    /// inspected.
     async fn call(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<Value, ServerError> {
         let mut control = self.take_control()?;
         let reply = control.call(args, CALL_DEADLINE).await?;

@@ -1,7 +1,7 @@
-//! Decides from one inspection of the server whether it may be promoted, resumed or demoted, and why not.
+//! Decides from one inspection of the server whether the server may be promoted, resumed or demoted. If it may not, gives the reason.
 //!
-//! It does no I/O: it takes an INFO reply and the journal's state, and returns a decision. A server is *fed* while it replicates the
-//! journal from the cell's replay.
+//! This module does no I/O: it takes an INFO reply and the journal's state, and returns a decision. A server is *fed* while it replicates
+//! the journal from the cell's replay.
 
 use super::compatibility::{Settings, fitness_of};
 use redoubt_client::{Description, Session as SessionRecord};
@@ -11,8 +11,8 @@ use redoubt_types::limits::{OVERLAP_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use redoubt_types::{Lineage, Offset, ReplId, RunId};
 use std::fmt;
 
-/// The oldest major version that is served (H23). Older versions replicate relative TTLs, which a late replay would lengthen. Valkey's
-/// version numbers continue from 7.2.
+/// The oldest major version of the server that the proxy supports (H23). Older versions replicate relative TTLs, so a key would live longer
+/// if its command were replayed later. Valkey's version numbers continue from 7.2.
 const MAJOR_MIN: u32 = 7;
 
 /// The state that a server reported in one inspection.
@@ -22,7 +22,7 @@ pub struct ServerState {
     pub server: ServerInfo,
     /// Section `replication`.
     pub replication: ReplicationInfo,
-    /// The settings that matter beside those sections.
+    /// The server's relevant settings that are not in those INFO sections.
     pub settings: Settings,
 }
 
@@ -51,8 +51,8 @@ impl LastWriter {
     /// Whether the journal comes from an adoption, and no proxy has served the adopted server yet. That server then has writes that exist
     /// nowhere else, and no client was promised that the journal's data is durable (H22).
     ///
-    /// A proxy records a session before it appends a byte, and an adoption never records a session. So bytes without a session mean an
-    /// adoption.
+    /// A proxy records a session before it appends a byte, and an adoption never records a session. So a journal that has bytes but no
+    /// session must come from an adoption.
     pub fn is_unserved(&self) -> bool {
         self.session.is_none() && self.tail > Offset::ZERO
     }
@@ -63,9 +63,9 @@ impl LastWriter {
 pub struct Promotion {
     /// The process.
     pub run_id: RunId,
-    /// The replid that it must have been fed under: the lineage's last.
+    /// The replid that the server must have. It is the last replid in the journal's lineage.
     pub replid: ReplId,
-    /// The exact offset that it must have been fed to: the journal's final tail.
+    /// The exact offset that the server must have reached. It is the journal's tail, which no earlier writer can move any more.
     pub at: Offset,
 }
 
@@ -103,7 +103,7 @@ impl ServerState {
         Some(format!("{host}:{}", self.replication.master_port?))
     }
 
-    /// Returns why this server can't be served at all, whatever data it holds.
+    /// Returns why the proxy does not support this server, or `None` if it does. The server's data plays no part in this check.
     pub fn unsupported(&self) -> Option<String> {
         (self.server.version.0 < MAJOR_MIN && !planted::on("h23_any_version")).then(|| {
             format!(
@@ -114,24 +114,26 @@ impl ServerState {
         })
     }
 
-    /// Whether this *master* is the server of the journal's last session, with no other history in between. Capture may then continue from
-    /// the journal's tail.
+    /// Whether this *master* is the server of the journal's last session, and has had no other replication history since. If so, the proxy
+    /// may continue to capture the server's writes from the journal's tail.
     ///
     /// Both the run_id and the replid are checked, for safety. The replid alone already identifies the process. The run_id alone would be
-    /// enough if only the proxy ever changed a server.
+    /// enough if nothing but the proxy ever changed a server.
     pub fn resumable(&self, last_writer: &LastWriter) -> bool {
         let last = last_writer.lineage.last().replid;
         let replication = &self.replication;
         let has_last_replid = replication.replid == last;
         let Some(record) = &last_writer.session else {
-            // Once the adopted server is served, a failover can lose the writes that the journal lacks. So allow no more of them than any
-            // master may have uncommitted. If there are more, the adoption must be resumed to copy them.
+            // Once a proxy serves the adopted server, a failover can lose the writes that the journal lacks. So the journal may lack at
+            // most `UNCOMMITTED_BYTES_MAX` bytes, as with any other master. If it lacks more, the adoption must be resumed to copy those
+            // bytes.
             let gap = replication.offset.since(last_writer.tail);
             return has_last_replid
                 && last_writer.is_unserved()
                 && gap.is_some_and(|gap| gap <= UNCOMMITTED_BYTES_MAX);
         };
-        // The server was promoted, but the lineage was never recorded. Its writes since then all follow the tail.
+        // The server may have been promoted at the tail, without its new replid being recorded in the lineage. Then all its writes since
+        // the promotion come after the tail, so it can be resumed too.
         let promoted_at_tail =
             replication.replid2 == Some(last) && replication.second_offset == Some(last_writer.tail);
         let replid_matches =
@@ -140,7 +142,7 @@ impl ServerState {
     }
 
     /// Whether the server's data belongs to the journal's history. The server may have added writes of its own at the end. Such a server
-    /// can be fed again without losing an acknowledged write.
+    /// can become a replica of the replay again, and no acknowledged write is lost.
     pub fn is_known(&self, last_writer: &LastWriter) -> bool {
         let known = |id: &ReplId| last_writer.lineage.end_of(id, last_writer.tail).is_some();
         if planted::on("foreign_is_fed") {
@@ -151,8 +153,8 @@ impl ServerState {
             || (previous_replid.is_some_and(known) && !planted::on("stale_is_foreign"))
     }
 
-    /// Returns why this replica's stream is not the journal's (H26). `last_writer` must be newer than the server's state, or have a final
-    /// tail.
+    /// If this replica receives a stream that is not the journal's, returns the reason (H26). The caller must have read `last_writer` after
+    /// it inspected the server, unless the journal's tail can no longer move.
     pub(crate) fn why_stream_is_foreign(&self, last_writer: &LastWriter) -> Option<String> {
         let replication = &self.replication;
         let end = last_writer.lineage.end_of(&replication.replid, last_writer.tail);
@@ -190,10 +192,10 @@ impl ServerState {
             .min(at.get())
     }
 
-    /// Checks that this server may get REPLICAOF NO ONE (H16).
+    /// Checks that the proxy may send REPLICAOF NO ONE to this server (H16).
     ///
     /// # Errors
-    /// When it may not. The error says whether waiting can help.
+    /// When the server may not be promoted. The error says whether waiting can help.
     pub fn promotable(&self, promotion: &Promotion) -> Result<(), NotPromotable> {
         let replication = &self.replication;
         if self.server.run_id != promotion.run_id {
@@ -205,8 +207,8 @@ impl ServerState {
                 "somebody else made it a master".to_owned(),
             ));
         }
-        // A full sync whose loading fails leaves an empty server that still reports `master_repl_offset` N. Only a link that is up proves
-        // that the data is there.
+        // If a server fails to load a full sync, it is empty but still reports a nonzero `master_repl_offset`. The data is certainly there
+        // only if the replication link is up.
         let linked = replication.link_up
             && !replication.sync_in_progress
             && !self.server.loading
@@ -233,10 +235,10 @@ impl ServerState {
         Ok(())
     }
 
-    /// Checks that this is the server of `promotion` after its promotion.
+    /// Checks that this server is the process that `promotion` names, and that it was promoted at the expected replid and offset.
     ///
     /// # Errors
-    /// When it is not. The error describes the server.
+    /// When the check fails. The error describes the server.
     pub fn was_promoted(&self, promotion: &Promotion) -> Result<(), String> {
         let replication = &self.replication;
         let is_same_process = self.server.run_id == promotion.run_id;

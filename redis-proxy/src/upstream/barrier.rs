@@ -1,14 +1,18 @@
-//! Sends the barrier, one `INFO replication` for each batch of replies, and interprets the server's reply.
+//! Sends the barrier, one `INFO replication` for each batch of replies, and interprets the server's reply. The replication offset in that
+//! reply is the barrier offset. The proxy holds the batch until the journal has committed that offset.
 //!
 //! A batch gets its barrier offset only from a single well-formed reply that contains the role, the replid and the offset. The barrier is
-//! sent after the batch was sealed, on a connection on which the server has reported the session's run_id (H9).
+//! sent only after the batch is sealed, which means that no more replies can join it. The barrier uses a connection on which the server has
+//! reported the session's run_id (H9).
 //!
-//! A busy server is asked again, without a time limit (H11, H25). A lost connection is opened and checked again, and the barrier is
-//! repeated. That is safe, because a later barrier covers at least as much. Barriers can also fail for other reasons, such as a hang, an
-//! ACL or a renamed command. The session then ends after a while, because its replies could never be released. The next takeover reports
-//! the cause to the administrator.
+//! If the server is busy, this task repeats the barrier without a time limit (H11, H25). If the connection is lost, the task reconnects,
+//! checks the run_id again and repeats the barrier. Repeating is safe, because a later barrier covers every write that the earlier barrier
+//! would have covered.
 //!
-//! One barrier is in flight at a time, and the next batch fills meanwhile. So more clients mean more replies per barrier.
+//! Barriers can also fail for other reasons, such as a hang, an ACL or a renamed command. The session then ends after a while, because its
+//! replies could never be released. The next takeover reports the cause to the administrator.
+//!
+//! One barrier is in flight at a time, and the next batch fills meanwhile. So with more clients, each barrier covers more replies.
 //!
 //! The same task runs the rounds of invalidations for caching clients ([`crate::hold::Hold::run_invalidation_rounds`]).
 
@@ -24,7 +28,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// If the server answers on other connections, barriers may go unanswered this many times longer than usual.
+/// If the server still answers on other connections, the time limit for an unanswered barrier is multiplied by this factor.
 const SLOW_SERVER_FACTOR: u32 = 4;
 
 /// The barrier's command.
@@ -46,7 +50,8 @@ pub(crate) enum BarrierResult {
 }
 
 impl BarrierResult {
-    /// Records in `session` the result of a barrier that was sent at `sent_at` and answered by `now`. Call it before using the barrier.
+    /// Records in `session` the result of a barrier that was sent at `sent_at` and answered by `now`. Call it before using the barrier
+    /// offset.
     pub(crate) fn record(&self, session: &Session, sent_at: Mark, now: BootTime) {
         match self {
             BarrierResult::Busy(says) => session.refused_as_busy(says, sent_at, now),
@@ -104,8 +109,8 @@ impl BarrierTimeout {
     }
 }
 
-/// Sends barriers while the session lasts. Ends the session when the server's role, replid or process changes, or its offset goes back. It
-/// also ends it when barriers fail for `failing_max` although the server is not busy.
+/// Sends barriers while the session lasts. This task ends the session when the server's role, replid or process changes, or when the
+/// server's offset decreases. It also ends the session when barriers keep failing for `failing_max` although the server is not busy.
 pub async fn run(session: Arc<Session>, env: Env, failing_max: Duration) {
     // Without barriers no reply is ever released. So the session must end with this task, however the task ends.
     let _end = session.end_with_guard("nobody asks it for fences any more");
@@ -116,7 +121,7 @@ pub async fn run(session: Arc<Session>, env: Env, failing_max: Duration) {
         link: None,
     };
     tokio::select! {
-        // Check for the end first, so that a session that is over gets no barrier offset.
+        // Check for the session's end first, so that an ended session gets no barrier offset.
         biased;
         _ = session.wait_end() => {}
         reason = barrier_task.send_barriers() => session.end(reason),
@@ -134,7 +139,8 @@ struct BarrierTask<'a> {
 impl BarrierTask<'_> {
     /// Sends a barrier for each batch. Returns why the session must end.
     async fn send_barriers(&mut self) -> EndReason {
-        // Connect and read the command table now. Once a script keeps the server busy, it is too late for both.
+        // Request a barrier now, so that the task connects and reads the command table early. Neither is possible while a script keeps the
+        // server busy.
         self.session.hold.request_barrier();
         loop {
             let batch = self.session.hold.next_batch().await;
@@ -156,7 +162,8 @@ impl BarrierTask<'_> {
             let result = self.send_barrier().await;
             result.record(self.session, sent_at, self.env.now());
             if result == BarrierResult::NoReply {
-                // Count from the first failure and not from its request, because the proxy itself may have been paused.
+                // Measure the silence from the time of the first failure, not from the time that barrier was sent. The proxy itself may
+                // have been paused in between.
                 self.check_silence(*silent_since.get_or_insert(self.env.now()))?;
             }
             if let Some(offset) = timeout.offset_of(result, self.env.now())? {
@@ -168,7 +175,8 @@ impl BarrierTask<'_> {
         }
     }
 
-    /// Fails once the server has been silent for too long. A server that answers on other connections may only be slow.
+    /// Fails once the server has been silent for too long. If the server still answers on other connections, it may only be slow, so it
+    /// gets more time.
     fn check_silence(&self, since: BootTime) -> Result<(), EndReason> {
         let now = self.env.now();
         let barrier_silence = now.since(self.session.deadline_start(since));
@@ -226,8 +234,8 @@ fn not_reached(error: &io::Error) -> BarrierResult {
 
 /// Returns what a reply to `INFO replication` means for the session.
 pub(crate) fn barrier_result_of(session: &Session, reply: &Value) -> BarrierResult {
-    // H14: the lease is released after the session ends, but the release point still treats it as valid. A thread that has not noticed the
-    // end yet must not release the replies that it has received since.
+    // H14: after the session ends, the proxy gives up the lease, but the code that releases replies still treats the lease as valid. So
+    // return no barrier offset. Otherwise a thread that has not yet noticed the end could release replies that arrived after the end.
     if let Some(reason) = session.ended() {
         return BarrierResult::Changed(reason.to_string());
     }
@@ -240,11 +248,12 @@ pub(crate) fn barrier_result_of(session: &Session, reply: &Value) -> BarrierResu
             }
             BarrierResult::Offset(offset)
         }
-        // H11: a busy server is not gone.
+        // H11: a busy server is still alive, so `BUSY` must not end the session.
         BarrierReply::Busy if planted::on("h11_busy_is_gone") => {
             BarrierResult::Changed("it is busy".to_owned())
         }
-        // H25: `BUSY` gives no barrier offset. A script's published messages go out before its effects are in the stream.
+        // H25: a `BUSY` reply must not count as a barrier. A running script can publish messages before its writes are in the replication
+        // stream, so no known offset covers those messages.
         BarrierReply::Busy if planted::on("h25_busy_is_a_fence") => {
             BarrierResult::Offset(session.hold.committed())
         }

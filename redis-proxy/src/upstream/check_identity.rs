@@ -1,8 +1,9 @@
 //! Proves that a connection leads to the session's server process (H9).
 //!
 //! Two connections to the same name or address may reach different servers. A server that was killed and restarted answers at the same
-//! port, with older data and plausible offsets. So no client's bytes pass over a connection until the server has reported the session's
-//! `run_id` on that same connection. An open connection always stays with the same process.
+//! port, with older data and plausible offsets. So the proxy sends no client data over a connection until the server has reported the
+//! session's `run_id` on that same connection. The connection is then *proven*. One check is enough, because an open connection always
+//! stays with the same process.
 
 use super::{Control, OWN};
 use crate::inspect::protected_connections::{OwnConnection, Purpose};
@@ -23,7 +24,7 @@ pub struct Proven {
 }
 
 impl Proven {
-    /// Returns the bare connection, and the bytes that the server sent after the proof.
+    /// Returns the underlying connection, and any bytes that the server sent after its replies to the check.
     ///
     /// # Errors
     /// When the connection has failed.
@@ -46,11 +47,12 @@ pub enum ProveError {
     Unavailable(#[from] io::Error),
 }
 
-/// Connects to the session's server as the proxy's user, and checks its run_id. It waits while a script keeps the server busy (H11). The
-/// caller sets the deadline, if any.
+/// Connects to the session's server as the proxy's user, and checks the server's `run_id`. This function waits while a script keeps the
+/// server busy (H11). The caller sets the deadline, if any.
 ///
 /// # Errors
-/// When the server refuses or can't be reached, or when another process answers, which ends the session.
+/// When the server refuses or can't be reached, or when another process answers. If another process answers, this function also ends the
+/// session.
 pub async fn prove(session: &Session, env: &Env) -> Result<Proven, ProveError> {
     let mut control = Control::connect(env, &session.upstream, PROVE_DEADLINE).await?;
     loop {
@@ -77,10 +79,10 @@ pub async fn prove(session: &Session, env: &Env) -> Result<Proven, ProveError> {
     }
 }
 
-/// Proves a connection for a client, and then logs the proxy's user out. The server alone then decides what the client may do.
+/// Opens a proven connection for a client, and then logs the proxy's user out. The server alone then decides what the client may do.
 ///
 /// # Errors
-/// As [`prove`].
+/// The same as for [`prove`].
 pub async fn prove_for_client(session: &Session, env: &Env) -> Result<Proven, ProveError> {
     let mut proven = prove(session, env).await?;
     if session.upstream.login().is_some() && !planted::on("client_has_the_proxys_login") {
@@ -102,8 +104,8 @@ pub(crate) async fn connect_unproven(session: &Session, env: &Env) -> io::Result
     Ok(Control::over(env, conn))
 }
 
-/// Rejects the replies of a busy or loading server. The proxy keeps the server's description for a whole session, so it must not mistake a
-/// temporary error for that description.
+/// Rejects the replies of a busy or loading server. The proxy asks the server to describe itself, and keeps the replies for a whole
+/// session. So the proxy must not keep a temporary error in place of such a reply.
 ///
 /// # Errors
 /// When one of the replies is `BUSY` or `LOADING`. A retry may succeed.

@@ -1,7 +1,7 @@
 //! Parses the reply to `COMMAND`, and builds lookup tables from it.
 //!
 //! This module knows where a command's properties are in the reply. It finds a command by name, in any letter case and with or without a
-//! subcommand. It must not know how the properties are used.
+//! subcommand. Decisions that depend on those properties belong in the callers.
 
 use fnv::FnvHashMap;
 use redoubt_resp::reply::Value;
@@ -12,7 +12,7 @@ const NAME_BYTES_MAX: usize = 64;
 /// A command, or a subcommand, as a server describes it.
 #[derive(Clone, Debug)]
 pub(crate) struct Command<'a> {
-    /// The name in lower case. A subcommand follows a `|`.
+    /// The name in lower case. A subcommand's name has the form `client|list`.
     pub(crate) name: String,
     flags: &'a [Value],
     fields: &'a [Value],
@@ -54,7 +54,7 @@ impl<'a> Command<'a> {
         field.is_some_and(|subcommands| !subcommands.is_empty())
     }
 
-    /// The number of its arguments, including its name. A negative number is a minimum.
+    /// The number of the command's arguments, including its name. A negative number gives a minimum: -2 means at least 2.
     pub(crate) fn arity(&self) -> Option<i64> {
         match self.fields.get(1) {
             Some(Value::Int(arity)) => Some(*arity),
@@ -76,7 +76,7 @@ impl<'a> Command<'a> {
 /// A table from command names to values.
 #[derive(Clone, Debug)]
 pub(crate) struct CommandMap<T> {
-    /// Clients only look names up, so they cannot make entries collide.
+    /// The FNV hash is safe here: clients only look names up and never insert any, so they cannot make entries collide.
     entries: FnvHashMap<Box<[u8]>, T>,
 }
 
@@ -97,7 +97,7 @@ impl<T: Copy> CommandMap<T> {
         }
     }
 
-    /// Looks up the command `name`, or else its subcommand, in any letter case.
+    /// Looks up the command `name`. If the table lacks it, looks up `name|subcommand`. Letter case is ignored.
     pub(crate) fn get(&self, name: &[u8], subcommand: Option<&[u8]>) -> Option<T> {
         let mut buffer = [0; NAME_BYTES_MAX];
         let full_name = buffer.get_mut(..name.len())?;
@@ -118,7 +118,7 @@ impl<T: Copy> CommandMap<T> {
         self.entries.is_empty()
     }
 
-    /// Whether the table has `name`, which must be in lower case. A subcommand follows a `|`.
+    /// Whether the table has `name`, which must be in lower case. A subcommand's name has the form `client|list`.
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.entries.contains_key(name.as_bytes())
     }

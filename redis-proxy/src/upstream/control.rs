@@ -26,7 +26,8 @@ const REPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// then *out of step*, and every further call fails.
 pub struct Control {
     env: Env,
-    /// Marks the connection as the proxy's own. This field precedes the connection, so that it is dropped first.
+    /// Marks the connection as the proxy's own. This field is declared before `server`, so that the mark is dropped before the connection
+    /// closes.
     registered: Option<Registered>,
     server: Connection,
     /// The login to send before the first command.
@@ -92,14 +93,14 @@ impl Control {
         result
     }
 
-    /// Logs the connection out with RESET. It then behaves like a new connection, whose client must log in if the server requires that. It
-    /// still leads to the same process.
+    /// Logs the connection out with RESET. The connection then behaves like a new one, so its client must log in if the server requires
+    /// that. The connection still reaches the same server process.
     ///
     /// # Errors
     /// As [`Control::call`], and when the server refuses RESET.
     pub async fn reset(&mut self, deadline: Duration) -> io::Result<()> {
-        // RESET can't take the argument that marks the proxy's own commands. The marked INFO before it makes the proxy hide it from
-        // MONITOR.
+        // The proxy hides its own commands from MONITOR, and recognizes them by the argument `OWN`. RESET can't take that argument. So a
+        // marked INFO goes first, which makes the proxy hide the RESET that follows.
         let commands: &[&[&[u8]]] = &[&[b"INFO", b"reset", OWN], &[b"RESET"]];
         let replies = self.call_all(commands, deadline).await?;
         let reply = replies.last();
@@ -215,7 +216,7 @@ impl Control {
 
 /// A connection that stays registered as the proxy's own until it is dropped.
 struct RegisteredConn {
-    /// This field precedes the connection, so that it is dropped first.
+    /// This field is declared before `conn`, so that the registration is dropped before the connection closes.
     _registered: Option<Registered>,
     conn: Box<dyn Conn>,
 }

@@ -1,4 +1,7 @@
-//! Kills scripts that run for too long, if --end-scripts-after-ms is set. A busy server is alive, so no other cell may take over from it.
+//! Kills scripts that run for too long, if --end-scripts-after-ms is set.
+//!
+//! A long script keeps the server busy, so the server can't serve clients. A failover does not help, because a busy server still counts as
+//! alive, and no other cell may take over from it. Clients are served again only when the script ends.
 
 use super::Control;
 use crate::session::Session;
@@ -12,8 +15,8 @@ use std::time::Duration;
 /// The pause before the next attempt. A killed script takes a moment to stop.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Kills each script that keeps the session's server busy for longer than `after`, as long as the future is polled. A script that has
-/// written can't be killed without losing its writes, so it is left to an administrator.
+/// Kills each script that keeps the session's server busy for longer than `after`. This function runs until its future is dropped. A script
+/// that has already written data can't be killed without losing its writes, so an administrator must deal with such a script.
 pub(crate) async fn kill_long_scripts(session: Arc<Session>, env: Env, after: Duration) {
     let mut busy = session.hold.busy();
     loop {

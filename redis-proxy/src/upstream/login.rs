@@ -1,7 +1,7 @@
-//! Holds the server's address and the proxy's credentials for it.
+//! Holds the server's address and the proxy's credentials for that server.
 //!
-//! Each of the proxy's own connections is opened with these. A password never appears in an error or a log. This module must not know which
-//! commands a connection carries.
+//! The proxy uses them to open each of its own connections. A password never appears in an error or a log. This module does not depend on
+//! the commands that are later sent on a connection.
 
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
@@ -33,7 +33,7 @@ pub struct Login {
 
 struct SharedLogin {
     user: String,
-    /// The file from which the password is read again after the server has refused it.
+    /// The password file. It is read again after the server has refused the password.
     file: Option<PathBuf>,
     state: Mutex<LoginState>,
 }

@@ -1,7 +1,8 @@
 //! Pauses a master's writes during a handover, so that no key expires or is evicted.
 //!
-//! When another cell takes over, the old master has then written nothing after its last captured byte, and can replicate from there.
-//! Otherwise it would need a full sync. It still needs a full sync if it happens to send its replicas a PING at that moment.
+//! The pause ensures that the old master writes nothing after the last byte that the proxy captured. When another cell takes over, the old
+//! master can therefore continue as a replica from that offset. Without the pause, it would need a full sync. Even with the pause, it needs
+//! a full sync if it happens to send its replicas a PING at that moment.
 
 use super::check_identity::prove;
 use crate::session::Session;

@@ -1,10 +1,12 @@
 //! Ends the session early when the server has stopped and a standby can take over.
 //!
-//! A silent server may be running a long command, and a failover would only move that command to the next server. So silence alone ends a
-//! session only after the release deadline. But a silent server that also uses no CPU time is not running a command, and counts as stopped.
+//! A server that does not reply may be running a long command, and a failover would only move that command to the next server. So if the
+//! server is merely silent, the session ends only after the release deadline (`--release-deadline-ms`). But a silent server that also uses
+//! no CPU time is not running a command, and counts as stopped.
 //!
-//! The proxy reads the CPU time from `/proc`. The server's process id may name another process here, because the server can be on another
-//! host or in another container. The proxy uses the id only if that process has the age and the CPU time that the server reports.
+//! The proxy reads the CPU time from `/proc`. The server can be on another host or in another container, so its process id may belong to a
+//! different process in the proxy's `/proc`. The proxy therefore uses the id only if the process in `/proc` has the age and the CPU time
+//! that the server reports.
 
 use super::{OWN, prove};
 use crate::session::{EndReason, Session};
@@ -21,11 +23,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause between two checks. Silence is measured in checks and not in time, so a pause of the proxy itself does not count as silence.
+/// The interval between two checks. The proxy measures the server's silence by counting checks, and not with a clock. So if the proxy
+/// itself is paused, that time does not count as silence.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// After this many checks without a reply, the proxy sends a barrier and watches the server's CPU time.
 const SUSPECT_AFTER: u32 = 4;
-/// After this many checks (3.5 s), a server that used no CPU time counts as stopped.
+/// After this many checks without a reply (3.5 s), a server that used no CPU time counts as stopped.
 const STOPPED_AFTER: u32 = 14;
 /// The unit of the times in `/proc`: Linux fixes `USER_HZ` at 100.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -81,7 +84,7 @@ impl StoppedServerWatch {
         }
     }
 
-    /// Returns the server's process id, if `/proc` shows the server under it.
+    /// Returns the server's process id, if the process with that id in `/proc` really is the server.
     async fn find_process(&self, session: &Session) -> io::Result<Option<u64>> {
         let mut control = prove(session, &self.env).await.map_err(io::Error::other)?.control;
         let mut read_report = async || {
@@ -106,7 +109,7 @@ impl StoppedServerWatch {
             .into_iter()
             .filter_map(|(_, status)| status.ok())
             .map(|s| s.cells);
-        // Use the node whose reports include this process. Only this journal's leader has them.
+        // Use the node that has a report from this proxy. Only this journal's leader has the reports of the journal's cells.
         let cells = cells.rfind(|cells| cells.iter().any(|(cell, _)| cell.holder == self.holder))?;
         let mut candidates = cells.into_iter().filter(|(cell, age)| {
             cell.holder != self.holder && cell.unfit.is_empty() && *age < REPORT_AGE_MAX
@@ -140,7 +143,7 @@ struct ProcessStat {
     /// Whether the process runs, or waits for a core.
     is_runnable: bool,
     cpu_ticks: u64,
-    /// Counted from the machine's boot.
+    /// The time at which the process started, in ticks since the machine's boot.
     start_ticks: u64,
 }
 
@@ -161,7 +164,8 @@ impl ProcessStat {
         })
     }
 
-    /// Whether this process, read at `since_boot`, fits the server's reports from before and after.
+    /// Whether the age and the CPU time of this process match the server's reports. `since_boot` is the time at which `/proc` was read. The
+    /// server sent the report `before` just before that read, and the report `after` just after it.
     fn matches(&self, since_boot: Duration, before: &ServerReport, after: &ServerReport) -> bool {
         let cpu_s = self.cpu_ticks as f64 / TICKS_PER_SECOND;
         let age_s = since_boot.as_secs_f64() - self.start_ticks as f64 / TICKS_PER_SECOND;

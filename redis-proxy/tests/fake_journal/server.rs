@@ -28,7 +28,7 @@ impl Server {
         server
     }
 
-    /// Kills the server and starts another at the same address, which begins empty.
+    /// Kills the server, and starts an empty server at the same address.
     pub(crate) async fn replace(&mut self, env: &Env) {
         self.process.respawn(&Vec::from_iter(FLAGS.split(' ')));
         self.wait_until_ready(env).await;
@@ -52,8 +52,9 @@ impl Server {
 
     /// Attaches a replica briefly, because a server counts offsets only once it has had a replica.
     ///
-    /// The first run of the server's timer sends a PING to any replica, which would add to the offset. So this function first waits for
-    /// that run. The run is over once the server reports its memory use, because the timer samples the memory just before the PING.
+    /// The server has a periodic timer. The first tick of that timer sends a PING to each attached replica, and the PING would add to the
+    /// offset. So this function waits for the first tick before it attaches the replica. The timer samples the memory use just before the
+    /// PING, so the tick is over once the server reports its memory use.
     async fn start_counting_offsets(&self, env: &Env) {
         let mut timer = self.control(env).await;
         loop {

@@ -165,7 +165,7 @@ async fn h11_a_new_resp3_client_can_kill_a_script() {
     let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
     for words in ["FUNCTION KILL", "SCRIPT KILL"] {
-        // These are more clients than the proxy has spare connections.
+        // The loop opens more clients than the proxy has spare connections.
         for _ in 0..5 {
             let mut other = lab.client().await;
             other.send("HELLO 3\r\nGET k\r\n").await;

@@ -242,7 +242,7 @@ async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
     lab.commit_forever();
     let mut client = lab.client().await;
     client.send_unanswered("GET k\r\n").await;
-    // A renewal of zero length counts only if the barrier's reply came before it, so repeat it.
+    // A renewal with a duration of zero releases the reply only if the barrier's reply arrived before that renewal. So renew repeatedly.
     let renews = async {
         loop {
             lab.renew(Duration::ZERO);

@@ -1,5 +1,5 @@
-//! Checks held replies under load against the server's replication stream. Everything that a reply depends on must be committed before the
-//! client gets it.
+//! Checks under load that the proxy holds each reply long enough. Everything that a reply depends on must be committed before the client
+//! gets the reply. The test uses the server's replication stream to find the offset of each write.
 
 use crate::fake_journal::{Client, Lab, TIMEOUT, eval_command};
 use redoubt_types::Offset;
@@ -15,7 +15,8 @@ const ROUNDS: usize = 120;
 /// Each token that a client wrote or read, with the offset that was committed just after the reply. A token is a unique value.
 type Observations = Arc<Mutex<Vec<(String, Offset)>>>;
 
-/// Stands in for capture and the journal. Reads the server's stream from before the first write, and commits it slowly in small steps.
+/// Simulates the capture and the journal. Reads the server's stream, starting before the first write, and commits the stream slowly in
+/// small steps.
 async fn journal(lab: Arc<Lab>, from: Offset, stream: Arc<Mutex<Vec<u8>>>, done: Arc<AtomicBool>) {
     let mut replica = lab.stream(from).await;
     // Read about one effect at a time, so that some commits cover only part of the effects of a batch.
@@ -100,7 +101,7 @@ async fn no_client_sees_a_write_before_it_is_committed() {
     done.store(true, Ordering::Relaxed);
     journal.await.unwrap();
 
-    // Find where each token first appears in the stream. Its effect can't end before the closing bracket.
+    // Find where each token first appears in the stream. The command that wrote the token can't end before the token's closing `>`.
     let stream = stream.lock().unwrap();
     let mut ends: BTreeMap<String, u64> = BTreeMap::new();
     for (at, byte) in stream.iter().enumerate() {

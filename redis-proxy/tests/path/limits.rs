@@ -94,7 +94,8 @@ async fn a_client_beyond_maxclients_gets_the_servers_error() {
     };
     while !direct.read_line().await.is_empty() {}
     config(&mut direct, "maxclients", &connected).await;
-    // With shared connections, the proxy has a spare connection, so one more client may get in.
+    // When clients share server connections, the proxy keeps a spare connection to the server. So one more client may be accepted before
+    // the first refusal.
     let mut others = Vec::new();
     loop {
         let mut other = lab.client().await;
@@ -155,7 +156,7 @@ async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner(
             break;
         }
     }
-    // The socket buffers hold some messages too, so the client is dropped later than the limit of 8 MB.
+    // The socket buffers also hold some messages, so more than the limit of 8 MB may be published before the server drops the client.
     assert!((8..100).contains(&dropped), "it was dropped at {dropped} MB");
     let got = slow.read_to_end().await;
     assert!(got.starts_with(b"*3\r\n$7\r\nmessage\r\n"));

@@ -5,7 +5,8 @@ use redoubt_env::net::Conn;
 use redoubt_proxy::inspect::protected_connections::{OwnConnection, Purpose, Registered};
 use std::time::Duration;
 
-/// Opens and registers a capture link, as the server's only replica.
+/// Opens a capture link, which is the replication connection that the proxy reads the stream from. Registers the link as one of the proxy's
+/// own connections. The link is the server's only replica.
 async fn capture(lab: &Lab) -> (Registered, Box<dyn Conn>) {
     let link = lab.stream(lab.offset().await).await;
     let mut control = lab.server.control(&lab.env).await;
@@ -48,7 +49,8 @@ async fn client_list_shows_clients() {
     other.exchange("SUBSCRIBE c\r\n", "*3\r\n").await;
     client.send("CLIENT SETNAME me\r\nCLIENT ID\r\n").await;
     client.expect_line("+OK\r\n:").await;
-    // List the proxy's connections before CLIENT LIST runs. A connection that opens meanwhile is not registered yet.
+    // Get the list of the proxy's connections before CLIENT LIST runs. A connection that opens later may not be registered in time, so
+    // CLIENT LIST may show it.
     let own = lab.session.peers.own();
     assert!(own.len() >= 2, "{own:?}");
     client.send("CLIENT LIST\r\n").await;

@@ -200,7 +200,8 @@ async fn a_client_without_permission_cannot_pause() {
     one.expect_line("+OK\r\n-NOPERM ").await;
     one.expect("+PONG\r\n").await;
     other.exchange("SET k v\r\n", "+OK\r\n").await;
-    // A client with replies turned off can't pause either. Without a reply, the proxy can't learn whether it has the permission.
+    // A client that has turned replies off can't start a pause either. Without the server's reply, the proxy can't learn whether the client
+    // has the permission.
     other
         .send("CLIENT REPLY OFF\r\nCLIENT PAUSE 60000\r\nINCR n\r\nCLIENT REPLY ON\r\nGET n\r\n")
         .await;

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Returns a client for each of the lab's threads, in their order.
+/// Returns one client for each of the proxy's threads. The client at index 0 is served by thread 0, and so on.
 async fn client_per_thread(lab: &Lab) -> [Client; 3] {
     lab.commit_forever();
     let mut clients = [lab.client().await, lab.client().await, lab.client().await];

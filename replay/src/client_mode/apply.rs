@@ -10,8 +10,8 @@ use redoubt_env::planted;
 use redoubt_types::Db;
 
 impl Follower {
-    /// Executes `batch`, which moves the target from `before` to `after`. The connection must be inside a `MULTI`. Afterwards it is inside
-    /// the `MULTI` of the next batch.
+    /// Executes `batch`, which moves the target from `before` to `after`. The connection must be inside a `MULTI`. Afterwards the
+    /// connection is inside the `MULTI` of the next batch.
     pub(crate) async fn commit(
         &mut self,
         target: &mut Target,
@@ -83,8 +83,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Writes a mark to the target which says that it differs from the journal at `place`. No later run then continues with this target. If
-    /// the write fails, the damage is only logged.
+    /// Writes a mark to the target. The mark says that the target differs from the journal at `place`, so that no later run continues with
+    /// this target. If the mark can't be written, this function only logs an error.
     async fn mark_broken(&self, place: &Place) {
         let mut broken = self.own_position.clone();
         broken.stage = Stage::Broken;

@@ -1,12 +1,14 @@
 //! Turns a base into commands (*effects*) for the target, the server that client mode writes to.
 //!
-//! The commands give an empty server the contents of an RDB. Each value is sent unchanged with `RESTORE`. Only hashes with expiring fields
-//! are split up, because their serialized form contains expiry times, and all expiry times must be deferred (see `expiry`). The filter
-//! applies to the base as it does to the stream.
+//! The commands give an empty server the contents of an RDB. Each value is sent unchanged with `RESTORE`. All expiry times must be
+//! *deferred*: moved far into the future, so that the target expires nothing by its own clock (see `expiry`). A hash with expiring fields
+//! is therefore sent field by field, because its serialized form contains expiry times. The filter applies to the base as it does to the
+//! stream.
 //!
-//! The effects are counted, and their bytes have their own chain (a running checksum). The count and the chain identify what a partly
-//! loaded target holds. A replay that resumes the load generates the same effects again and compares them. So it never builds on effects
-//! that were damaged in transit, or that another version of this program generated differently.
+//! This module counts the effects, and computes a chain (a running checksum) of their bytes. The count and the chain identify what a partly
+//! loaded target holds. To resume a load, the replay generates the same effects again, and compares their count and chain with those of the
+//! target. So the replay never continues a load whose effects were damaged in transit, or were generated differently by another version of
+//! this program.
 //!
 //! This module is pure.
 
@@ -17,9 +19,9 @@ use redoubt_rdb::{Item, KeyItem, RdbError, RdbReader};
 use redoubt_types::{Base, Db, Offset};
 use std::collections::VecDeque;
 
-/// The most hash fields in one command.
+/// The maximum number of hash fields in one command.
 const FIELDS_AT_ONCE: usize = 500;
-/// A command takes no more fields once their total size has reached this.
+/// No more fields are added to a command once its fields have reached this total size.
 const FIELD_BYTES_AT_ONCE: usize = 256 * 1024;
 
 /// Why a base can't be loaded into the target.
@@ -90,7 +92,7 @@ impl BaseEffects {
         self.ready.front()
     }
 
-    /// Removes and counts the next effect. The target has it, or is about to get it.
+    /// Removes the next effect and counts it. Call this when the target already has the effect, or is about to get it.
     pub(crate) fn pop(&mut self) {
         if let Some(effect) = self.ready.pop_front() {
             self.loaded.effects += 1;
@@ -103,7 +105,7 @@ impl BaseEffects {
         self.loaded
     }
 
-    /// Checks the base after its last byte. Returns the target's position once it has all effects.
+    /// Checks the base after its last byte. Returns the position that the target will have after it has applied all effects.
     ///
     /// # Errors
     /// When the RDB is incomplete or does not match the manifest.
@@ -118,7 +120,8 @@ impl BaseEffects {
 }
 
 impl Translator {
-    /// Adds the commands that create `item` of the base at `at` on a server that lacks it.
+    /// Adds to `out` the commands that create `item` on a server that does not have it yet. `at` is the offset of the base that contains
+    /// the item.
     fn add_item(&self, item: &Item<'_>, at: Offset, out: &mut VecDeque<Effect>) -> Result<(), BaseError> {
         match item {
             Item::ModuleAux => return Err(BaseError::ModuleData(at)),

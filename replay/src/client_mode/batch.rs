@@ -1,7 +1,8 @@
-//! Builds one batch for the target, and interprets the replies to it.
+//! Builds one batch for the target server, and interprets the replies to the batch.
 //!
-//! A batch is the commands between one MULTI and EXEC on the target. It holds whole transactions of the stream and never splits one. Every
-//! batch begins in database 0, and ends by writing the position after its last transaction to database 0. This module is pure.
+//! A batch consists of the commands that the target receives between a MULTI and its EXEC. It holds whole transactions of the stream and
+//! never splits one. Every batch begins in database 0. Its last command stores the position in a key of database 0. The position is the
+//! point in the stream at which the batch's last transaction ends. This module does no I/O.
 
 use super::position::Place;
 use super::translate::{Effect, POSITION_DB};
@@ -15,9 +16,11 @@ use std::collections::BTreeSet;
 pub(crate) const BATCH_COMMANDS_MAX: usize = 1000;
 /// The most bytes in a batch of several transactions.
 pub(crate) const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// The codes of temporary errors, which end by themselves or when another server takes over the address. A batch that is refused with one
-/// of them has not been applied. MISCONF (a full disk) and NOREPLICAS (too few replicas) are listed because the batch is not at fault: such
-/// a server accepts the same writes from its master, but not from clients.
+/// The codes of temporary errors. Such an error ends by itself, or when another server takes over the address. A batch that is refused with
+/// one of these codes has not been applied.
+///
+/// MISCONF (a full disk) and NOREPLICAS (too few replicas) are listed because the batch does not cause them. A server in either state
+/// refuses writes from clients, but would accept the same writes from its master.
 const TEMPORARY_ERRORS: [&str; 8] = [
     "LOADING",
     "BUSY",
@@ -68,7 +71,7 @@ impl Batch {
         self.queued.len()
     }
 
-    /// Returns the databases that the batch selects. The caller must check that they exist: a failed SELECT would not abort the batch, so
+    /// Returns the databases that the batch selects. The caller must check that they exist. A failed SELECT would not abort the batch, so
     /// the following commands would run in the wrong database.
     pub(crate) fn selected(&self) -> &BTreeSet<Db> {
         &self.selected
@@ -112,7 +115,7 @@ impl Batch {
         self.queued.push(("the position's SET".to_owned(), at));
     }
 
-    /// Ends the batch without the position. Only a planted bug does this.
+    /// Ends the batch without writing the position. Only a planted bug, which tests enable on purpose, calls this.
     pub(crate) fn finish_without_position(&mut self) {
         self.select(POSITION_DB, self.end.offset);
     }

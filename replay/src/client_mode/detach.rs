@@ -1,10 +1,11 @@
-//! Detaches a target from the journal. While a target follows the journal, its expiry times are deferred far into the future. Detaching
-//! sets them to their real values.
+//! Detaches a target server from the journal. While a target follows the journal, the expiry times of its keys are deferred far into the
+//! future. Detaching sets those times to their real values.
 //!
-//! This is safe only when no more effects follow (H20, see the `expiry` module). So the first step records in the position that detaching
-//! has begun. That stops a running replay at its next write, and keeps any other replay from starting. Every deferred time is then set to
-//! its real value, key by key and field by field. A key or field whose time has passed expires at once, as on a promoted replica. An
-//! interrupted run can be repeated, because a real time is not mistaken for a deferred time.
+//! This is safe only if the target applies no more writes from the journal (H20, see the `expiry` module). The target stores its position
+//! in the journal under a special key. So the first step writes into that key that detaching has begun. That record stops a running replay
+//! at its next write, and keeps any other replay from starting. Every deferred time is then set to its real value, key by key and field by
+//! field. A key or field whose time has passed expires at once, as on a promoted replica. An interrupted run can be repeated, because a
+//! real time is not mistaken for a deferred time.
 
 use super::batch::{Batch, Outcome};
 use super::endpoint::Endpoint;
@@ -18,7 +19,7 @@ use redoubt_resp::reply::Value;
 use redoubt_types::{Db, Offset};
 use std::sync::Arc;
 
-/// The number of keys, or fields of one hash, that one scan step requests.
+/// The `COUNT` argument of each SCAN and HSCAN.
 const SCAN_COUNT: &[u8] = b"500";
 
 /// The result of detaching a target.
@@ -32,7 +33,8 @@ pub struct DetachReport {
     pub fields: u64,
 }
 
-/// Detaches the target at `endpoint`, whose position is stored under `key`. It does not contact the journal, which may be gone.
+/// Detaches the target at `endpoint`, whose position is stored under `key`. The function does not contact the journal, which may no longer
+/// exist.
 ///
 /// # Errors
 /// When the target has no valid position, is broken or still loading a base, or a command fails. The call is safe to repeat.
@@ -67,7 +69,8 @@ pub async fn detach(
     position.stage = Stage::Detaching;
     target.multi().await.map_err(failed)?;
     write_position(&mut target, endpoint, key, &position).await?;
-    // The old connection has already begun its next transaction, and the following commands must run outside one.
+    // Open a new connection. The old connection has already begun its next transaction, and the following commands must not run inside a
+    // transaction.
     let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
     let dbs = target.state().await.map_err(failed)?.keys;
     for (db, _) in dbs {

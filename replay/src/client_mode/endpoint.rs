@@ -95,7 +95,7 @@ impl FromStr for Endpoint {
 }
 
 fn percent_decode(text: &str) -> Result<String, EndpointError> {
-    // The decoder would keep a malformed escape as literal text.
+    // Check the escapes here, because the decoder would keep a malformed escape as literal text.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     match percent_decode_str(text).decode_utf8() {
         Ok(decoded) if text.split('%').skip(1).all(is_escape) => Ok(decoded.into_owned()),

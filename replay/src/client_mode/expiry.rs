@@ -1,23 +1,24 @@
-//! Defers expiry times, so that the target never expires a key or field by its own clock (H20).
+//! Defers expiry times, so that the target server never expires a key or field by its own clock (H20).
 //!
-//! A plain server drops a key at its expiry time, and a later effect then finds no key. Take `SET cnt 5 PXAT T`, `INCR cnt`, `PERSIST cnt`.
-//! A master that runs all three before T has 6. A server that gets the last two after T has 1. A millisecond of lag is enough, so the
-//! problem remains after the replay has reached the tail. While more effects can follow, the target must not expire anything by itself.
+//! An *effect* is a write command in the replication stream. A plain server drops a key at its expiry time, and a later effect then finds
+//! no key. For example, consider `SET cnt 5 PXAT T`, `INCR cnt`, `PERSIST cnt`. If a master runs all three before T, `cnt` is 6. If a
+//! server gets the last two after T, `cnt` is 1. A millisecond of lag is enough, so the problem remains after the replay has reached the
+//! tail. While more effects can follow, the target must not expire anything by itself.
 //!
 //! So every absolute time T in an effect is written as T + [`DEFER_MS`]. Apart from this shift, the target then holds the same data as a
 //! replica after each transaction:
 //!
 //! - Nothing expires by itself, because T + `DEFER_MS` is a thousand years away. A stock replica does not expire anything either; it waits
 //!   for its master.
-//! - A key or field that expires on the master is deleted here by the stream. The master sends DEL or UNLINK for every expired key, before
-//!   any other command touches that name, and HDEL for every expired field. The deletion is at the point in the stream where the master
-//!   dropped the key or field.
-//! - Commands only compare times with each other (GT, LT), test whether one exists (NX, XX, KEEPTTL, PERSIST), or carry them along (RENAME,
-//!   COPY, MOVE, SWAPDB). An equal shift of all times changes none of these results.
+//! - When a key or field expires on the master, a command in the stream deletes it on the target. The master sends DEL or UNLINK for every
+//!   expired key, before any other command touches that name, and HDEL for every expired field. The deletion is at the point in the stream
+//!   where the master dropped the key or field.
+//! - Commands only compare times with each other (GT, LT), test whether a time exists (NX, XX, KEEPTTL, PERSIST), or move a time together
+//!   with its key (RENAME, COPY, MOVE, SWAPDB). An equal shift of all times changes none of these results.
 //! - No effect has a relative time, because servers from 7.0 on make times absolute before they replicate them. An effect with a relative
 //!   time is refused.
 //!
-//! [`restored`] undoes the shift once no more effects follow. This module is pure.
+//! [`restored`] undoes the shift once no more effects follow. This module does no I/O.
 
 use redoubt_env::planted;
 use std::borrow::Cow;
@@ -57,9 +58,10 @@ enum ExpiryTarget {
 /// The options with an absolute time: each name, with its unit in milliseconds.
 const ABSOLUTE: [(&str, i64); 2] = [("PXAT", 1), ("EXAT", 1000)];
 const RELATIVE: [&str; 2] = ["PX", "EX"];
-/// The options that take a user's value, which must not be mistaken for an option.
+/// The options that are followed by a user's value. That value must not be mistaken for an option, even if it is `EX`, for example.
 const WITH_VALUE: [&str; 4] = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
-/// The type bytes that begin the dump of a hash with expiring fields. Redis 7.4 and later use them, and Valkey 9 uses only the first.
+/// The type bytes with which a dump begins if it holds a hash with expiring fields. Redis 7.4 and later use these bytes, and Valkey 9 uses
+/// only the first one.
 pub(crate) const HASHES_WITH_TIMES: std::ops::RangeInclusive<u8> = 22..=25;
 
 /// Returns the command `args` with its expiry times deferred, or `None` if it has none.

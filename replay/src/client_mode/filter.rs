@@ -1,8 +1,10 @@
-//! Decides which parts of the stream the target does not get.
+//! Decides which parts of the stream are not sent to the target server.
 //!
-//! It filters by database, command and key prefix. The module `keys` finds a command's keys, and `partial` reduces a command to the
-//! included keys. The position stored on the target includes the text of the [`Filter`], because a target that was fed with another filter
-//! lacks writes that can't be recovered. This module is pure.
+//! This module filters by database, command and key prefix. The module `keys` finds a command's keys, and `partial` reduces a command to
+//! the included keys. This module does no I/O.
+//!
+//! The replay stores its position on the target, together with the text of the [`Filter`]. The replay must notice a change of the filter,
+//! because the target then lacks the writes that the old filter excluded, and those writes can't be recovered.
 
 pub(crate) mod partial;
 
@@ -44,7 +46,8 @@ impl Filter {
     }
 }
 
-/// Formats the rules that decide the target's data, without spaces. It omits `publish`, because messages are not data.
+/// Formats the rules that decide which data the target gets. The text has no spaces. It omits `publish`, because published messages are not
+/// stored data.
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.dbs.is_empty() && self.commands.is_empty() && self.prefixes.is_empty() {

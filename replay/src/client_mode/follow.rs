@@ -1,4 +1,7 @@
-//! Applies the journal to a target continuously, and reconnects when a connection breaks.
+//! Applies the journal continuously to a *target*, a server that the replay writes to as an ordinary client. Reconnects when a connection
+//! breaks.
+//!
+//! A key on the target stores the *position*, which says how much of the journal the target has applied.
 
 use super::batch::{BATCH_COMMANDS_MAX, Batch};
 use super::keys::KeySpecs;
@@ -23,8 +26,8 @@ use std::time::Duration;
 
 /// The pause between two attempts to reach the target.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How many times the connection may break at the same batch. Some servers close the connection on a request that they reject
-/// (`client-query-buffer-limit`), and would do so for ever.
+/// How many times the connection may break at the same batch. Some servers close the connection when they reject a request
+/// (`client-query-buffer-limit`). Without this limit, the replay would retry such a batch for ever.
 const BATCH_ATTEMPTS_MAX: u32 = 20;
 
 /// Why a connection to the target ended.
@@ -33,7 +36,7 @@ pub(crate) enum DisconnectReason {
     Retry(String),
     /// A permanent failure.
     Fatal(SinkError),
-    /// The target has reached the tail, and no more was requested.
+    /// The target has reached the journal's tail, and the replay is configured to stop there.
     Done(Offset),
 }
 
@@ -43,7 +46,7 @@ impl From<SinkError> for DisconnectReason {
     }
 }
 
-/// The journal's tail, and the transactions read from it that are not applied yet.
+/// The stream that is read from the journal, and its transactions that are not applied yet.
 struct Source {
     tail: Tailer,
     transactions: TransactionSplitter,
@@ -56,7 +59,7 @@ pub(crate) struct Follower {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) client: Client,
     pub(crate) config: SinkConfig,
-    /// The position that this process writes. Each batch updates its place and stage.
+    /// The position that this process writes to the target. Each batch updates the position's `place` and `stage`.
     pub(crate) own_position: Position,
     pub(crate) translator: Translator,
     pub(crate) rate_limit: CommandRate,
@@ -67,12 +70,12 @@ pub(crate) struct Follower {
     pub(crate) last_read_position: Option<Position>,
     /// Databases that the target is known to have.
     pub(crate) known_dbs: BTreeSet<Db>,
-    /// The start of a batch whose outcome is unknown, and the number of consecutive attempts at it.
+    /// The target's state before a batch whose outcome is unknown, and the number of consecutive attempts to apply that batch.
     pub(crate) uncertain_batch: Option<(TargetState, u32)>,
 }
 
 /// Applies the journal to the target for ever. If configured to stop at the tail, it returns the offset reached. The future may be dropped
-/// at any moment. It is boxed so that only this crate compiles it.
+/// at any moment. The future is boxed, so that its code is compiled only in this crate and not again in each calling crate.
 ///
 /// # Errors
 /// When a failure is permanent. Temporary failures are retried.
@@ -105,7 +108,7 @@ async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Res
             Some(serving.map_err(|e| SinkError::Metrics(e.to_string()))?)
         }
     };
-    // Report readiness now, because the replay waits without a limit for both the journal and the target.
+    // Report readiness now. The replay next waits for the journal and the target, and those waits have no time limit.
     env.notify_service_manager(ServiceState::Ready);
     let journal = confirmed(&env, &client, &config.endpoints).await;
     let own_position = Position {
@@ -244,7 +247,8 @@ impl Follower {
             return Err(self.unfit_error(Unfollowable::IsCluster));
         }
         if state.is_replica {
-            // The server was a master before. It, or another server at its address, may become a master again.
+            // If this process may have written to the target, the target was a master then. So retry: this server, or another server at its
+            // address, may become a master again.
             return Err(if self.may_have_written {
                 DisconnectReason::Retry("it is a replica now".to_owned())
             } else {
@@ -254,7 +258,7 @@ impl Follower {
         let stored = target.watch(&self.config.position_key).await;
         let stored = stored.map_err(|e| self.disconnect_reason(e))?;
         let Some(stored) = stored else {
-            // Count the keys again after the WATCH. From here on, any write of the position is noticed.
+            // Count the keys again after the WATCH. From here on, the WATCH detects any other client's write to the position key.
             let state = target.state().await.map_err(|e| self.disconnect_reason(e))?;
             let keys: u64 = state.keys.iter().map(|(_, keys)| keys).sum();
             if keys > 0 {
@@ -279,7 +283,7 @@ impl Follower {
         Ok(target_state)
     }
 
-    /// Returns the next batch, with as many available transactions as fit. It is empty only when the tail has ended.
+    /// Returns the next batch, with as many available transactions as fit. The batch is empty only when the stream has ended.
     async fn next_batch(&self, source: &mut Source, place: &Place) -> Result<Batch, DisconnectReason> {
         let commands_max = self.rate_limit.batch_max(BATCH_COMMANDS_MAX);
         let mut batch = Batch::new(place.clone());
@@ -322,7 +326,8 @@ impl Follower {
                 Ok(TailEvent::Lineage(_)) => {}
                 Ok(TailEvent::End) => source.ended = true,
                 Err(_) if !batch.is_empty() => return Ok(batch),
-                // The journal was compacted after the target was found empty.
+                // The target was empty, so the replay began to read at offset 0. A compaction has since removed that offset. The retry
+                // loads the new base.
                 Err(TailError::BeforeBeginning { .. }) if place.offset == Offset::ZERO => {
                     return Err(DisconnectReason::Retry("the journal has a base now".to_owned()));
                 }

@@ -1,8 +1,10 @@
 //! Finds the keys among a command's arguments, using the target's reply to `COMMAND`.
 //!
-//! It uses the key specifications that servers have had since 7.0. The specification of `SORT` locates only the first key, because its
-//! other keys can be anywhere or are built from elements. So this module parses `SORT` itself. It returns either all keys of a command or
-//! none: a command that the server does not describe has unknown keys, and is never treated as having no keys. This module is pure.
+//! That reply holds key specifications since Redis 7.0. The specification of `SORT` locates only the first key, because the other keys can
+//! be at any position, or are built from the sorted elements. So this module parses `SORT` itself.
+//!
+//! The module never returns only some of a command's keys. If the server does not describe a command, the result is "unknown keys", and
+//! never "no keys". This module is pure.
 
 use redoubt_resp::reply::Value;
 use std::collections::BTreeMap;
@@ -10,7 +12,7 @@ use std::collections::BTreeMap;
 /// A key that a command names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key<'a> {
-    /// Its name. For keys that are built from a pattern, their common prefix.
+    /// The key's name. If a pattern of `SORT` stands for many keys, this is the prefix that they share.
     pub(crate) name: &'a [u8],
     /// Whether the command may change it.
     pub(crate) is_written: bool,
@@ -27,8 +29,9 @@ enum BeginSearch {
 /// How to find the keys once their beginning is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FindKeys {
-    /// The keys run up to index `last`, which counts from the first key, or from the end of the arguments if it is negative. If `limit` is
-    /// above 1, only the first 1/`limit` of the remaining arguments are considered.
+    /// The keys run up to index `last`. A negative `last` counts from the end of the arguments, and any other `last` counts from the first
+    /// key. If `limit` is above 1, only the first 1/`limit` of the remaining arguments are considered. For example, a `limit` of 2 means
+    /// the first half.
     Range { last: i64, step: usize, limit: i64 },
     /// An argument gives the number of keys.
     Counted {
@@ -48,8 +51,8 @@ struct KeySpec {
 /// The key specifications of the target's commands.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeySpecs {
-    /// The specifications by lower-case command name, with a subcommand after `|`. `None` means that the keys can't be determined from the
-    /// arguments.
+    /// The specifications by lower-case command name. A subcommand is named like `xgroup|create`. `None` means that the keys can't be
+    /// determined from the arguments.
     commands: BTreeMap<String, Option<Vec<KeySpec>>>,
 }
 
@@ -119,7 +122,7 @@ fn is_not_a_key(specification: &Value) -> bool {
     has_flag(flags(specification), "not_key")
 }
 
-/// Parses a key specification. Returns `None` if it does not locate all its keys.
+/// Parses a key specification. Returns `None` if the specification is not enough to find all the keys that it describes.
 fn parse_key_spec(specification: &Value) -> Option<KeySpec> {
     let part = |name: &str| {
         let part = specification.field(name)?;

@@ -1,9 +1,12 @@
-//! Loads the journal's base into an empty target, so that the target can follow the stream from there.
+//! Loads the journal's base into an empty target server, so that the target can follow the stream from there.
 //!
-//! A target never looks complete before the whole base is applied and its checksum has matched. Until then, its position names the loaded
-//! part and no offset. A replay that finds such a position generates the same effects (commands) again, skips those that the target has,
-//! and continues. If the base is gone, or the loaded part does not match the base, the replay starts again. Its first batch then empties
-//! the target.
+//! The replay converts the base into commands, called *effects*. The target stores a position, which says how much the target has. The
+//! position gets an offset only after the whole base is applied and its checksum has matched, so a partly loaded target never looks
+//! complete. Until then, the position only says which part of the base is loaded.
+//!
+//! A replay that finds such a position generates the same effects again, skips those that the target has, and continues. If the base is
+//! gone, or the loaded part does not match the base, the replay starts the load from the beginning. Its first batch then empties the
+//! target.
 
 use super::SinkError;
 use super::base::BaseEffects;
@@ -54,8 +57,8 @@ fn base_read_error(error: ClientError) -> DisconnectReason {
 }
 
 impl Follower {
-    /// Brings an empty or partly loaded target to the first position from which it can follow the stream. The connection is in a
-    /// transaction afterwards.
+    /// Brings an empty or partly loaded target to the first position from which it can follow the stream. On return, the connection has an
+    /// open `MULTI`.
     pub(crate) async fn load(
         &mut self,
         target: &mut Target,
@@ -121,7 +124,7 @@ impl Follower {
             batch.push(effect, &end, base.captured);
             source.effects.pop();
         }
-        // This check must pass before the position names the base's offset.
+        // This check must pass before the base's offset is stored as the target's position.
         let place = source.effects.end().map_err(SinkError::from)?;
         self.commit(target, batch, &before, &TargetState::At(place.clone()))
             .await?;

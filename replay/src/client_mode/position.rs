@@ -1,8 +1,9 @@
-//! The target's position in the journal, which is stored on the target itself.
+//! Defines a target's position, which says how much of the journal the target server has applied. The position is stored on the target
+//! itself.
 //!
-//! This module formats the position as the value of one key, and decides whether a target may resume. The value is written in the same
-//! transaction as the effects that lead to it. So it always matches the target's data, even after a kill, a restore from an older copy or a
-//! failover. This module is pure.
+//! This module formats the position as the value of one key, and decides whether a target may resume. One transaction writes both the
+//! effects and the position after those effects. So the position always matches the target's data, even after a kill, a restore from an
+//! older copy or a failover. This module is pure.
 
 use redoubt_types::{Base, BaseName, Chain, ClusterId, Db, JournalName, Offset};
 use std::fmt;
@@ -15,7 +16,7 @@ const FORMAT_TAG: &str = "redoubt-position-1";
 pub(crate) enum Stage {
     /// The target holds only a part of a base, so its data does not match the journal at any offset.
     Loading(Loading),
-    /// The target follows the journal. Its expiry times are deferred.
+    /// The target follows the journal. Its keys have postponed expiry times instead of the real ones.
     Following,
     /// The target is being detached. Its real expiry times are being set.
     Detaching,
@@ -69,7 +70,7 @@ pub(crate) struct Loading {
     pub(crate) base: BaseName,
     /// The number of the base's effects that the target has.
     pub(crate) effects: u64,
-    /// The chain of their bytes.
+    /// The chain (running checksum) of the bytes of those effects.
     pub(crate) chain: Chain,
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct Place {
     pub(crate) offset: Offset,
     /// The chain of the stream before `offset`.
     pub(crate) chain: Chain,
-    /// The database that the stream has selected there.
+    /// The database that the stream has selected at `offset`.
     pub(crate) db: Db,
 }
 
@@ -122,7 +123,7 @@ pub(crate) enum TargetState {
     Empty,
     /// A part of a base.
     Loading(Loading),
-    /// The result of the whole stream before this place.
+    /// The target has applied the whole stream up to this place.
     At(Place),
 }
 
@@ -194,12 +195,13 @@ impl Position {
             filter: field("filter")?.to_owned(),
             writer: u64::from_str_radix(field("writer")?, 16).ok()?,
         };
-        // Each position has exactly one text. Any other spelling was written by another program.
+        // This module writes each position in exactly one way. So a value with any other spelling, such as `offset=05`, must come from
+        // another program.
         (found.to_string().as_bytes() == value).then_some(found)
     }
 }
 
-/// Why a server is not a valid target.
+/// The reason why the replay can't use a server as its target. In each variant, "it" is that server.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfollowable {
     /// It holds keys and no position.

@@ -1,4 +1,5 @@
-//! Reports the target's progress to the log and the journal every few seconds, and in the metrics on request. No decision depends on it.
+//! Reports the progress of the target, which is the server that the replay writes to. The progress is logged and sent to the journal every
+//! few seconds. It also appears in the metrics. No decision depends on these reports.
 
 use super::position::Place;
 use crate::config::CATCH_UP_POLL_EVERY;
@@ -26,7 +27,8 @@ struct Applied {
 }
 
 impl Applied {
-    /// Returns the target's state, in the words used for replicas. It is meaningful only once the position is known.
+    /// Returns the target's state as `online` or `sync`, the same words that are used for replicas. The state is meaningful only once the
+    /// target's position is known.
     fn state(&self) -> &'static str {
         if self.has_caught_up { "online" } else { "sync" }
     }
@@ -42,12 +44,12 @@ impl Progress {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that the target was found at `place`.
+    /// Records that the target's initial position is `place`.
     pub(crate) fn record_start(&self, place: &Place) {
         self.lock().offset = Some(place.offset);
     }
 
-    /// Records that `commands` more commands have brought the target to `place`.
+    /// Records that the target has applied further commands and is now at `place`. `commands` is the number of these commands.
     pub(crate) fn record_applied(&self, place: &Place, captured: WallTime, commands: usize) {
         let mut applied = self.lock();
         applied.offset = Some(place.offset);

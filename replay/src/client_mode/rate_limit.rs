@@ -1,4 +1,5 @@
-//! Limits the rate at which effects are applied. This module is pure: the caller passes the time.
+//! Limits how many of the journal's commands per second the replay sends to a server. This module reads no clock: the caller passes the
+//! time.
 
 use redoubt_env::RateLimit;
 use redoubt_types::BootTime;
@@ -21,7 +22,7 @@ impl CommandRate {
         ))
     }
 
-    /// Returns the most commands for one batch, which is `max` if there is no limit.
+    /// Returns the maximum number of commands in one batch. The result is at most `max`, and equals `max` if there is no rate limit.
     pub(crate) fn batch_max(&self, max: usize) -> usize {
         let slice = self.0.per_second.map(|n| (n.get() / BATCHES_PER_SECOND).max(1));
         slice.map_or(max, |slice| max.min(slice as usize))

@@ -1,8 +1,9 @@
-//! One connection to the target, and the commands that are sent over it.
+//! Manages one connection to the target, which is the server that receives the journal's commands.
 //!
-//! A batch is sent only after the server has replied OK to MULTI. Otherwise a server that refused MULTI, for example by an ACL, could apply
-//! a batch without its position. Each MULTI follows a WATCH of the position's key and a GET that checks its value. These three commands are
-//! pipelined after the previous EXEC, so they cost no round trip.
+//! Each batch of commands ends by writing the replay's position in the journal to a key on the target. A batch is sent only after the
+//! server has replied OK to MULTI. Otherwise a server that refused MULTI, for example because of an ACL, could apply a batch's commands
+//! without the position. Before each MULTI, the replay sends a WATCH of the position's key and a GET that checks the key's value. These
+//! three commands are pipelined after the previous EXEC, so they cost no round trip.
 
 use super::batch::{Batch, Outcome, is_temporary, outcome_of};
 use super::endpoint::Endpoint;
@@ -21,8 +22,10 @@ use std::time::Duration;
 
 /// The deadline for connecting, and for the replies to small requests.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
-/// The deadline for one batch. A large FLUSHALL takes a while. A batch that is executed after the deadline does no harm: every batch
-/// follows a WATCH of the position, so only one batch can succeed from each position.
+/// The deadline for one batch. It is long, because a large FLUSHALL takes a while.
+///
+/// It does no harm if the server executes a batch after the deadline. The position's key is watched before every batch, so only one batch
+/// can succeed from each position.
 const APPLY_DEADLINE: Duration = Duration::from_secs(120);
 /// A connection that is slower than this counts as stalled.
 const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
@@ -139,8 +142,9 @@ impl Target {
         Ok(value.as_bytes().map(<[u8]>::to_vec))
     }
 
-    /// Whether the server can read serialized values of this RDB version (H24). The probe restores an empty dump under `key`. The server
-    /// complains about the missing value only if it accepts the version. Nothing is written in either case.
+    /// Whether the server can read serialized values of this RDB version (H24). To find out, this function tries to restore a dump without
+    /// a value under `key`. A server that accepts the version complains about the missing value. Any other server complains about the
+    /// version. Nothing is written in either case.
     pub(crate) async fn reads_rdb_version(
         &mut self,
         key: &str,
@@ -161,8 +165,8 @@ impl Target {
         self.call(&[b"MULTI"]).await.map(drop)
     }
 
-    /// Executes `batch`, which ends by setting `key` to `value`, and begins the next transaction. Call it only after [`Target::multi`] or
-    /// an outcome of [`Outcome::Applied`]. After any other outcome or an error, the connection is unusable.
+    /// Executes `batch`, which ends by setting `key` to `value`, and begins the next transaction. Call it only after [`Target::multi`], or
+    /// after the previous call returned [`Outcome::Applied`]. After any other outcome or an error, the connection is unusable.
     pub(crate) async fn apply(
         &mut self,
         batch: &Batch,

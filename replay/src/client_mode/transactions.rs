@@ -1,8 +1,8 @@
-//! Splits the journal's entries into transactions.
+//! Splits the journal's entries into transactions. The resulting transactions don't depend on where the entries begin and end.
 //!
-//! It also proves that the bytes continue the history that the target has applied. The target's position has a chain (a running checksum).
-//! That chain, extended by the bytes, must equal the journal's chain at the end of every entry. The transactions don't depend on where the
-//! entries begin and end. This module is pure.
+//! This module also checks that the entries continue the history that the target server has applied. The target's position includes a
+//! chain, which is a running checksum. The module extends that chain with the bytes of each entry. The result must equal the journal's
+//! chain at the end of that entry. This module does no I/O.
 
 use super::position::Place;
 use bytes::{Bytes, BytesMut};
@@ -10,10 +10,11 @@ use redoubt_resp::stream::{StreamError, StreamScanner, TransactionEnd};
 use redoubt_types::{Chain, Db, Offset, WallTime};
 use std::collections::VecDeque;
 
-/// The largest transaction, which must fit in memory. This is the default `client-query-buffer-limit` of a stock server.
+/// The maximum size of a transaction. There is a limit because a whole transaction must fit in memory. The value is the default
+/// `client-query-buffer-limit` of a stock server.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = 1 << 30;
 
-/// Why the journal's bytes can't continue the target's position.
+/// Why the journal's bytes can't be applied at the target's position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransactionError {
     /// The journal's history differs from the history that was applied.
@@ -61,7 +62,7 @@ pub(crate) struct Transaction {
     pub(crate) captured: WallTime,
 }
 
-/// Collects a tail's bytes and queues the whole transactions.
+/// Collects the bytes that are read from the journal, and queues each transaction once it is complete.
 #[derive(Debug)]
 pub(crate) struct TransactionSplitter {
     scanner: StreamScanner,
@@ -86,11 +87,11 @@ impl TransactionSplitter {
         }
     }
 
-    /// Adds the bytes of one entry. `chain_end` is the journal's chain at their end.
+    /// Adds the bytes of one entry. `chain_end` is the journal's chain at the end of that entry.
     ///
     /// # Errors
     /// When the bytes don't continue the stream or can't be parsed, or a transaction is too large. The error is final. The queued
-    /// transactions are still valid, unless the history differs.
+    /// transactions are still valid, unless the error is `OtherHistory`.
     pub(crate) fn push(
         &mut self,
         start: Offset,
@@ -149,7 +150,7 @@ impl TransactionSplitter {
         Ok(())
     }
 
-    /// Checks a mark, which says that the journal has `chain` at `tail`.
+    /// Checks a mark. A mark is a message from the journal that says that its chain at the offset `tail` is `chain`.
     ///
     /// # Errors
     /// [`TransactionError::OtherHistory`] when the chains differ.

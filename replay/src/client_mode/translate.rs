@@ -1,12 +1,11 @@
 //! Turns a transaction of the stream into commands for the target.
 //!
-//! It decides which commands are sent, and in which database. It also protects the position's key from commands that would move or name it.
-//! This module is pure.
+//! This module decides which commands are sent, and in which database. It is pure.
 //!
-//! The position has its own key in database 0, and every batch ends by writing it. So FLUSHALL and FLUSHDB need no special handling. A
-//! SWAPDB of database 0 moves the key to another database, where the master has no such key. So a DEL follows the SWAPDB in the same batch.
-//! A command that *names* the key refers to a user's key of the same name. The replay stops before that command, because one of the two
-//! keys must be renamed.
+//! The replay stores its position in the stream in a key in database 0 of the target. This module protects that key. Every batch ends by
+//! writing the key, so FLUSHALL and FLUSHDB need no special handling. A SWAPDB of database 0 moves the key to another database, where the
+//! master has no such key. So a DEL follows the SWAPDB in the same batch. If a command in the stream has the key's name as an argument, the
+//! command refers to a user's key with the same name. The replay stops before that command, because one of the two keys must be renamed.
 
 mod master_only;
 mod restored_hash;
@@ -45,7 +44,7 @@ pub(crate) struct Effect {
 /// Why a transaction can't be applied to the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TranslateError {
-    /// A command names the position's key.
+    /// A command has the name of the position's key as an argument.
     #[error(
         "{command} before {at} names {key:?}, which is the position's key: rename that on the target, and say \
          --position-key NEWNAME"
@@ -497,7 +496,8 @@ mod tests {
 
     #[test]
     fn h20_a_restored_hash_whose_fields_expire_is_given_field_by_field() {
-        // The format of Redis 7.4: the earliest expiry time, then for each field its distance from that time plus one, or 0 for no expiry.
+        // Redis 7.4 stores the earliest expiry time first. For each field, it then stores `expiry - earliest + 1`, or 0 if the field does
+        // not expire.
         let dump = b"\x18\xe8\x03\0\0\0\0\0\0\x02\x01\x01a\x011\0\x01b\x012\x0c\0checksum";
         let transaction = |args: &[&[u8]]| {
             let mut bytes = BytesMut::new();

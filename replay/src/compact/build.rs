@@ -1,4 +1,5 @@
-//! Runs one compaction, from the start of the scratch server to the commit of the new base.
+//! Runs one compaction, from the start of the scratch server to the commit of the new base. The *scratch server* is a temporary Redis
+//! server that loads the journal and saves it as an RDB file.
 
 use super::candidates::Candidate;
 use super::live_replica::{LiveDataset, LiveError};

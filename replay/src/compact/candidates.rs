@@ -1,7 +1,9 @@
-//! Decides which live servers a new base is compared with, in which order, and which of them get the password. This module is pure.
+//! Chooses the live servers to compare a new base with. It also decides their order, and which of them get the password. This module is
+//! pure.
 //!
-//! A replica announces its own address, and may lie. So the password goes only to a replica that has sent it, or to an address in a proxy's
-//! settings (H28). The master comes last, because its fork delays clients.
+//! A replica announces its own address, and may lie. So the replay sends the password only to a replica that has already sent the same
+//! password, or to an address in a proxy's settings (H28). The master comes last, because a comparison makes the master fork, which delays
+//! clients.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +14,8 @@ use redoubt_env::net::{UNIX, host_of, is_loopback};
 use std::fmt;
 use std::net::IpAddr;
 
-/// The load to report as a last resort: the leader then picks this replay to compact only if no other replay offers to.
+/// The load that a replay reports if it should compact only as a last resort. The leader then picks this replay only if no other replay
+/// offers to compact.
 const LAST_RESORT_LOAD: u32 = u32::MAX;
 
 /// A server that may be compared with a new base.
@@ -21,7 +24,7 @@ pub(super) struct Candidate {
     /// Where the replay connects.
     pub(super) address: String,
     pub(super) is_master: bool,
-    /// Whether it may get the password.
+    /// Whether the replay may send the password to this server.
     pub(super) is_trusted: bool,
     /// Whether that address uses TLS. With `None`, the replay's settings decide.
     pub(super) is_tls: Option<bool>,
@@ -41,15 +44,15 @@ impl fmt::Display for Candidate {
 pub(super) struct KnownServers<'a> {
     /// The replay's machine and network namespace.
     pub(super) network: &'a str,
-    /// Its own replicas, the most advanced first.
+    /// The replay's own replicas. The replica with the highest offset comes first.
     pub(super) own_replicas: Vec<Follower>,
     /// The cells' servers.
     pub(super) upstreams: Vec<Upstream>,
 }
 
 impl KnownServers<'_> {
-    /// Returns the load that the replay reports when it offers to compact. A replay that reaches no server reports the highest load, so
-    /// that the master's replay is preferred.
+    /// Returns the load that the replay reports when it offers to compact. A replay that can't reach any server reports the highest load.
+    /// The leader then prefers the replay of the master's cell.
     pub(super) fn load(&self) -> u32 {
         let master_is_known = self.upstreams.iter().any(|upstream| upstream.is_master);
         match self.own_replicas.len() {
@@ -76,7 +79,8 @@ impl KnownServers<'_> {
             .own_replicas
             .iter()
             .map(|own| replica(&own.address, own.showed_password));
-        // A loopback address that another host reports would connect to this host's server, which may be the master.
+        // A replay on another host may report a loopback address. From here, that address would reach this host's server, which may be the
+        // master.
         let is_master = |address: &String| self.reachable().any(|u| u.is_master && u.address == *address);
         let others = others.iter().filter(|address| !is_master(address));
         let others = others.map(|address| replica(address, self.is_port_of_a_cell(address)));
@@ -85,8 +89,8 @@ impl KnownServers<'_> {
 
         let (masters, mut standbys): (Vec<_>, Vec<_>) = self.reachable().partition(|u| u.is_master);
         standbys.retain(|standby| all.iter().all(|listed| listed.address != standby.address));
-        // A standby's proxy and the replay may know the same server under different addresses, so list every address that could match. A
-        // needless full sync is better than a standby that differs from the journal and can be promoted.
+        // A standby's proxy and the replay may know the same server under different addresses, so list every address that could match. This
+        // may cause a needless full sync. That is better than leaving a standby that differs from the journal and could be promoted.
         let listed: Vec<String> = all.iter().map(|listed| listed.address.clone()).collect();
         let links_of = |standby: &Upstream| {
             let mut same_port = listed.clone();
@@ -114,7 +118,7 @@ impl KnownServers<'_> {
         all
     }
 
-    /// Returns the cells' servers that this replay can reach at the same address as their proxy does.
+    /// Returns the cells' servers that this replay can reach. The replay uses the same address for a server as that server's proxy uses.
     fn reachable(&self) -> impl Iterator<Item = &Upstream> {
         self.upstreams
             .iter()
@@ -125,8 +129,8 @@ impl KnownServers<'_> {
         !self.network.is_empty() && upstream.network == self.network
     }
 
-    /// Whether `address` consists of a cell's host and the port of that cell's server. Only a replay on a host without a cell trusts such
-    /// an address. Other replays have a safer address to use.
+    /// Whether `address` consists of a cell's host and the port of that cell's server. A replay trusts such an address only if no cell runs
+    /// on the replay's own host. If a cell does run there, the replay has a safer address to use, and this function returns false.
     fn is_port_of_a_cell(&self, address: &str) -> bool {
         let matches =
             |u: &Upstream| u.cell_host == host_of(address) && port_of(&u.address) == port_of(address);

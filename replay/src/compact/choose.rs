@@ -39,7 +39,8 @@ pub(super) fn servers(shared: &Shared) -> KnownServers<'_> {
 }
 
 impl Compaction<'_> {
-    /// Reads the first candidate that can be compared with a new base. Also returns the offset for that base.
+    /// Reads the dataset of the first candidate server that a new base can be compared with. Also returns the offset at which that base
+    /// must be built.
     pub(super) async fn read_live_server(
         &self,
         journal: &Description,
@@ -60,8 +61,8 @@ impl Compaction<'_> {
         Err(last_error)
     }
 
-    /// Returns the candidates, and waits briefly if no replica is online. A replica that has just loaded its base counts only after its
-    /// first acknowledgement and its replay's next report.
+    /// Returns the candidate servers. If no replica is online, it first waits briefly for one. A replica that has just loaded its base does
+    /// not appear as online at once. The replica must first send an acknowledgement, and its replay must then send the next report.
     async fn wait_for_candidates(&self) -> Vec<Candidate> {
         let env = &self.shared.env;
         let until = env.now().plus(LIVE_REPLICA_WAIT);
@@ -142,7 +143,7 @@ impl Compaction<'_> {
         self.config.auth.clone().filter(|_| server.is_trusted)
     }
 
-    /// Returns an environment whose network reaches `server`, with TLS if needed.
+    /// Returns an `Env` that can connect to `server`, with TLS if needed.
     fn env_towards(&self, server: &Candidate) -> Result<Env, CompactionError> {
         let env = self.shared.env.clone();
         match (self.config.tls.clone(), server.is_tls) {

@@ -1,9 +1,10 @@
 //! Reads a live server's dataset and offset by requesting its RDB, as a replica would.
 //!
-//! A stock replica passes on its master's stream, so the offset that it names with its RDB is a journal offset. The server forks once and
-//! keeps serving. Only a summary of the RDB is kept, not its bytes.
+//! A stock replica forwards its master's stream unchanged, so it counts the same offsets as the journal. The offset that it sends with its
+//! RDB is therefore a journal offset. The server forks once and keeps serving. This module keeps only a summary of the RDB, not its bytes.
 //!
-//! The request is `rdb-only` and acknowledges nothing. So a master never counts it for `WAIT` or `min-replicas-to-write`.
+//! The request is `rdb-only`, and this module sends no ACK. So a master never counts the connection as a replica for `WAIT` or
+//! `min-replicas-to-write`.
 
 use crate::config::{LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE};
 use crate::scratch::RdbContent;
@@ -58,8 +59,8 @@ struct Link {
     conn: Connection,
 }
 
-/// Reads the dataset of the server at `address`. `version` is that of the scratch server, because a Valkey chooses its RDB format by the
-/// version that the requester announces (H24).
+/// Reads the dataset of the server at `address`. `version` is the version of the scratch server. The request announces this version,
+/// because a Valkey server chooses its RDB format by the version that the requester announces (H24).
 ///
 /// # Errors
 /// When the server can't be reached, refuses, falls silent or sends an invalid RDB.
@@ -150,8 +151,8 @@ impl Link {
 
     async fn read_rdb(&mut self) -> Result<RdbContent, LiveError> {
         let (mut transfer, mut sketch) = (Transfer::default(), Sketch::default());
-        // Before the header, the server can send newlines for any length of time: it must fork, and may first wait for another child
-        // process.
+        // Before the RDB's header, the server can send newlines for any length of time, so this wait needs its own deadline. The server
+        // sends them while it waits for another child process to end, and while it starts its own fork.
         let until = self.env.now().plus(LIVE_REPLY_DEADLINE);
         while !transfer.is_whole() {
             let within = match transfer.has_begun() {

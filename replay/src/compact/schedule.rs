@@ -19,8 +19,8 @@ struct RunningCompaction {
     progress: Arc<Mutex<String>>,
 }
 
-/// The reason why this replay can't compact, if any, checked in advance. A journal that no replay can compact is never trimmed, so
-/// administrators need a warning while there is still space.
+/// Checks in advance whether anything prevents this replay from compacting, and keeps the reason. If no replay can compact a journal, that
+/// journal is never trimmed. So administrators need a warning before the disks are full.
 #[derive(Default)]
 struct CompactionBlocker {
     program: Option<ServerProgram>,
@@ -70,7 +70,8 @@ impl CompactionBlocker {
     }
 }
 
-/// Offers to compact, and compacts on each turn, for ever. Dropping the future stops a running compaction and removes its files.
+/// Offers to compact, and runs a compaction whenever the leader gives this replay the turn. The function loops forever. Dropping the future
+/// stops a running compaction and removes its files.
 pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: CompactionConfig) {
     let env = &shared.env;
     remove_orphans(env, &config.scratch.dir);
@@ -78,7 +79,7 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
         return;
     };
     let mut running: Option<RunningCompaction> = None;
-    // The result of the last compaction, until the leader has received it.
+    // The result of the last compaction. It is kept until the leader has received it.
     let mut last_result: Option<CompactionReport> = None;
     let mut blocker = CompactionBlocker::default();
     loop {

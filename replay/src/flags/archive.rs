@@ -47,8 +47,8 @@ fn duration(text: &str) -> Result<DurationArg, String> {
 }
 
 impl ArchiveFlags {
-    /// Returns the environment for reading the journal. With `--from-archive`, it also points `config` at the archive. The archive then
-    /// acts as a single node that only the returned environment can reach.
+    /// Returns the environment for reading the journal. With `--from-archive`, it also changes the endpoints in `config` to refer to the
+    /// archive. The archive then acts as a single journal node, which is reachable only through the returned environment.
     pub(crate) async fn source(&self, config: &mut Config, env: Env) -> Result<Env, ArchiveError> {
         let Some(url) = &self.from_archive else {
             return Ok(env);

@@ -10,7 +10,7 @@ use redoubt_resp::psync::Auth;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
-/// The lowest upload rate, in bytes per second, that nodes do not treat as stuck.
+/// The lowest allowed upload rate, in bytes per second. The nodes may treat a slower upload as stuck.
 const RATE_MIN: u64 = 64 * 1024;
 
 /// The value of a flag that turns a feature on or off.

@@ -1,8 +1,8 @@
-//! One memory budget for the buffers of all links. A link is one replica's connection.
+//! Shares one memory budget among the buffers of all links. A link is one replica's connection.
 //!
-//! A link reserves as much memory as it would use if its replica read nothing. The first links get large buffers, and later links get small
-//! buffers. When the budget is used up, a new link replaces the link that has been stalled longest. If none is stalled, the new link is
-//! refused. No link ever waits for another.
+//! Each link reserves memory for its worst case, in which the replica reads nothing and the buffers fill up. The first links get large
+//! buffers, and later links get small buffers. When the budget is used up, a new link replaces the link that has been stalled longest. If
+//! no link is stalled, the new link is refused. No link ever waits for another.
 
 use crate::config::{
     LARGE_LINK_BYTES, LARGE_LINKS_MAX, LINKS_BYTES_MAX, SMALL_BASE_LINK_BYTES, SMALL_LINK_BYTES,
@@ -27,7 +27,7 @@ struct Reservation {
 #[derive(Default)]
 pub(super) struct Budget(Mutex<BTreeMap<u64, Reservation>>);
 
-/// One link's part of the budget, until it is dropped.
+/// One link's part of the budget. Dropping the `Share` returns that part to the budget.
 pub(super) struct Share<'a> {
     budget: &'a Budget,
     link: u64,
@@ -84,7 +84,7 @@ impl Share<'_> {
         self.budget.lock().get_mut(&self.link).map(change);
     }
 
-    /// Frees the memory that only the base needed.
+    /// Call this once the base has been sent to the replica. Frees the extra memory that was reserved for sending the base.
     pub(super) fn base_sent(&self) {
         if !self.is_large {
             self.update(|r| r.bytes = SMALL_LINK_BYTES);
@@ -103,7 +103,7 @@ impl Share<'_> {
         done
     }
 
-    /// Waits until another link has taken this memory. The link must then end.
+    /// Waits until a new link has taken over this link's share of the budget. This link must then end.
     pub(super) async fn replaced(&self) {
         self.replaced.notified().await;
     }

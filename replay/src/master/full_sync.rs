@@ -28,8 +28,8 @@ pub(super) struct FullSync {
     reader: Option<BaseReader>,
 }
 
-/// Checks that a replica that announced `version` can load `base`. Only Valkey announces a version. Nothing is known about other replicas,
-/// so they pass.
+/// Checks that a replica can load `base`, given the `version` that the replica announced. Only Valkey announces a version. Nothing is known
+/// about other replicas, so they pass the check.
 ///
 /// # Errors
 /// When the replica can't load the base. The message names both versions.

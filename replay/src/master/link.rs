@@ -1,8 +1,8 @@
-//! Serves one replica's connection: the handshake, the reply to PSYNC, and the stream.
+//! Serves one replica's connection (a link): the handshake, the reply to PSYNC, and the stream.
 //!
-//! A PSYNC is answered only from a quorum-confirmed tail (H8), and only newlines are sent until that tail is known. Once the stream has
-//! begun, the link adds no bytes of its own (H15). It buffers one entry and [`LINK_BUFFER_BYTES`], and reads the journal only as fast as
-//! the replica reads. [`LinkPlan`] decides what may be sent.
+//! The link answers a PSYNC only after a quorum has confirmed the journal's tail (H8). Until then, the link sends only newlines. Once the
+//! stream has begun, the link adds no bytes of its own (H15). The link buffers one journal entry plus [`LINK_BUFFER_BYTES`], and reads the
+//! journal only as fast as the replica reads. [`LinkPlan`] decides what may be sent.
 
 use super::budget::Share;
 use super::full_sync::{FullSync, check_loadable};
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, split};
 
-/// Why a link ended unexpectedly. A link ends normally when its replid ends.
+/// Why a link ended unexpectedly. A link ends normally at the offset where the journal's stream changes to a newer replid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     #[error("the replica closed the connection")]
@@ -76,7 +76,7 @@ impl Replica {
         }
     }
 
-    /// Returns the journal's client, with the buffers that `share` allows.
+    /// Returns a client for the journal. The client uses small buffers unless the link has a large `share` of the memory budget.
     fn client(&self, share: &Share<'_>) -> Client {
         match share.is_large {
             true => self.shared.client.clone(),
@@ -113,7 +113,7 @@ pub(super) async fn serve(shared: Arc<Shared>, id: u64, conn: Box<dyn Conn>, pee
     }
 }
 
-/// Runs the link. Returns the lineage step that ended its replid.
+/// Runs the link. Returns the lineage step at which a newer replid replaced the link's replid.
 async fn link(
     shared: &Arc<Shared>,
     id: u64,
@@ -125,7 +125,8 @@ async fn link(
     let request = shared.env.timeout(HANDSHAKE_DEADLINE, asking).await;
     let (request, handshake) = match request.map_err(|_| LinkError::Slow)? {
         Err(error @ LinkError::Handshake(_)) => {
-            // The replica was sent the reason. Closing with unread input could discard that message.
+            // The handshake has sent an error message to the replica. Read the remaining input first, because closing a socket with unread
+            // input could discard that message.
             conn.shutdown().await?;
             drain(shared, &mut conn).await;
             return Err(error);
@@ -150,7 +151,7 @@ async fn link(
     stream(&replica, &share, plan, full, conn, input).await
 }
 
-/// Answers requests up to PSYNC.
+/// Answers the replica's handshake requests until PSYNC arrives. Returns the PSYNC without answering it.
 pub(crate) async fn handshake(
     expects_auth: bool,
     conn: &mut Box<dyn Conn>,
@@ -236,8 +237,8 @@ async fn reply_to_psync<'a>(
         base,
         ..
     } = description;
-    // A span is the fixed range of the journal that a rebuild or compaction feeds. Its creator has chosen the base, and some node has the
-    // stream after that base.
+    // For a rebuild or a compaction, the replay sends only a fixed range of the journal, called a span. The code that created the span has
+    // already chosen the base, and at least one journal node has the stream that follows that base.
     let base = shared.span.as_ref().map_or(base, |span| span.base.clone());
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
     let beginning = if shared.span.is_some() { base_at } else { beginning };
@@ -281,7 +282,7 @@ async fn reply_to_psync<'a>(
             .record_reply(&replica.address, replica.id, replid, from, full.is_some());
     let (address, offset, tail) = (&replica.address, from.get(), position.tail.get());
     match &full {
-        // This is a scratch server or a rebuild target, so no replica loses data.
+        // With a span, the receiver is a scratch server or a rebuild target, so the full sync does not overwrite a real replica's data.
         Some(full) if shared.span.is_some() => {
             let bytes = full.bytes();
             tracing::info!(address, %replid, offset, bytes, "feeding it from the base");
@@ -298,7 +299,8 @@ async fn reply_to_psync<'a>(
     Ok((LinkPlan::new(lineage, from, limit), full, share))
 }
 
-/// Warns when a base replaces data that this journal never had, such as that of a deleted journal of the same name.
+/// Warns when a full sync overwrites data that did not come from this journal. For example, the data may have come from a deleted journal
+/// that had the same name.
 fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
     if let PsyncAsk::Partial { replid, held } = ask
         && *held > Offset::ZERO
@@ -309,8 +311,8 @@ fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
     }
 }
 
-/// Refuses the replica without making it lose its position. After `-NOMASTERLINK` a stock replica keeps its replid and offset and tries
-/// again. After any other error it drops both.
+/// Refuses the replica without making it lose its position. After `-NOMASTERLINK`, a stock replica keeps its replid and offset and tries
+/// again. After any other error, the replica forgets its replid and offset.
 async fn refuse<T>(conn: &mut Box<dyn Conn>, why: &str) -> Result<T, LinkError> {
     // The reply must be a single line.
     let line = why.replace(['\r', '\n'], " ");
@@ -320,7 +322,8 @@ async fn refuse<T>(conn: &mut Box<dyn Conn>, why: &str) -> Result<T, LinkError> 
     Err(LinkError::Refused(line))
 }
 
-/// Sends the base, if this is a full sync, and then the stream until the link's replid ends. Closes the connection after the last byte.
+/// Sends the base, if this is a full sync. Then sends the stream up to the offset where a newer replid begins. Closes the connection after
+/// the last byte.
 async fn stream(
     replica: &Replica,
     share: &Share<'_>,
@@ -367,7 +370,8 @@ async fn stream(
 /// Marks the replica as online once it has caught up with the tail (H29). Never ends.
 async fn mark_online(replica: &Replica) -> std::convert::Infallible {
     let (shared, mut catch_up) = (&replica.shared, CatchUp::default());
-    // Skip this when feeding a span (a fixed range): it does not follow the tail, and no clients read from its server.
+    // Skip this if the replay sends only a span (a fixed range of the journal). Such a link does not follow the tail, and no clients read
+    // from the receiving server.
     while shared.span.is_none() {
         let acked_offset = shared.registry().acked_offset(&replica.address, replica.id);
         if let Some(acked_offset) = acked_offset
@@ -391,7 +395,7 @@ async fn wait_until_expelled(replica: &Replica) {
     }
 }
 
-/// Reads until the other end closes, for a bounded time.
+/// Discards input until the replica closes the connection or `CLOSE_DEADLINE` passes.
 async fn drain(shared: &Shared, reader: &mut (impl AsyncRead + Unpin)) {
     let closed = async {
         let mut rest = BytesMut::with_capacity(1024);
@@ -402,8 +406,11 @@ async fn drain(shared: &Shared, reader: &mut (impl AsyncRead + Unpin)) {
     let _late = shared.env.timeout(CLOSE_DEADLINE, closed).await;
 }
 
-/// Sends the bytes that the plan allows. Returns the lineage step that ended the link's replid, or `None` at the end of a span (a fixed
-/// range). It flushes `writer` before it waits for the journal, so a write combines only entries that are already available.
+/// Sends the bytes that the plan allows. Returns the lineage step at which a newer replid begins, or `None` at the end of a span (a fixed
+/// range of the journal).
+///
+/// This function flushes `writer` before it waits for the journal. So buffering never delays an entry while the function waits for the next
+/// one.
 async fn feed(
     replica: &Replica,
     share: &Share<'_>,
@@ -424,8 +431,8 @@ async fn feed(
                 tailer.next().await?
             }
         };
-        // Handle the lineage first. A promotion may have happened between the reply to PSYNC and the tail's start, and the link must know
-        // where its replid ends before it handles an entry.
+        // Handle the lineage first. A promotion may have happened after the reply to PSYNC and before the tailer started. The link must
+        // know where its replid ends before it handles an entry.
         let mut decision = plan.next_action()?;
         if let Some(lineage) = tailer.lineage()
             && lineage.len() != steps_known
@@ -454,8 +461,9 @@ async fn feed(
     }
 }
 
-/// Reads acknowledgements until the replica is gone. A replica is silent while it receives a base, and sends newlines while it loads it.
-/// The code that sends the base has its own timeout.
+/// Reads acknowledgements until the replica disconnects or stays silent for too long. A replica sends nothing while it receives a base, so
+/// silence is allowed during the transfer. The code that sends the base has its own timeout. While the replica then loads the base, it
+/// sends newlines.
 async fn read_acks(
     replica: &Replica,
     reader: &mut (impl AsyncRead + Unpin),

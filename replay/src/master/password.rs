@@ -1,4 +1,4 @@
-//! The password that a port requires of replicas.
+//! Checks the password that replicas must send when they connect to a port.
 
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The accepted passwords of a port. Servers get a new password one by one, so two passwords are valid: the file's current content, and the
-/// content that was loaded at the start or at the last SIGHUP.
+/// The passwords that a port accepts. When the password changes, the replicas get the new one at different times. So two passwords are
+/// valid: the current content of the password file, and the content that was loaded at startup or at the last SIGHUP.
 pub(super) struct PortPassword {
     loaded: watch::Receiver<String>,
     file: Option<PathBuf>,

@@ -1,8 +1,8 @@
 //! Tracks the replicas' state for status reports. This module is pure.
 //!
-//! A replica's claimed offset is only reported, and never decides what is sent. Memory stays bounded, however many connections and
-//! addresses come and go. Each address appears once, with the state of its newest link. Full syncs are counted per address, across its
-//! links.
+//! The offset that a replica acknowledges is only reported, and never decides what is sent. Memory stays bounded, no matter how many
+//! connections and addresses come and go. Each address appears once, with the state of its newest link (replication connection). Full syncs
+//! are counted per address, across all links of that address.
 
 use redoubt_client::ReplicaReport;
 use redoubt_types::{Offset, ReplId};
@@ -88,7 +88,8 @@ pub(crate) struct Registry {
     last_error: Option<String>,
     /// The replicas that differ from the journal and have not loaded a base since.
     differing: BTreeSet<String>,
-    /// The differing replicas of other replays, until they are reported to the leader.
+    /// The replicas that differ from the journal but follow another replay. Each stays here until it has been reported to the journal's
+    /// leader.
     unreported_differing: BTreeSet<String>,
     /// The ids of the links that must close because their replica differs from the journal.
     expelled: BTreeSet<u64>,
@@ -176,7 +177,8 @@ impl Registry {
     }
 
     /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync. If the
-    /// replica has no link here, its address is queued for a report, which the leader passes to the replay that feeds it.
+    /// replica has no link here, its address is queued for a report to the journal's leader. The leader passes the address on to the replay
+    /// that the replica follows.
     pub(crate) fn mark_differing(&mut self, address: &str) {
         let link = self.links.get(address);
         self.expelled.extend(link.map(|link| link.id));

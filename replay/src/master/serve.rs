@@ -21,8 +21,8 @@ use redoubt_types::{Base, BootTime, Offset};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// A fixed range of the journal, which a rebuild, restore or compaction feeds to a server. Each server must get the base before it may
-/// continue the stream, whatever offset it claims.
+/// A fixed range of the journal, which a rebuild, restore or compaction feeds to a server. Each server must load the base before it gets
+/// the stream. This holds even if the server claims to be at a later offset.
 pub(crate) struct Span {
     /// The base to start from. `None` means an empty dataset at offset 0.
     pub(crate) base: Option<Base>,
@@ -30,13 +30,13 @@ pub(crate) struct Span {
     pub(crate) end: Offset,
 }
 
-/// The state that all links of a replay share.
+/// The state that all links of a replay share. A link is the connection to one replica.
 pub(crate) struct Shared {
     pub(crate) env: Env,
     pub(crate) client: Client,
     /// The journal's nodes. The client chooses which node to ask.
     pub(crate) endpoints: Vec<String>,
-    /// The only range that links are fed. `None` in a replay that follows the journal for ever.
+    /// If this is set, the links send only this range of the journal. It is `None` in a replay that follows the journal for ever.
     pub(crate) span: Option<Span>,
     /// Identifies this machine and network namespace.
     pub(crate) network: String,
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     pub(super) login: Option<Auth>,
     pub(super) budget: Budget,
     upstreams: watch::Sender<Option<(BootTime, Vec<Upstream>)>>,
-    /// Notified whenever a replica is found to differ.
+    /// Notified whenever a replica is found to differ from the journal.
     pub(super) differing: watch::Sender<()>,
     registry: Mutex<Registry>,
     compaction_counters: Mutex<CompactionCounters>,
@@ -73,8 +73,9 @@ impl Shared {
         }
     }
 
-    /// Creates the state for feeding `span` to a server that is known to be empty. The server always gets the base first. It may have been
-    /// a replica of this journal before it was emptied, and would then ask to continue from data that it no longer has.
+    /// Creates the state for feeding `span` to a server that is known to be empty. The server always gets the base first. The reason is
+    /// that the server may have been a replica of this journal before it was emptied. It would then ask to continue from its old offset,
+    /// although it no longer has the data.
     pub(crate) fn for_rebuild(env: Env, client: Client, span: Span, password: Option<String>) -> Self {
         Shared {
             span: Some(span),
@@ -82,7 +83,7 @@ impl Shared {
         }
     }
 
-    /// Returns the cells' servers, if the leader has named them recently.
+    /// Returns the cells' servers, as the leader last listed them. Returns an empty list if the leader has not listed them recently.
     pub(crate) fn upstreams(&self) -> Vec<Upstream> {
         match &*self.upstreams.borrow() {
             Some((at, upstreams)) if self.env.now().since(*at) <= UPSTREAMS_AGE_MAX => upstreams.clone(),
@@ -90,8 +91,8 @@ impl Shared {
         }
     }
 
-    /// Records that the replica at `address` differs from the journal (H17, H19). Its link closes at once, which keeps it from being
-    /// promoted. It is fed again only after a full sync.
+    /// Records that the replica at `address` differs from the journal (H17, H19). The replica's link closes at once, so the replica can't
+    /// be promoted. The replica gets the stream again only after a full sync.
     pub(crate) fn mark_differing(&self, address: &str) {
         self.registry().mark_differing(address);
         self.differing.send_replace(());
@@ -234,8 +235,8 @@ pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
     }
 }
 
-/// Reports the replicas' progress to the journal's nodes every second, and learns which replicas another replay found to differ. A lost
-/// report is harmless, because the next compaction finds those replicas again.
+/// Reports the replicas' progress to the journal's nodes every second. The response lists the replicas that differ from the journal,
+/// according to other replays. A lost report is harmless, because the next compaction finds those replicas again.
 async fn report(shared: Arc<Shared>, name: String) {
     let mut differing = shared.differing.subscribe();
     let warnings: Vec<String> = shared.exposures.iter().filter_map(|(_, w)| w.clone()).collect();

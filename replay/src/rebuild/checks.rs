@@ -1,7 +1,7 @@
-//! Decides from a server's INFO whether it may be rebuilt, and whether the rebuild is complete. This module is pure.
+//! Decides from a server's INFO whether the server may be rebuilt, and whether the rebuild is complete. This module is pure.
 //!
-//! A server that holds any data is left alone. The rebuild is complete only if the server, now a master, reports that its old replid ends
-//! at the goal offset.
+//! A server that holds any data is never rebuilt. At the end of a rebuild, the server is detached: it stops replicating and becomes a
+//! master. The rebuild is complete only if the server then reports that its previous replid ends at the goal offset.
 
 use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
 use redoubt_types::{Offset, ReplId};
@@ -9,7 +9,7 @@ use redoubt_types::{Offset, ReplId};
 /// Why a server is not a valid target for a rebuild.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// It is too old, so replayed effects would have a different meaning on it (H23).
+    /// The server's version is too old. Replayed commands would have different results on it (H23).
     #[error("it is version {}.{}.{}, and 7.0 is the oldest supported", .0.0, .0.1, .0.2)]
     TooOld((u32, u32, u32)),
     /// It is loading its data set.

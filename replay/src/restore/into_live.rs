@@ -1,11 +1,12 @@
-//! Restores a past dataset into a server that is in use, as one of its clients. The server may be a running cluster's proxy.
+//! Restores a past dataset into a server that is in use. The restore connects as an ordinary client, so the target may also be the proxy of
+//! a running cluster.
 //!
-//! No existing key is touched unless the user asks to replace keys. Each value is sent with `RESTORE`, which the server refuses if the key
-//! exists, so no concurrent write is lost. A server that holds keys is refused unless the user says what to do with them. So past and
-//! current data are never mixed by accident.
+//! No existing key is touched unless the user asks to replace keys. Each value is sent with `RESTORE`, and the server refuses that command
+//! if the key exists. So no concurrent write is lost. If the server already holds keys, the restore starts only if the user says what to do
+//! with those keys. So past and current data are never mixed by accident.
 //!
-//! A restore can be interrupted at any moment and run again. While it runs, a marker key names the dataset. A later run that finds the
-//! marker knows that the other keys come from the earlier run, and continues.
+//! A restore can be interrupted at any moment and run again. During the restore, a marker key in the server holds the name of the dataset.
+//! If a later run finds that marker, it treats the other keys as the work of the earlier run, and continues.
 //!
 //! Only a few hundred keys, or one large value, are in memory at a time.
 
@@ -30,13 +31,13 @@ use std::time::Duration;
 
 /// The marker key in database 0, which names the dataset that is being restored.
 const MARKER_KEY: &str = "redoubt:restoring";
-/// The number of commands at which a pipeline is sent.
+/// A pipeline is sent once it holds this many commands.
 const COMMANDS_AT_ONCE: usize = 500;
-/// The size at which a pipeline is sent.
+/// A pipeline is also sent once it holds this many bytes.
 const BYTES_AT_ONCE: usize = 1024 * 1024;
 /// The pause between two attempts to reach the server.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How long one pipeline is retried. It is longer than a failover takes.
+/// How long one pipeline is retried. The time is long enough to outlast a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The most bytes of a key's name that a message shows.
 const NAME_BYTES_MAX: usize = 100;
@@ -70,7 +71,7 @@ pub struct Given {
     pub keys: u64,
     /// The number of restored function libraries.
     pub functions: u64,
-    /// The number of existing keys and libraries that were kept instead.
+    /// The number of keys and libraries that were not restored, because they already existed in the server.
     pub kept: u64,
     /// The number of keys that were skipped because they have expired.
     pub over: u64,
@@ -303,7 +304,7 @@ impl LiveRestore<'_> {
         }
     }
 
-    /// Checks that the server may get the dataset, and writes the marker key.
+    /// Checks that the server is a valid target for the dataset, and writes the marker key.
     async fn begin(&mut self, summary: &Summary, name: &str) -> Result<(), GiveError> {
         let failed = |e: TargetError| GiveError::Unfit {
             target: self.to.into.address().to_owned(),
@@ -357,7 +358,8 @@ impl LiveRestore<'_> {
         Ok(())
     }
 
-    /// Sends a pipeline, and retries until all its commands are answered. A retry may find the keys that the earlier attempt restored.
+    /// Sends a pipeline, and retries until all its commands are answered. On a retry, some keys may already exist because the earlier
+    /// attempt restored them.
     async fn send(&mut self, batch: CommandBatch, counts: &mut Given) -> Result<(), GiveError> {
         if batch.kinds.is_empty() {
             return Ok(());
@@ -397,7 +399,7 @@ impl LiveRestore<'_> {
         Ok(replies)
     }
 
-    /// Adds a pipeline's results to `counts`, or returns the reason why it must be sent again.
+    /// Adds a pipeline's results to `counts`, or returns the reason why the pipeline must be sent again.
     fn count(
         &self,
         batch: &CommandBatch,
@@ -408,7 +410,7 @@ impl LiveRestore<'_> {
         let mut counted = *counts;
         for (kind, reply) in batch.kinds.iter().zip(replies) {
             let error = reply.as_error();
-            // An existing library is reported only in the error's text, with no code.
+            // The error for an existing library has no error code of its own, so check the error's text.
             let already_exists =
                 error.is_some_and(|e| e.starts_with("BUSYKEY") || e.contains("already exists"));
             match (kind, error) {
@@ -450,7 +452,7 @@ mod tests {
     use super::*;
     use redoubt_resp::stream::commands;
 
-    /// A string that expires at 7, one that expires at 1000, and one in another database.
+    /// An RDB with three string keys. One expires at 7 ms, one expires at 1000 ms, and one is in another database.
     const RDB: &[u8] = b"REDIS0012\xfe\x03\xfc\x07\0\0\0\0\0\0\0\0\x01k\x01v\
         \xfc\xe8\x03\0\0\0\0\0\0\0\x01l\x01v\
         \xfe\x04\0\x05other\x01v\xff\0\0\0\0\0\0\0\0";

@@ -28,7 +28,7 @@ pub enum MomentError {
         /// The oldest offset that can be restored.
         oldest: Offset,
     },
-    /// The moment is before the adoption with which the journal begins.
+    /// The journal began by adopting the dataset of a running server, and the moment is before that adoption.
     #[error(
         "that is before the journal begins, at offset {at}, with the dataset of the server that was adopted: what that server held before, no \
          journal knows"
@@ -80,7 +80,7 @@ pub(crate) struct RestorePoint {
     pub(crate) captured: Option<WallTime>,
 }
 
-/// Finds `moment` in the journal, with the newest base before it that some node still holds.
+/// Finds `moment` in the journal. Also finds the newest base that lies before `moment` and that some node still holds.
 ///
 /// # Errors
 /// When the moment is outside the retained history or before the first write, or the journal can't be read.

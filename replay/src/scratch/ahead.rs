@@ -1,8 +1,9 @@
 //! Advances a scratch server beyond the journal's tail, to the offset of a master's RDB.
 //!
-//! A full journal commits nothing until it has a new base. When the journal becomes full, the master has always executed at least one write
-//! that is not committed. So no live server is at a committed offset. The scratch server first saves the base at the tail. It then gets the
-//! master's uncommitted bytes and saves again. The second RDB is only compared with the master's RDB (H19).
+//! A journal that is out of space commits nothing until it has a new base. When the journal runs out of space, the master has always
+//! executed at least one write that is not committed. So no live server is at a committed offset, where its data could be compared with the
+//! new base. The scratch server therefore saves twice. First it saves the base at the tail. Then it gets the master's uncommitted bytes and
+//! saves a second RDB. The only use of the second RDB is the comparison with the master's RDB (H19).
 
 use super::content::{self, RdbContent};
 use super::{RDB, Scratch, ScratchError};
@@ -23,8 +24,8 @@ use tokio::io::AsyncWriteExt;
 const SAVED_BASE: &str = "base.rdb";
 
 impl Scratch {
-    /// Feeds the server `stream`, which holds the bytes `range` of a master's stream. The server must be at the start of `range`, under
-    /// `replid`. Returns the server's content at the end of `range`. Keeps the RDB that the server saved earlier.
+    /// Sends `stream` to the server, and returns the server's content afterwards. `stream` is the part of a master's stream that lies at
+    /// the offsets `range`. The server must be at the start of `range`, under `replid`. The RDB that the server saved earlier is kept.
     ///
     /// # Errors
     /// When the server can't be fed, or the second RDB can't be saved or read.

@@ -18,7 +18,7 @@ pub(crate) struct RdbContent {
     pub(crate) sketch: Sketch,
 }
 
-/// The most keys that a message names.
+/// The maximum number of keys that are named in a message about a difference.
 const NAMED_KEYS_MAX: usize = 3;
 
 /// Why a file can't be used as a base.
@@ -102,7 +102,7 @@ pub(crate) fn difference(scratch: &RdbContent, live: &RdbContent) -> Option<Stri
     Some(found.join(", "))
 }
 
-/// Returns a warning for the log if two matching datasets hold module data that could not be compared.
+/// Returns a warning for the log if two datasets match, but hold module data that could not be compared.
 pub(crate) fn uncompared_warning(scratch: &Summary, live: &Summary) -> Option<String> {
     let (ours, theirs) = (&scratch.unread, &live.unread);
     if ours.digest == theirs.digest {

@@ -1,8 +1,8 @@
 //! Gets the journal's position, confirmed by a quorum (H8).
 //!
-//! The confirmation always happens after the request, however long that takes. One node's view is not enough, because a restarted node may
-//! know less than the journal has already served. A replica that is ahead of that view would get a full resync, so a rolling restart would
-//! cause many full resyncs.
+//! Each request waits for a new confirmation, however long that takes. One node's view is not enough, because a restarted node may report
+//! an offset below what replicas have already received. A replica that is ahead of that offset would get a full resync, so a rolling
+//! restart would cause many full resyncs.
 
 use crate::config::{CONFIRM_DEADLINE, CONFIRM_PAUSE};
 use redoubt_client::{Client, ClientError, Description};

@@ -78,13 +78,14 @@ pub enum Moment {
     Offset(Offset),
     /// The transaction with this txid.
     Txid(Txid),
-    /// The last transaction before the first one that was captured after this time. Capture times come from the writers' wall clocks. If a
-    /// clock went back, an entry counts as no earlier than its predecessors.
+    /// The point just before the first transaction that was captured after this time. Capture times come from the writers' wall clocks. If
+    /// a clock went back, an entry gets the latest capture time of the entries before it.
     Time(WallTime),
 }
 
 impl Moment {
-    /// Whether a transaction is at or before this moment. It ends at `end`, has the txid `transactions`, and was captured at `captured`.
+    /// Whether a transaction is at or before this moment. The transaction ends at `end`, has the txid `transactions`, and was captured at
+    /// `captured`.
     fn includes(self, end: Offset, transactions: u64, captured: WallTime) -> bool {
         match self {
             Moment::Tail => true,

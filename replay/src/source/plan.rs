@@ -1,12 +1,14 @@
-//! Decides which bytes a link (the connection to one replica) may send, and when it must close. This is the pure core of H15.
+//! Decides which bytes a link (the connection to one replica) may send, and when the link must close. This is the pure core of H15: it does
+//! no I/O, runs no task and reads no clock.
 //!
-//! A link is bound to the replid in the reply to its PSYNC. It sends bytes in order and without a gap, from the offset in that reply. A
-//! replid ends where the next replid, its successor, begins. The link sends no byte at or past that end. It must close as soon as it
-//! reaches that end, even if the successor never wrote a byte. This module knows no socket, task or clock, nor where the events come from.
+//! A link is bound to the replid in the reply to its PSYNC. The link sends bytes in order and without a gap, from the offset in that reply.
+//! A replid ends where the next replid, its successor, begins. The link sends no byte at or past that end. It must close as soon as it
+//! reaches that end, even if no byte was ever written under the successor.
 //!
-//! Suppose that replid Y began at offset N, but the link stayed open and fed a replica past N under the old replid X. If that replica is
-//! promoted, it keeps X as its second id up to its own offset. It then claims that X continued past N, and answers `PSYNC Y` with a full
-//! resync. If the link closes at N, the replica asks `PSYNC X N+1` and gets `+CONTINUE Y`. Both of its ids then end at the right offsets.
+//! An example shows why. Suppose that replid Y began at offset N, but the link stayed open and fed a replica past N under the old replid X.
+//! If that replica is promoted, it keeps X as its second replid, valid up to its own offset. The promoted server then claims that X
+//! continued past N, and answers `PSYNC Y` with a full resync. If the link closes at N instead, the replica asks `PSYNC X N+1` and gets
+//! `+CONTINUE Y`. The replica then has the right offsets for both X and Y.
 
 use bytes::Bytes;
 use redoubt_env::planted;
@@ -34,7 +36,8 @@ pub(crate) enum PlanError {
         /// The link's position.
         position: Offset,
     },
-    /// An entry has a replid that did not exist at the reply to PSYNC, and no lineage change announced it.
+    /// An entry has a replid that the link does not know. The replid was not in the lineage when PSYNC was answered, and no later lineage
+    /// change announced it.
     #[error("an entry at {start} was written under {replid}, which the link does not know")]
     UnknownReplid {
         /// Where the entry begins.
@@ -57,7 +60,7 @@ pub(crate) enum PlanError {
 /// The state of one link's stream.
 #[derive(Clone, Debug)]
 pub(crate) struct LinkPlan {
-    /// The lineage at the reply to PSYNC. Its last replid is the link's.
+    /// The lineage as it was when PSYNC was answered. The link is bound to the last replid of this lineage.
     psync_lineage: Lineage,
     /// The replid's successor, once it is known. No byte at or after its `from` may be sent.
     successor: Option<LineageStep>,
@@ -89,8 +92,8 @@ impl LinkPlan {
         self.position
     }
 
-    /// Learns the whole lineage, which a node sends when a tail stream starts. It may be newer than the lineage at the reply to PSYNC,
-    /// because a promotion can happen in between. A lagging node may send an older lineage, which changes nothing.
+    /// Learns the whole lineage, which a node sends when a tail stream starts. This lineage may be newer than `psync_lineage`, because a
+    /// promotion can happen after PSYNC was answered. A lagging node may send an older lineage, which changes nothing.
     ///
     /// # Errors
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
@@ -102,13 +105,14 @@ impl LinkPlan {
         }
     }
 
-    /// Learns one lineage change. A step that was known at the reply to PSYNC changes nothing.
+    /// Learns one lineage change. A step that is already in `psync_lineage` changes nothing.
     ///
     /// # Errors
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
     pub(crate) fn learn_step(&mut self, step: &LineageStep) -> Result<LinkAction, PlanError> {
         if !planted::on("h15_link_outlives_replid") && !self.knows_replid(&step.replid) {
-            // The nearest successor ends the replid. Steps never go backwards, so a later step changes nothing.
+            // The link's replid ends at the new step with the lowest offset. The offsets of steps never decrease, so a later step changes
+            // nothing.
             let nearer = self.successor.is_none_or(|s| step.from < s.from);
             if nearer {
                 self.successor = Some(*step);

@@ -21,21 +21,22 @@ fn lineage(steps: &[LineageStep]) -> Lineage {
     Lineage::from_steps(steps).unwrap()
 }
 
-/// An event that a tail delivers.
+/// An event that a link receives from its *tail*, the subscription through which the link reads the journal.
 #[derive(Clone, Debug)]
 enum Event {
     Entry(Offset, Bytes, ReplId),
     Step(LineageStep),
 }
 
-/// A history, the point in it at which a link's PSYNC was answered, and the lineage that the link's tail started with.
+/// One test case. It holds a journal's history and the point in that history at which a link's PSYNC was answered. It also holds the
+/// lineage that the link's tail started with.
 #[derive(Clone, Debug)]
 struct Case {
     stream: Vec<u8>,
     steps: Vec<LineageStep>,
-    /// The number of steps known at the reply to PSYNC.
+    /// The number of lineage steps that were known when PSYNC was answered.
     steps_at_psync: usize,
-    /// The number of steps that the tail started with. It may be lower (on a lagging node) or higher.
+    /// The number of lineage steps that the tail started with. It may be lower than `steps_at_psync` (on a lagging node), or higher.
     steps_at_tail_start: usize,
     from: u64,
     events: Vec<Event>,
@@ -68,7 +69,8 @@ prop_compose! {
         let stream: Vec<u8> = (0..total).map(|i| (i * 7 + i / 251) as u8).collect();
         let answered = 1 + answered.index(steps.len());
         let steps_at_tail_start = 1 + steps_at_tail_start.index(steps.len());
-        // PSYNC was answered at some tail of the newest replid, and the replica was not ahead of that tail.
+        // Choose the replica's offset. The replica was not ahead of the journal when PSYNC was answered. So the offset is at most the end
+        // of the replid that was newest at that time.
         let end = steps.get(answered).map_or(total, |s| s.from.get());
         let from = within.index(end as usize + 1) as u64;
         let mut events = Vec::new();

@@ -1,4 +1,4 @@
-//! The fake journal's bases. All nodes share them, in memory.
+//! Stores the fake journal's bases in memory. All fake nodes share one store.
 
 use super::journal::{Events, FakeJournal};
 use redoubt_proto::v1;
@@ -65,7 +65,7 @@ impl Bases {
         s.current = Some(base);
     }
 
-    /// Returns every committed base, with its predecessor.
+    /// Returns every committed base, with the name of the base that it replaced.
     pub fn commits(&self) -> Vec<(Base, Option<BaseName>)> {
         self.state().commits.clone()
     }
@@ -80,7 +80,7 @@ impl Bases {
         self.state().rdbs[&name].clone()
     }
 
-    /// Sets the fault for all further chunks.
+    /// Sets the fault for all chunks that are downloaded from now on.
     pub fn set_fault(&self, fault: Option<Fault>) {
         self.state().fault = fault;
     }
@@ -95,7 +95,7 @@ impl Bases {
         self.state().may_compact = may_compact;
     }
 
-    /// Returns the replays' offers to compact.
+    /// Returns all offers to compact that the replays have sent.
     pub fn offers(&self) -> Vec<v1::OfferFoldRequest> {
         self.state().offers.clone()
     }

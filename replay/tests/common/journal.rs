@@ -45,7 +45,7 @@ struct JournalState {
     transactions: u64,
     scanner: StreamScanner,
     confirmed: bool,
-    /// The number of entries that the nodes show, if they lag as after a restart without a quorum.
+    /// If set, the nodes show only this number of entries. Real nodes can lag in this way after a restart without a quorum.
     visible_entries: Option<usize>,
     reports: Vec<v1::ReplicaReport>,
     /// For each report, the replicas whose data differs from the journal.

@@ -12,7 +12,7 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts a server with further command-line `args`, and waits until it answers.
+    /// Starts a server with the extra command-line arguments `args`, and waits until it answers.
     pub async fn start(args: &[&str]) -> Redis {
         let process = ServerProcess::spawn(REDIS_SERVER, args, None);
         let port = process.port;
@@ -66,7 +66,7 @@ impl Redis {
         found.unwrap_or_default()
     }
 
-    /// Waits until the server's link is up and it holds everything before `offset`.
+    /// Waits until the server's link to its master is up and the server's replication offset equals `offset`.
     pub async fn wait_for_offset(&self, offset: u64) {
         let has_offset = async || {
             self.replication("master_link_status").await == "up"

@@ -53,7 +53,7 @@ fn path(file: &Path) -> String {
     file.to_string_lossy().into_owned()
 }
 
-/// Signs a certificate for `organization` with the CA that `redoubt certs` wrote to `dir`. `name` is its common name.
+/// Signs a certificate for `organization` with the CA that `redoubt certs` wrote to `dir`. `name` is the new certificate's common name.
 pub fn sign_with_cluster_ca(dir: &Path, name: Option<&str>, organization: &str) -> ClusterTls {
     let read = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca-key.pem")).unwrap());

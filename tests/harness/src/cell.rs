@@ -25,7 +25,7 @@ impl Cell {
         Cell::start_with(nodes, journal, journal, &[]).await
     }
 
-    /// Starts a cell whose replay reads `replay_journal`, and whose proxy gets more flags.
+    /// Starts a cell whose proxy uses `journal` and whose replay reads `replay_journal`. The proxy also gets `flags`.
     pub async fn start_with(nodes: &NodeSet, journal: &str, replay_journal: &str, flags: &[&str]) -> Cell {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (port, replay_port, endpoints) = (free_port(), free_port(), nodes.endpoints());

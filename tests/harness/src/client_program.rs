@@ -1,4 +1,4 @@
-//! Runs a Python, Java, Go or Node.js program from `tests/clients/`, which uses a client library as an application would.
+//! Runs a Python, Java, Go or Node.js program from `tests/clients/`. Each program uses a client library as an application would.
 //!
 //! Such a program prints one line for each check that passed. It also prints a line when the test must act, and then waits for a line on
 //! its standard input. It shares the test's standard error.
@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-/// Returns the path of `relative_path` among the libraries that `make clients` installs. They are in `REDOUBT_CLIENTS_DIR`, or in `clients`
-/// next to this test's profile directory.
+/// Returns the full path of a file that `make clients` has installed. `relative_path` is relative to the installation directory, which is
+/// `REDOUBT_CLIENTS_DIR` if that variable is set. Otherwise it is `clients` in Cargo's target directory.
 fn installed_path(relative_path: &str) -> PathBuf {
     let dir = std::env::var_os("REDOUBT_CLIENTS_DIR").map_or_else(
         || {

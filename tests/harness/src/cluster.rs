@@ -37,7 +37,7 @@ pub struct Options {
     pub cells: usize,
     /// The delay before the supervisor restarts a process, such as `1s` or `never`.
     pub restart: &'static str,
-    /// The planted bugs and pauses to enable, separated by commas, in addition to those in the test's environment (see
+    /// The planted bugs and pauses to enable, separated by commas. Those that the test's environment enables stay enabled too (see
     /// [`crate::assert_catches`]).
     pub bugs: &'static str,
     /// The server executable. The default is `redis-server` on the PATH.
@@ -46,7 +46,7 @@ pub struct Options {
     pub tls: bool,
     /// Extra arguments for each kind of component, such as `("proxy", "--lease=1s")`.
     pub args: Vec<(&'static str, String)>,
-    /// Extra environment variables for all its processes and for `redoubt`.
+    /// Extra environment variables for all processes of the cluster, and for the `redoubt` commands that a test runs.
     pub env: Vec<(&'static str, String)>,
 }
 
@@ -103,7 +103,8 @@ impl Options {
         line.split(' ').fold(self, |options, arg| options.arg(kind, arg))
     }
 
-    /// Makes the replicas send their RDB at once. By default, a compaction waits while its replica delays the RDB for further receivers.
+    /// Makes the replicas send their RDB at once. By default, a replica first waits in case more receivers connect. That wait delays a
+    /// compaction that gets its RDB from the replica.
     pub fn no_sync_delay(self) -> Options {
         self.flags("replica", "--repl-diskless-sync-delay 0")
     }
@@ -269,7 +270,7 @@ impl DevCluster {
         }
     }
 
-    /// Returns the journal's description, which must arrive `within` the timeout.
+    /// Returns the journal's description. Panics if the description does not arrive in the time that `within` gives.
     pub async fn describe(&self, within: Duration) -> Description {
         let described = self.journal().describe(within).await;
         described.expect("the journal answers")

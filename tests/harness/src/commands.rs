@@ -1,4 +1,5 @@
-//! Sends one command to a server. A command is its name, or a tuple or array of its name and arguments: `("SET", key, 1)`.
+//! Sends one command to a server. Pass a command as its name alone, such as `"PING"`, or as a tuple or array of the name and the arguments,
+//! such as `("SET", key, 1)`.
 
 use redis::aio::ConnectionLike;
 use redis::{Arg, Cmd, FromRedisValue, RedisResult, ToRedisArgs};
@@ -7,7 +8,7 @@ use std::panic::Location;
 /// Sends `command` and returns its reply.
 ///
 /// # Errors
-/// When the connection fails, the server replies with an error, or the reply is no `T`.
+/// When the connection fails, the server replies with an error, or the reply can't be converted to `T`.
 pub async fn try_query<T: FromRedisValue>(
     conn: &mut impl ConnectionLike,
     command: impl ToRedisArgs,

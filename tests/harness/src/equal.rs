@@ -198,7 +198,7 @@ fn list_differences(a: &DatasetSnapshot, b: &DatasetSnapshot) -> Vec<String> {
 /// Waits until the two servers are equal. Replication between them may still be running.
 ///
 /// # Panics
-/// When they still differ after two minutes. The timeout allows for hundreds of megabytes.
+/// When they still differ after two minutes. That time is enough for datasets of hundreds of megabytes.
 pub async fn wait_equal(a: &mut MultiplexedConnection, b: &mut MultiplexedConnection) {
     let end = std::time::Instant::now() + Duration::from_secs(120);
     loop {

@@ -94,7 +94,7 @@ pub async fn take_over_and_write(journal: &Client, key: &[u8], value: &[u8]) {
 /// Returns the journal's tail.
 ///
 /// # Panics
-/// When the journal does not respond `within` the timeout.
+/// When the journal does not respond before the timeout `within` has passed.
 pub async fn tail_of(journal: &Client, within: Duration) -> Offset {
     let described = journal.describe(within).await;
     described.expect("the journal answers").position.tail
@@ -114,7 +114,8 @@ pub fn journal_client(endpoints: &[String], journal: &str) -> Client {
     Client::new(Env::real(), client_config(endpoints.to_vec(), journal))
 }
 
-/// Returns the start for a writer that continues the journal's newest replid at the tail of `grant`.
+/// Returns the position from which a writer appends after it got `grant`. The writer continues at the tail, under the journal's newest
+/// replid.
 pub fn append_start(grant: &Grant) -> AppendStart {
     AppendStart {
         epoch: grant.epoch,

@@ -1,7 +1,8 @@
 //! Checks that a register's history is linearizable: each operation must appear to take effect atomically, between its call and its return.
 //!
 //! The algorithm is Wing and Gong's search with Lowe's cache of visited states (G. Lowe, "Testing for linearizability", 2017), as in
-//! Porcupine. It checks one register at a time, because a history is linearizable if each object's history is (Herlihy and Wing).
+//! Porcupine. It checks one register at a time. That is enough, because a history is linearizable if the history of each register is
+//! linearizable (Herlihy and Wing).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +46,7 @@ impl EventList {
             moments.push((operation.called_at, false, i));
             moments.push((operation.returned.unwrap_or(u64::MAX), true, i));
         }
-        // Calls sort before returns with the same time, so the two operations overlap.
+        // If a call and a return have the same time, the call sorts first, so their operations count as overlapping.
         moments.sort_unstable();
         let mut events = vec![Event {
             operation: 0,
@@ -163,7 +164,7 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
                 None => at = list.0[at].after,
             }
         } else {
-            // An operation returned before the search could place it. Undo the last choice.
+            // The search has reached the return of an operation that it has not yet placed in the order. Undo the last choice.
             let Some((call, before)) = order.pop() else {
                 return false;
             };

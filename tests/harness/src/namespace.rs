@@ -1,4 +1,5 @@
-//! Runs a test again in namespaces of its own, so that nothing it makes outlives it.
+//! Runs a test again in its own Linux namespaces, so that nothing that the test creates outlives the test. The original process is the
+//! outer run, and the new process is the inner run.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,7 +10,7 @@ const SCRATCH: &str = "TEST_SCRATCH";
 /// The shell stays as process 1, and reaps orphans while it waits for the test.
 const INIT: &str =
     r#"set -e; PATH=$PATH:/usr/sbin; mount -t tmpfs tmpfs /run; ip link set lo up; "$0" "$@"; exit"#;
-/// Gives the test a private directory for the names of network namespaces.
+/// Gives the test a private `/run/netns`, the directory in which named network namespaces are registered.
 const PRIVATE_NETNS: &str = r#"mount -t tmpfs tmpfs /run/netns 2>/dev/null || { mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns; }; exec "$0" "$@""#;
 const LOG_LINES: usize = 25;
 
@@ -35,10 +36,11 @@ pub fn in_private_network() -> bool {
     run_again(wrapper).is_some()
 }
 
-/// Runs the calling test again, as the last arguments of the command that `wrapper` builds. `wrapper` receives a scratch directory.
+/// Runs the calling test again in a child process. `wrapper` receives a scratch directory and builds a command. The test's command line is
+/// appended to that command.
 ///
-/// Returns that directory in the inner run. The outer run gets `None` once the inner run has ended. Call it first, on the test's own
-/// thread.
+/// In the inner run, the function returns the scratch directory. In the outer run, it returns `None` once the inner run has ended. Call
+/// this function at the start of the test, on the test's own thread.
 pub fn run_again(wrapper: impl FnOnce(&Path) -> Command) -> Option<PathBuf> {
     if let Some(dir) = env::var_os(SCRATCH).map(PathBuf::from) {
         fs::write(dir.join("entered"), "").unwrap();

@@ -146,7 +146,8 @@ impl NodeSet {
         .expect("a switch file");
     }
 
-    /// Makes the nodes trim only where an editlog begins between two transactions. This needs programs with planted bugs.
+    /// Makes the nodes trim only at the start of an editlog, and only if that start lies between two transactions. This needs programs with
+    /// planted bugs.
     pub fn set_trimming_bug(&self, is_planted: bool) {
         let switch = self.dir().join("cuts");
         match is_planted {
@@ -167,7 +168,7 @@ impl NodeSet {
         journal_client(&self.addresses, journal)
     }
 
-    /// Returns a new client whose tails read only this node's copy.
+    /// Returns a new client that reads the journal only from this node's copy.
     pub fn client_at(&self, node: usize, journal: &str) -> Client {
         journal_client(&self.addresses[node..=node], journal)
     }
@@ -253,9 +254,11 @@ impl NodeSet {
         }
     }
 
-    /// Waits until node `number % 3` leads each named journal, and returns the [`NodeSet::leaders`].
+    /// Waits until each named journal is led by the node `number % 3`, where `number` is the journal's number. Returns the
+    /// [`NodeSet::leaders`].
     pub async fn wait_for_spread_leaders(&self) -> BTreeMap<String, (usize, u64)> {
-        // A node waits 30 s after trouble with its disk, and again after each handover that fails.
+        // The timeout is long because a node delays a handover of leadership by 30 s after trouble with its disk, and again after each
+        // failed handover.
         eventually("evenly spread leaders", 3 * SOON, || async {
             let leaders = self.leaders().await?;
             for listed in self.list(0).await?.iter().filter(|listed| listed.number > 0) {

@@ -33,7 +33,8 @@ impl PausePoint {
         std::fs::write(&self.path, "").expect("a marker file");
     }
 
-    /// Makes the clock of process `pid` fall behind by `lag`. This value must have been created with the name `clock_loses`.
+    /// Makes the clock of process `pid` fall behind by `lag`. This works only on a `PausePoint` that was created with the name
+    /// `clock_loses`.
     pub fn set_clock_behind(&self, pid: u32, lag: std::time::Duration) {
         // Replace the file atomically, so that the clock never reads a partial file.
         let new = self.path.with_extension("new");

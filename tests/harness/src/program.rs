@@ -35,7 +35,8 @@ pub fn on_path(name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("{name} is not on the PATH: run the tests through `make`"))
 }
 
-/// Enables the planted `bugs` for `command`, in addition to those in the test's environment. Also sets the log level and a proxy's threads.
+/// Enables the planted `bugs` for `command`, in addition to the bugs that the test's environment enables. Also sets the log level, and the
+/// number of a proxy's threads.
 pub(crate) fn plant_bugs(command: &mut Command, bugs: &str) {
     let inherited = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();
     let all: Vec<&str> = [inherited.as_str(), bugs]
@@ -46,7 +47,7 @@ pub(crate) fn plant_bugs(command: &mut Command, bugs: &str) {
         .env("REDOUBT_PLANTED_BUGS", all.join(","))
         .env("RUST_LOG", "info,openraft=error");
     if let Ok(threads) = std::env::var("PROXY_THREADS") {
-        // Spread the clients over the threads. A test has few clients, so they would otherwise all get the first thread.
+        // Spread the clients over the threads. A test has few clients, so the first thread would otherwise serve all of them.
         command
             .env("REDOUBT_PROXY_THREADS", threads)
             .env("REDOUBT_PROXY_CLIENTS_PER_THREAD", "1");

@@ -23,7 +23,7 @@ struct Recording {
     transactions: Vec<(u64, WallTime)>,
 }
 
-/// A copy of a journal's stream from its first byte. It must start before the journal is trimmed.
+/// A copy of a journal's stream from its first byte. The recording must start before the journal is trimmed.
 pub struct RecordedStream {
     recording: Arc<Mutex<Recording>>,
     task: JoinHandle<()>,
@@ -92,8 +92,9 @@ impl RecordedStream {
         self.replay_into_new_server(Path::new(REDIS_SERVER), until).await
     }
 
-    /// Starts an empty server from `program` and feeds it the stream up to `until`, as a stock master would. Only the bytes come from
-    /// Redoubt, not the code that sends them. The server remains a replica, and its master sends nothing more.
+    /// Starts an empty server from `program` and feeds it the stream up to `until`, as a stock master would. The bytes come from Redoubt's
+    /// journal, but this harness sends them, so Redoubt's replay service is not involved. Afterwards the server remains a replica, and
+    /// receives nothing more.
     pub async fn replay_into_new_server(&self, program: &Path, until: u64) -> ReplayedServer {
         self.wait_for_offset(until).await;
         let bytes = self.recording.lock().unwrap().bytes[..until as usize].to_vec();

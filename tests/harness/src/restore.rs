@@ -10,8 +10,8 @@ pub async fn restore(cluster: &DevCluster, flag: &str, value: &str, file: &Path)
     cluster.admin(&args).await
 }
 
-/// Restores five random points at or after `oldest` into `dir`, by offset, txid and time. Asserts that each result equals a replay from the
-/// first byte up to that point.
+/// Restores five random points at or after `oldest` into `dir`. The points are selected by offset, by txid or by time. Asserts that each
+/// result equals a replay of the stream from its first byte up to that point.
 pub async fn assert_any_moment_is_restored(
     cluster: &DevCluster,
     recording: &RecordedStream,
@@ -40,7 +40,8 @@ pub async fn assert_any_moment_is_restored(
     }
 }
 
-/// Asserts that `redoubt restore` succeeded with `result`, and that its `file` equals a replay of the stream up to `end`.
+/// Asserts that `result` is the output of a successful `redoubt restore`, and that the restored `file` equals a replay of the stream up to
+/// `end`.
 pub async fn assert_restored(
     recording: &RecordedStream,
     what: &str,

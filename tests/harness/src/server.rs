@@ -30,7 +30,7 @@ impl Server {
         Self::start_with_password(program, args, "").await
     }
 
-    /// Starts an empty server from `program`, and gives its default user `password`.
+    /// Starts an empty server from `program`. The password of the server's default user is set to `password`.
     pub async fn start_with_password(program: &Path, args: &[&str], password: &str) -> Server {
         let password_args: &[&str] = &["--requirepass", password][..if password.is_empty() { 0 } else { 2 }];
         let process = ServerProcess::spawn(program, &[args, password_args].concat(), None);

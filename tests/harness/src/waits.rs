@@ -1,4 +1,5 @@
-//! Waits for common conditions. Each function panics when `within` has passed, and the message shows the last state.
+//! Waits for conditions that many tests need. Each function panics if its condition is not met after the time `within`. The panic message
+//! shows the last observed state.
 
 use crate::{ensure, eventually, info_field, redoubt, try_connect, try_query};
 use redis::aio::MultiplexedConnection;
@@ -47,7 +48,7 @@ pub async fn wait_for_value(conn: &MultiplexedConnection, key: &str, value: &str
     eventually(&format!("{key} = {value}"), within, check).await;
 }
 
-/// Waits until the journal node at `address` describes itself as confirmed.
+/// Waits until the journal node at `address` returns a description of the journal that a quorum has confirmed.
 pub async fn wait_until_confirmed(journal: &Client, address: &str, within: Duration) {
     let check = || async {
         let node = journal.describe_node(address, true).await;

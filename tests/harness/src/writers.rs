@@ -1,7 +1,8 @@
-//! Clients that append unique numbers (*tokens*) to lists, and read the lists. They remember which tokens were acknowledged or read.
+//! Runs clients that append unique numbers (*tokens*) to lists, and clients that read those lists. The clients remember which tokens were
+//! acknowledged or read.
 //!
-//! The clients run at full speed while a test waits for [`TokenWriters::wait_for_progress`], and for a moment afterwards. So writes are
-//! in flight if the test then causes a fault. At other times the clients send one command per tick and leave the CPU to other tests.
+//! The clients run at full speed while a test waits for [`TokenWriters::wait_for_progress`], and for a moment afterwards. So writes are in
+//! flight if the test then causes a fault. At other times each client pauses between commands, to leave the CPU to other tests.
 
 use crate::{ensure, query, try_query};
 use redis::aio::MultiplexedConnection;
@@ -137,7 +138,7 @@ impl TokenWriters {
         self.shared.broken.load(Ordering::SeqCst)
     }
 
-    /// Waits until `more` further tokens were acknowledged.
+    /// Waits until the number of acknowledged tokens has grown by `more`.
     pub async fn wait_for_progress(&self, more: u64, timeout: Duration) {
         let from = self.acked();
         crate::eventually("acknowledged writes", timeout, || {

@@ -1,4 +1,5 @@
-//! Defines a search's settings: the size of the modelled system (the *world*), its faults, and the rules that are broken on purpose.
+//! Defines the settings for a search of the model's states: the size of the modelled system (the *world*), its faults, and the rules that
+//! are broken on purpose.
 
 /// Defines an enum whose variants have names on the command line. Their doc comments are the help text.
 macro_rules! named {
@@ -25,7 +26,7 @@ macro_rules! named {
 named! {
     /// A fault or an outside request. The settings limit how often each happens.
     Fault {
-        /// Another node leads the journal. Entries that are not committed may be lost.
+        /// Another node becomes the journal's leader. Entries that are not committed may be lost.
         LeaderChange = "leader",
         /// A server is killed, and starts again as a replica of its replay.
         ServerKilled = "server",
@@ -41,7 +42,7 @@ named! {
         MessageLost = "lost",
         /// An append is sent again while it is still in flight.
         SentTwice = "twice",
-        /// The server writes bytes that come from no client.
+        /// The server adds bytes to its replication stream that no client's write caused.
         Noise = "noise",
         /// The server's backlog no longer holds the bytes that capture needs.
         BacklogOverrun = "backlog",
@@ -51,9 +52,9 @@ named! {
         FeedStalls = "stall",
         /// A replay stops feeding its server, while the cell's proxy keeps running.
         ReplayHangs = "hang",
-        /// Another program answers at the address of a cell that does not serve.
+        /// While a cell is not serving, another program answers at that cell's address.
         StrangerAtAddress = "stranger",
-        /// A proxy starts, and first reaches a node of another cluster that has no quorum.
+        /// A proxy starts, and the first node that it reaches belongs to another cluster. That cluster has no quorum.
         NodeOfOtherCluster = "other_cluster",
         /// A client connects directly to a replica, and not to a proxy.
         DirectClient = "direct",
@@ -64,29 +65,30 @@ named! {
 pub(crate) const FAULTS: usize = Fault::ALL.len();
 
 named! {
-    /// A rule of the protocol that is broken on purpose. Each leads to a counterexample, unless another rule covers the same case.
+    /// A rule of the protocol that is broken on purpose. The search finds a counterexample for each bug, unless another rule prevents the
+    /// same failure.
     Bug {
-        /// The leader admits an append when it proposes it, not in log order (H1).
+        /// The leader checks an append when proposing it, instead of checking appends in log order (H1).
         AdmitsAtProposal = "admits_at_proposal",
         /// A repeated append is recognized by its offset alone (H2).
         RepeatedByOffset = "repeated_by_offset",
-        /// A claim is granted although the lease was renewed since the leader decided (H1).
+        /// A claim for the lease is granted although the lease was renewed after the leader had decided to grant the claim (H1).
         ClaimIgnoresRenewals = "claim_ignores_renewals",
         /// A grant does not count as a renewal, so two claims in flight are both granted (H1).
         GrantIsNoRenewal = "grant_is_no_renewal",
-        /// A new leader does not wait for a lease that its predecessor may have renewed.
+        /// A new leader does not wait for the expiry of a lease that the previous leader may have renewed.
         LeaderDoesNotWait = "leader_does_not_wait",
-        /// A reply leaves without a valid lease or a quorum round (H14).
+        /// A reply is sent to the client although neither a valid lease nor a quorum round allows it (H14).
         ReleasesWithoutLease = "releases_without_lease",
-        /// A lease counts although it was valid only before the barrier's reply (H14).
+        /// A reply is released under a lease that expired before the barrier's reply arrived (H14).
         LeaseBeforeBarrier = "lease_before_barrier",
-        /// A quorum round counts no matter when it began (H14).
+        /// A quorum round releases a reply even if the round began before the barrier's reply arrived (H14).
         AnyRoundCounts = "any_round_counts",
-        /// The holder counts its lease from the response, not from the request (H14).
+        /// The holder measures its lease from the time it received the response, not from the time it sent the request (H14).
         LeaseFromAnswer = "lease_from_answer",
         /// The success of a repeated append renews the lease (H14).
         RepeatedRenews = "repeated_renews",
-        /// A live master is resumed on the basis of a session record that was read before the grant.
+        /// A proxy resumes a running master, relying on a session record that it read before it was granted the lease.
         ResumesByOldRecord = "resumes_by_old_record",
         /// The cell serves before the lineage records its server's replid.
         ServesBeforeLineage = "serves_before_lineage",
@@ -104,9 +106,10 @@ named! {
         DoesNotHold = "does_not_hold",
         /// An append is admitted although its replid is not the last in the lineage.
         AppendsUnderAnyReplid = "appends_under_any_replid",
-        /// A live master is resumed without a check of its process. The check of the replid covers the same case.
+        /// A proxy resumes a running master without checking that it is the same process. The check of the replid prevents the same
+        /// failure.
         ResumesAnyProcess = "resumes_any_process",
-        /// A former master is recognized by its newest replid alone, which may never have reached the lineage.
+        /// A former master is recognized only by its newest replid, although the lineage may never have recorded that replid.
         KnownByNewestReplid = "known_by_newest_replid",
         /// When capture can't continue, the proxy retries for ever and does not resync the server.
         TriesCaptureForEver = "tries_capture_for_ever",
@@ -116,7 +119,7 @@ named! {
         ServesAfterRelease = "serves_after_release",
         /// A request that another cell has forwarded is forwarded again (H18).
         ForwardsTwice = "forwards_twice",
-        /// A request whose connection to the serving cell broke is sent to a cell again.
+        /// When the connection to the serving cell breaks, a forwarded request is sent again.
         ForwardsAgain = "forwards_again",
         /// A standby forwards to a program that has not confirmed the writer's holder id (H26).
         ForwardsWithoutProof = "forwards_without_proof",
@@ -138,15 +141,15 @@ pub struct Config {
     pub writes: u8,
     /// The number of reads that clients send.
     pub reads: u8,
-    /// The last epoch that may be granted.
+    /// The highest epoch that may be granted.
     pub epochs: u8,
-    /// The number of proxies. With one there is a single cell. A third proxy shares the first proxy's server.
+    /// The number of proxies. One proxy gives one cell, and two proxies give two cells. A third proxy shares the first proxy's server.
     pub proxies: u8,
     /// The number of requests to the journal that may be in flight at once.
     pub messages: u8,
     /// The length of a lease, in clock ticks.
     pub lease: u8,
-    /// Whether no cell serves at first. Otherwise cell 0 serves, and cell 1 follows.
+    /// Whether the world starts with no cell serving. Otherwise cell 0 serves, and cell 1 is its standby.
     pub starts_idle: bool,
     /// Whether a killed server may come back with a part of its data.
     pub keeps_data: bool,
@@ -156,11 +159,11 @@ pub struct Config {
     pub caches: bool,
     /// Whether the clock stands still and a handover waits for all clients. In such a calm world, every client must get its reply.
     pub is_calm: bool,
-    /// Whether a cell that hands over first pauses the writes that its server makes by itself, such as the expiry of keys.
+    /// Whether a cell pauses its server's own writes, such as the expiry of keys, before it hands over.
     pub pauses: bool,
     /// Whether to check, for a sample of states, that each cell can serve again if nothing else fails.
     pub recovers: bool,
-    /// Whether only violations that a client can see count.
+    /// Whether to report only the violations that a client can observe.
     pub clients_only: bool,
     pub(crate) faults: [u8; FAULTS],
     bugs: u32,

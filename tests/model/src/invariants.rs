@@ -1,5 +1,5 @@
-//! Checks what must hold in every state. The guarantees to clients come first. Internal invariants follow, which usually break some steps
-//! before a client could notice.
+//! Checks what must hold in every state. The guarantees to clients are checked first, and then the internal invariants. A bug usually
+//! breaks an internal invariant several steps earlier than a client could notice it.
 
 use crate::config::Config;
 use crate::state::{Phase, Progress, Server, World};
@@ -63,7 +63,7 @@ fn check_guarantees(state: &World, config: &Config) -> Option<String> {
     None
 }
 
-/// Formats a set of writes by the numbers of their requests.
+/// Formats a set of writes. Each write is named by the number of its request.
 fn format_writes(effects: u8) -> String {
     let names = (0..7)
         .filter(|write| effects >> (write + 1) & 1 == 1)

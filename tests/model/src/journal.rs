@@ -1,6 +1,6 @@
-//! Models the journal: whether it admits or refuses each entry, in log order, and the leader's side of the lease.
+//! Models the journal. The model admits or refuses each entry in log order, and tracks the lease as the leader sees it.
 //!
-//! Raft is a single log here. The model assumes that the nodes agree on that log.
+//! One log stands for all of Raft here: the model assumes that the nodes agree on that log.
 
 use crate::config::{Bug, Config};
 use crate::list::List;
@@ -15,7 +15,7 @@ pub(crate) struct LineageStep {
     pub(crate) epoch: u8,
 }
 
-/// The journal's state. Except for the lease, it is a function of the committed log.
+/// The journal's state. The committed log determines all of it except the lease.
 #[derive(Clone, Copy, Hash, Debug, Default)]
 pub(crate) struct Journal {
     pub(crate) epoch: u8,
@@ -30,7 +30,7 @@ pub(crate) struct Journal {
     pub(crate) run: u8,
     /// One bit for each proxy that ever held an epoch.
     pub(crate) writers: u8,
-    /// Ticks until the leader may grant the next epoch, counted from when a renewal was *applied*.
+    /// The number of ticks until the leader may grant the next epoch. The countdown restarts when a renewal is *applied*.
     pub(crate) lease: u8,
     /// Whether a new leader has entries of its predecessor that are not applied yet.
     pub(crate) leader_waits: bool,
@@ -50,7 +50,7 @@ impl Journal {
         Some(next.map_or(self.stream.len(), |next| next.start))
     }
 
-    /// Whether the leader may propose a claim of the proxy `claimant`.
+    /// Whether the leader may propose that the proxy `claimant` gets the next epoch.
     pub(crate) fn may_claim(&self, claimant: u8) -> bool {
         self.lease == 0 || self.is_released || (self.holder == claimant && claimant != NO_PROXY)
     }

@@ -1,4 +1,4 @@
-//! Provides a short list that does not allocate, because a search copies millions of states.
+//! Provides a short list that does not allocate. Allocations would be slow, because the model's search copies millions of states.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

@@ -2,7 +2,7 @@
 
 use crate::stream::Stream;
 
-/// Stands for the sender of a message when the sender's process or session has ended. No proxy receives the response.
+/// Replaces the sender of a message when the sender's process or session has ended. No proxy receives the response.
 pub(crate) const NO_PROXY: u8 = u8::MAX;
 
 /// A message, or an entry of the log.
@@ -12,9 +12,11 @@ pub(crate) struct Message {
     pub(crate) proxy: u8,
     /// The epoch of the request. A grant carries the new epoch.
     pub(crate) epoch: u8,
-    /// The ticks that remain of the lease that this request gives if it succeeds. They count down from when the request was *sent*.
+    /// If this request succeeds, it gives the sender a lease. This field holds the remaining ticks of that lease. They count down from when
+    /// the request was *sent*.
     pub(crate) lease: u8,
-    /// One bit for each client request whose barrier had been answered when this message was sent. A success confirms those requests.
+    /// One bit for each client request whose barrier had been answered when this message was sent. If this message succeeds, it proves that
+    /// the proxy was still the writer after those barriers.
     pub(crate) covers: u8,
     pub(crate) body: Body,
 }
@@ -35,7 +37,7 @@ pub(crate) enum Body {
     /// Releases the lease.
     Release,
 
-    /// Grants the next epoch, with the journal's bytes, last session record and last replid at that point.
+    /// Grants the next epoch. The fields hold the journal's bytes, its last session record and its last replid at the time of the grant.
     Granted { stream: Stream, run: u8, replid: u8 },
     /// The journal holds all bytes before `end`. Either this append added them, or it repeats an earlier append that did.
     Appended { end: u8, is_repeated: bool },

@@ -1,7 +1,7 @@
 //! Checks whether a cell can serve again from a given state, if nothing else fails.
 //!
-//! The search first tries the states in which the cell is closest to serving, so it usually needs a few dozen steps. It proves that a path
-//! exists, not that the cell will take it.
+//! The search first tries the states in which the cell is closest to serving, so it usually needs a few dozen steps. The search proves that
+//! some sequence of steps lets the cell serve. It does not prove that the cell will take those steps.
 
 use crate::config::{Config, FAULTS};
 use crate::search::{FingerprintSet, fingerprint};
@@ -9,7 +9,7 @@ use crate::state::{Phase, World};
 use crate::steps::steps;
 use std::collections::BinaryHeap;
 
-/// The limit on states in one search. A path is usually found within a few hundred.
+/// The maximum number of states in one search. A search usually succeeds after at most a few hundred states.
 const TRIED_MAX: usize = 60_000;
 
 /// The recovery check of one cell.
@@ -30,7 +30,7 @@ impl Recovery {
     /// Returns a description if the cell can never serve again, or if the search reaches its limit.
     pub(crate) fn is_stuck(&mut self, from: &World, config: &Config) -> Option<String> {
         let cell = self.cell;
-        // A cell whose replay hangs is not required to serve. The other cell is.
+        // A cell whose replay hangs is not required to serve. Only the other cell must then be able to serve.
         if from.servers[cell].is_unfed {
             return None;
         }

@@ -20,7 +20,7 @@ const RECOVERY_EVERY: usize = 100;
 pub struct Outcome {
     /// The number of states seen.
     pub states: usize,
-    /// The distance of the farthest state that was expanded, in steps.
+    /// The number of steps from the initial state to the farthest state that the search expanded.
     pub depth: usize,
     /// Whether the search saw every reachable state.
     pub is_complete: bool,
@@ -50,7 +50,7 @@ impl fmt::Display for Counterexample {
     }
 }
 
-/// How a state was reached: its predecessor, and the number of the step from there.
+/// Records how the search reached a state: the previous state, and the index of the step that was taken from it.
 #[derive(Clone, Copy)]
 struct Edge {
     from: u32,

@@ -22,13 +22,14 @@ pub(crate) struct Server {
     pub(crate) link: u8,
     /// Whether a full sync has begun and emptied the server.
     pub(crate) is_loading: bool,
-    /// The number of events that have cut all capture links to the server.
+    /// Counts the events that cut the server's capture links. Each such event cuts all of them. A capture link is the connection on which a
+    /// proxy reads the server's stream.
     pub(crate) cuts: u8,
-    /// Whether its backlog has lost bytes that capture needs.
+    /// Whether the server's backlog has lost bytes that the proxy has not captured yet.
     pub(crate) has_gap: bool,
-    /// Whether its writes are paused. The pause ends when it becomes a replica, or its cell serves again.
+    /// Whether the server's writes are paused. The pause ends when the server becomes a replica, or when its cell serves again.
     pub(crate) is_paused: bool,
-    /// Whether its replay has stopped feeding it.
+    /// Whether the replay has stopped sending the journal's stream to this server.
     pub(crate) is_unfed: bool,
     /// Whether a client is connected to it directly.
     pub(crate) has_client: bool,
@@ -63,14 +64,15 @@ pub(crate) enum Phase {
 pub(crate) struct Proxy {
     pub(crate) phase: Phase,
     pub(crate) epoch: u8,
-    /// The ticks left of its lease, by its own count.
+    /// The number of ticks until the proxy's lease ends, by the proxy's own clock.
     pub(crate) lease: u8,
     /// The server's process and replid that the session is bound to.
     pub(crate) run: u8,
     pub(crate) replid: u8,
     /// The replid under which capture begins.
     pub(crate) capture_replid: u8,
-    /// The journal's bytes when the epoch was granted. The next two fields are its last session record and replid at that time.
+    /// The journal's bytes when the epoch was granted. `seen_run` is the server process in the journal's last session record at that time,
+    /// and `seen_replid` is the journal's replid at that time.
     pub(crate) base: Stream,
     pub(crate) seen_run: u8,
     pub(crate) seen_replid: u8,
@@ -104,7 +106,7 @@ pub(crate) enum Progress {
     Forwarded,
     /// `proxy` has sent the request to its server.
     Sent,
-    /// A session sent the request and then ended. A write may still be executed.
+    /// A session sent the request and then ended. If the request is a write, the server may still execute it.
     SentByEndedSession,
     Executed,
     /// The server has answered the request's barrier. The client's reply waits until the journal holds everything before `barrier_offset`.
@@ -115,7 +117,8 @@ pub(crate) enum Progress {
 }
 
 impl Progress {
-    /// Whether a lease that is valid now, or a quorum round that begins now, confirms the reply (H14).
+    /// Whether a request at this stage can be confirmed now (H14). The confirmation comes from a lease that is valid now, or from a quorum
+    /// round that begins now.
     fn may_be_confirmed(self, config: &Config) -> bool {
         let is_early = matches!(self, Progress::Sent | Progress::Executed);
         self == Progress::Held || (is_early && config.has(Bug::LeaseBeforeBarrier))
@@ -133,11 +136,12 @@ pub(crate) struct Request {
     pub(crate) forwarded_by: u8,
     /// The server process that the request was sent to.
     pub(crate) run: u8,
-    /// The writes that the reply must show: all that any client had seen when the request was sent.
+    /// The writes that the reply must reflect. These are all the writes that any client had seen when the request was sent.
     pub(crate) must_see: u8,
     pub(crate) sees: u8,
     pub(crate) barrier_offset: u8,
-    /// Whether, after the barrier's reply, the lease was valid or a quorum confirmed the writer (H14).
+    /// Whether the proxy was confirmed as the writer after the barrier's reply arrived. Either a valid lease or a quorum can confirm it
+    /// (H14).
     pub(crate) is_confirmed: bool,
 }
 
@@ -155,14 +159,16 @@ pub(crate) struct World {
     pub(crate) requests: List<Request, 6>,
     /// The number of replids created so far.
     pub(crate) replids: u8,
-    /// One bit for each proxy that has adopted the id of another cluster for the life of its process.
+    /// One bit for each proxy. The bit is set if the proxy has taken on the id of another cluster. The proxy keeps that wrong id until its
+    /// process ends.
     pub(crate) wrong_cluster: u8,
     /// How often each fault may still happen.
     pub(crate) faults: [u8; FAULTS],
 }
 
 impl World {
-    /// Returns the initial state. Cell 0 serves epoch 1 and cell 1 follows. With `starts_idle`, no cell has ever served.
+    /// Returns the initial state. Normally cell 0 serves epoch 1 and cell 1 follows. If `config.starts_idle` is set, no cell has served
+    /// yet.
     pub(crate) fn new(config: &Config) -> World {
         let mut state = World {
             faults: config.faults,
@@ -214,7 +220,8 @@ impl World {
         &self.servers[proxy % 2]
     }
 
-    /// Counts a proxy's messages of one kind in flight, as requests, entries or responses.
+    /// Counts a proxy's messages of one kind that are in flight. The count includes requests and responses in the network, and uncommitted
+    /// entries in the log.
     pub(crate) fn count_in_flight(&self, proxy: usize, is_kind: impl Fn(&Body) -> bool) -> usize {
         let all = self.network.iter().chain(self.log.iter());
         all.filter(|m| m.proxy as usize == proxy && is_kind(&m.body))
@@ -245,8 +252,8 @@ impl World {
         }
     }
 
-    /// Ends the process of `proxy`. The clients that it was forwarding lose their connections. The next process is not the holder of the
-    /// epoch, so it cannot claim a new epoch before the lease has ended.
+    /// Ends the process of `proxy`. The clients whose requests it was forwarding lose their connections. The next process is not the holder
+    /// of the epoch, so it cannot claim a new epoch before the lease has ended.
     pub(crate) fn end_process(&mut self, proxy: usize, config: &Config) {
         self.end_session(proxy, config);
         self.wrong_cluster &= !(1 << proxy);
@@ -261,8 +268,8 @@ impl World {
         }
     }
 
-    /// Confirms the requests in `covers`. A quorum has confirmed that `proxy` is the writer, in a round that began after the barriers of
-    /// those requests were answered.
+    /// Marks the requests in the bit set `covers` as confirmed. Call this when a quorum round has confirmed that `proxy` is the writer.
+    /// That round began after the barriers of those requests were answered.
     pub(crate) fn confirm(&mut self, proxy: usize, covers: u8, config: &Config) {
         for (at, request) in self.requests.iter_mut().enumerate() {
             let is_covered = covers >> at & 1 == 1 && request.proxy as usize == proxy;
@@ -270,7 +277,7 @@ impl World {
         }
     }
 
-    /// Returns one bit for each request whose reply a quorum round would confirm if it began now.
+    /// Returns the bit set of the requests that a quorum round would confirm if the round began now.
     pub(crate) fn covered(&self, proxy: usize, config: &Config) -> u8 {
         let counts = |r: &Request| !r.is_confirmed && r.progress.may_be_confirmed(config);
         let is_covered = |request: &Request| request.proxy as usize == proxy && counts(request);
@@ -295,7 +302,8 @@ impl World {
                 (message.lease, message.covers) = (0, 0);
             }
         }
-        // Drop a message whose sender is gone if it can change nothing: a response, or a request of an epoch that has ended.
+        // Drop a message if its sender is gone and the message can change nothing. That is true of a response, and of a request from an
+        // epoch that has ended.
         let keeps_old = config.has(Bug::AdmitsAtProposal);
         let oldest = self.journal.epoch + u8::from(self.journal.is_released);
         self.network.retain(|message| {

@@ -1,7 +1,7 @@
 //! Lists every step that the modelled system can take from a state.
 //!
-//! Each part of the system has a file, in the order in which a write passes them: [`clients`], [`session`], [`journal`] and [`servers`].
-//! [`takeover`] has the steps by which a cell starts to serve.
+//! Each part of the system has its own file. A write passes through the parts in this order: [`clients`], [`session`], [`journal`] and
+//! [`servers`]. [`takeover`] has the steps by which a cell starts to serve.
 
 mod clients;
 mod journal;
@@ -77,7 +77,8 @@ impl Steps<'_> {
         });
     }
 
-    /// Returns a copy of the state with one `fault` used up, or `None` if none is left. The caller applies the fault's effect.
+    /// Returns a copy of the state in which one fewer fault of the kind `fault` may still occur. Returns `None` if no more faults of that
+    /// kind are allowed. The caller applies the fault's effect.
     fn fault(&self, fault: Fault) -> Option<World> {
         let mut next = *self.state;
         let left = &mut next.faults[fault as usize];
@@ -119,8 +120,8 @@ impl Steps<'_> {
 
     /// Advances the clock. All actors share one clock, because the lease's safety margin covers the differences between real clocks.
     fn time(&mut self) {
-        // Time stands still while a healthy proxy holds the epoch and its replay hangs. Such a proxy renews its lease in time, so the lease
-        // ends only if the proxy releases it.
+        // The clock does not advance while a healthy proxy holds the epoch and that proxy's replay hangs. Such a proxy renews its lease in
+        // time, so the lease never expires. It ends only if the proxy releases it.
         let renews = |(at, proxy): (usize, &Proxy)| {
             let is_current = proxy.epoch == self.state.journal.epoch;
             proxy.phase == Phase::Feeding && is_current && self.state.server_of(at).is_unfed

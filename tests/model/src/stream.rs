@@ -1,17 +1,19 @@
 //! Models a replication stream. Each write is one byte, whose value identifies the write.
 //!
-//! The protocol compares a checksum of all bytes before an offset, the *chain*. The model compares the bytes themselves.
+//! To compare two streams, the real protocol uses the *chain*, which is a checksum of all bytes before an offset. The model compares the
+//! bytes themselves.
 
 use std::fmt;
 
-/// Bytes that come from no client: a PING, or a key that expired.
+/// The value of a byte that comes from no client. It stands for a PING, or for the deletion of an expired key.
 pub(crate) const NOISE: u8 = 9;
 /// Bytes of another history.
 pub(crate) const FOREIGN: u8 = 15;
 /// The maximum length of a stream.
 const MAX: u8 = 7;
 
-/// Up to seven bytes. The lowest four bits hold the length, and each further four bits hold one byte.
+/// A stream of up to seven bytes, packed into one integer. The lowest four bits hold the length. A byte of the model has a value below 16,
+/// so each byte takes four further bits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, PartialOrd, Ord)]
 pub(crate) struct Stream(u32);
 

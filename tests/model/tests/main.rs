@@ -1,6 +1,6 @@
-//! The guarantees hold in every reachable state of these worlds, and fail once a rule is broken. A *world* is one set of model settings.
+//! Checks that the guarantees hold in every reachable state of the model, and that they fail when a protocol rule is broken on purpose.
 //!
-//! Each world is searched completely, in a few seconds at most. README.md explains the settings.
+//! A *world* is one set of model settings. Each world is searched completely, in a few seconds at most. README.md explains the settings.
 
 use redoubt_model::{Bug, Config, Outcome, search};
 
@@ -153,8 +153,8 @@ fn a_promoted_server_has_no_client_of_its_own() {
 const TWO_LEASES: &str = "two cells hold a valid lease";
 const STUCK: &str = "can never serve again";
 
-/// Worlds with a broken rule, each with words from the expected violation's description. Each expects a violation that clients can see,
-/// unless that would take too long to find.
+/// Worlds in which a rule is broken on purpose. Each world is paired with words that the description of the violation must contain. The
+/// expected violation is one that clients can see, unless the search for such a violation would take too long.
 const BROKEN_RULES: &[(&str, &str)] = &[
     (
         "bug=admits_at_proposal lost=1 writes=2 reads=0 clients_only=1",

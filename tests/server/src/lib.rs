@@ -31,7 +31,8 @@ pub struct ServerProcess {
 }
 
 impl ServerProcess {
-    /// Starts `program` with further `args`, on a copy of the file `rdb` if there is one. Does not wait until the server is ready.
+    /// Starts `program` with the additional arguments `args`. If `rdb` is given, the server loads those bytes as its RDB file. Does not
+    /// wait until the server is ready.
     pub fn spawn(program: impl AsRef<Path>, args: &[impl AsRef<OsStr>], rdb: Option<&[u8]>) -> Self {
         let mut server = ServerProcess {
             port: redoubt_env::ports::free_port(),
@@ -128,9 +129,10 @@ impl Drop for ServerProcess {
     }
 }
 
-/// Implements calls of a gRPC service that a fake server does not support. Each fails with `Status::unimplemented(MESSAGE)`.
+/// Implements the gRPC calls that a fake server does not support. Each call fails with `Status::unimplemented(MESSAGE)`.
 ///
-/// Use it inside the service's `impl`. The macro `async_trait` does not expand other macros, so this writes the signatures that it would.
+/// Use this macro inside the service's `impl`. `async_trait` can't rewrite the methods that another macro generates. So this macro does not
+/// write `async fn`, but the signatures that `async_trait` would produce.
 #[macro_export]
 macro_rules! unimplemented_calls {
     ($message:literal: $($name:ident($request:ty) -> $response:ty;)+) => {$(

@@ -1,4 +1,4 @@
-//! Tests that any moment can be restored from the archive alone, when no journal node is left.
+//! Tests that the dataset can be restored to any point in time from the archive alone, when no journal node is left.
 
 use redoubt_tests::{
     ClientProgram, DevCluster, Options, Program, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
@@ -96,7 +96,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     let out = succeeded(cluster.redoubt(&["tail", "--archive", &url]).await);
     assert!(out.lines().count() >= transactions.len(), "all of it can be read");
 
-    // Replay as an ordinary client, as needed for a server that does not allow REPLICAOF.
+    // Apply the archive through an ordinary client connection. A server that does not allow REPLICAOF needs this mode.
     let target = Server::start(&[]).await;
     let into = format!("redis://{}", target.address());
     let log = dir.path().join("replay.log");

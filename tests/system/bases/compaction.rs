@@ -23,7 +23,7 @@ const COMPACT_AT_BYTES: u64 = 2 << 20;
 const VALUE_BYTES: usize = 1024;
 /// The number of keys of each kind.
 const KEYS: u32 = 2000;
-/// Each pipeline costs the nodes one append, so the load sends several rounds of writes at once.
+/// The number of rounds of writes in one pipeline. Each pipeline costs the nodes one append, so the load sends several rounds at once.
 const ROUNDS_PER_PIPELINE: u32 = 6;
 /// The longest time to live of the short-lived keys.
 const SHORT_LIVED: Duration = Duration::from_secs(3);
@@ -128,7 +128,8 @@ async fn next_base(cluster: &DevCluster, old: Option<BaseName>) -> Base {
 /// Waits until writes have stopped and all `servers` are at the journal's tail, and returns that offset. The first server is the master.
 async fn wait_until_idle(cluster: &DevCluster, servers: &mut [MultiplexedConnection]) -> u64 {
     let journal = cluster.journal();
-    // An expired key stays until the master finds it, which could add a DEL at any moment.
+    // An expired key stays until the master notices it, and the master could then add a DEL to the stream at any moment. So wait until all
+    // short-lived keys have expired, and then read them to make the master delete them now.
     tokio::time::sleep(SHORT_LIVED).await;
     let mut touch = redis::cmd("EXISTS");
     touch.arg((0..KEYS).map(|n| format!("gone:{n}")).collect::<Vec<_>>());
@@ -219,8 +220,8 @@ async fn a_compacted_journal_stays_bounded_and_equals_a_full_replay() {
     }
     wait_equal(&mut servers[0], &mut replayed).await;
     outcome.assert_kept_by(&mut replayed).await;
-    // The size limit allows for the retained history, the next base, the stream until a compaction is due, and the writes during a
-    // compaction.
+    // The size limit covers four things: the retained history, the next base, the writes before the next compaction is due, and the writes
+    // during that compaction.
     let largest_size = sizes.iter().max().unwrap();
     assert!(*largest_size < 8 * COMPACT_AT_BYTES, "nodes have {sizes:?} bytes");
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
@@ -364,7 +365,8 @@ async fn the_compact_command_compacts_at_once_and_reports_the_result() {
     );
     assert_eq!(base.db.get(), 0);
 
-    // The next compaction detects a replica that a client has changed, names it, and makes it equal again.
+    // A client changes the replica's data. The next compaction must detect the change, name the replica, and make it equal to the master
+    // again.
     run_commands(&mut proxy, "SET another 1").await;
     let mut replica = cluster.connect("replica-1").await;
     run_commands(
@@ -414,7 +416,7 @@ async fn a_differing_replica_of_another_replay_is_reported_and_rebuilt() {
     let before = base(&cluster).await.map(|b| b.name);
     run_commands(&mut proxy, "SET another 1").await;
     let mut replica = cluster.connect("replica-1").await;
-    // Slow down the load of the base, so that the test can observe it.
+    // Make the replica load the base slowly, so that the test can observe the replica while it loads.
     run_commands(
         &mut replica,
         "CONFIG SET key-load-delay 100000|CONFIG SET replica-read-only no|SET k7 tampered|CONFIG SET replica-read-only yes",
@@ -424,7 +426,8 @@ async fn a_differing_replica_of_another_replay_is_reported_and_rebuilt() {
     let address = cluster.component("replica-1").address;
     assert_eq!(code, 1, "{out}{err}");
     assert!(err.contains(&address) && err.contains("differs"), "{err}");
-    // The replica can't be promoted while it loads the base: its link is down then, and promotion requires the link to be up.
+    // The replica can't be promoted while it loads the base. Its replication link is down during that time, and promotion requires the link
+    // to be up.
     let alarm = format!("{address} DIFFERS");
     for (description, differs, state) in [
         ("an alarm while it takes the base", true, " sync "),

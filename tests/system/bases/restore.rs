@@ -1,4 +1,4 @@
-//! Restores past points of the journal, and exports its data to a plain Redis.
+//! Tests restoring the data as it was at an earlier point of the journal, and exporting the data to a plain Redis.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{

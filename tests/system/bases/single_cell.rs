@@ -1,4 +1,4 @@
-//! A cell without a standby compacts by forking its master.
+//! Tests that a cell without a standby can compact the journal. Its master forks to produce the base.
 
 use redoubt_tests::{
     Cell, DevCluster, NodeSet, Options, assert_equal, connect, ensure, eventually, exec, info_field,

@@ -154,7 +154,7 @@ async fn a_flag_wins_over_a_variable_and_a_variable_over_the_file() {
         printed.contains("/nonexistent") && !printed.contains("cannot be used"),
         "{printed}"
     );
-    // These variables work although no flag declares them.
+    // A variable such as `REDOUBT_PROXY_LEASE_MS` works even though the definition of its flag names no variable.
     let bad = [("REDOUBT_PROXY_LEASE_MS", "1h"), file];
     let (code, printed) = run("redoubt-proxy", &["--check-config"], &bad).await;
     assert!(code == 2 && printed.contains("3600000 is not in"), "{printed}");
@@ -201,7 +201,7 @@ async fn a_file_and_variables_complete_each_other() {
     ];
     let (_, printed) = run("redoubt", &["status"], &variables).await;
     assert!(printed.contains("missing-ca.pem: No such file"), "{printed}");
-    // A service without metrics accepts a shared metrics token.
+    // The file sets `metrics-token-file` for all programs. A service that serves no metrics must still accept the file.
     let (code, printed) = run("redoubt-proxy", &["--check-config"], &variables).await;
     assert_eq!(code, 0, "{printed}");
 }

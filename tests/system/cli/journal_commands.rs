@@ -113,7 +113,7 @@ impl TwoMasters {
         .await;
     }
 
-    /// Waits until a sample has `value`. `port` is the metrics port's offset from the base port.
+    /// Waits until the metric `sample` has `value`. The metrics are read from the port number `self.base + port`.
     async fn wait_for_metric(&self, port: u16, sample: &str, value: f64) {
         eventually(sample, SOON, || async {
             let found = Scrape::fetch(&format!("127.0.0.1:{}", self.base + port))
@@ -307,7 +307,8 @@ async fn a_limited_certificate_opens_only_its_journals() {
         assert!(reason.contains("forbidden"), "{reason}");
     }
 
-    // A cell serves with its limited certificate, and its TLS ports refuse another journal's certificate.
+    // A cell can serve with a certificate that is limited to its journal. The cell's TLS ports refuse a certificate that is limited to
+    // another journal.
     shell
         .assert_prints(&format!("dev stop proxy-2 --dir {dir}"), 0, "proxy-2")
         .await;
@@ -382,7 +383,7 @@ async fn all_journals_of_a_directory_are_verified_and_recovered() {
     shell
         .assert_prints(&format!("verify {n3}/journals/orders.1"), 2, "in use")
         .await;
-    // From here on nothing is committed without n3.
+    // Once n1 is killed, every commit needs n3. So n3 has everything that is committed.
     nodes.kill("n1").await;
     acquire(&client(Env::real(), &shell, "orders")).await.unwrap();
     shell

@@ -1,4 +1,4 @@
-//! Common mistakes get a message that names the cause and the next step.
+//! Tests that the error messages for common user mistakes name the cause and the next step.
 
 use crate::support::second_proxy::{Standby, start_without_proxy};
 use redoubt_client::Client;
@@ -16,7 +16,7 @@ async fn wait_for_program_log(program: &Program, text: &str) {
     wait_for_log(text, SOON, || program.log()).await;
 }
 
-/// Starts a node on loopback with the certificate that `redoubt certs FLAG HOST` makes. Also returns its address.
+/// Starts a node on loopback with the certificate that `redoubt certs FLAG HOST` makes. Returns the node and its address.
 async fn node_with_certificate(dir: &Path, flag: &str, host: &str) -> (Program, String) {
     let (certs, address) = (dir.join("certs"), free_address());
     succeeded(redoubt(&["certs", certs.to_str().unwrap(), flag, host]).await);
@@ -39,7 +39,7 @@ async fn node_with_certificate(dir: &Path, flag: &str, host: &str) -> (Program, 
 async fn the_error_for_missing_tls_names_the_variables_to_set() {
     let dir = tempfile::tempdir().unwrap();
     let (node, address) = node_with_certificate(dir.path(), "--node", "127.0.0.1").await;
-    // The node's TLS alert races with the client's writes, so the test repeats the request.
+    // The node's TLS alert may arrive before or after the client's writes. The test repeats the request to cover both orders.
     for _ in 0..30 {
         let config = client_config(vec![address.clone()], "default");
         let response = Client::new(Env::real(), config).identify(&address).await;

@@ -1,4 +1,4 @@
-//! The metrics reflect writes, compactions and kills.
+//! Tests that the metrics reflect writes, compactions and killed processes.
 
 use redoubt_tests::{DevCluster, Options, Scrape, ensure, eventually, query, succeeded};
 use std::time::Duration;
@@ -80,7 +80,7 @@ async fn metrics_follow_writes_compactions_and_kills() {
     })
     .await;
 
-    // A compaction.
+    // Run a compaction.
     succeeded(cluster.admin(&["compact"]).await);
     let compacted = wait_for_metrics(&cluster, "replay-1", "a fold that is done", |samples| {
         samples.value("redoubt_replay_folds_done_total") == 1.0
@@ -114,7 +114,7 @@ async fn metrics_follow_writes_compactions_and_kills() {
         assert!(with_base.value("redoubt_journal_bases_bytes") >= bytes);
     }
 
-    // Kill the master, which starts a new session. Then stop the leader.
+    // Kill the master, so that the proxy starts a new session. Then stop the journal's leader.
     cluster.kill_all(&["master-1"]).await;
     wait_for_metrics(&cluster, "proxy-1", "another session", |samples| {
         samples.value("redoubt_proxy_serving") == 1.0

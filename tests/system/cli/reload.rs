@@ -1,4 +1,4 @@
-//! In all services, SIGHUP reloads the settings that can be reloaded, and logs those that need a restart.
+//! Tests that every service reloads its reloadable settings at SIGHUP, and logs which changed settings need a restart.
 
 use crate::support::lone_service::{
     LOCAL, SERVICES, SOON, Service, ask, certs, connect_from, get, wait_for_program_log,
@@ -20,7 +20,7 @@ async fn send_sighup(service: &Service, last: &str) -> String {
     .await
 }
 
-/// Sends a bad request and returns whether the service logs it. The service does that only at the log level `debug`.
+/// Sends a bad request and returns whether the service logs it. The service logs bad requests only at the log level `debug`.
 async fn logs_at_debug_level(service: &Service) -> bool {
     let before = service.program.log().len();
     ask(&mut connect_from(LOCAL, &service.metrics).await, "?\r\n\r\n").await;

@@ -20,7 +20,8 @@ async fn cluster(server: Option<PathBuf>) -> DevCluster {
     DevCluster::start(Options { server, ..options }).await
 }
 
-/// Compacts the journal and waits until it is trimmed. It first writes padding, because the log is trimmed only between two editlogs.
+/// Compacts the journal and waits until it is trimmed. This function first writes padding to fill several editlogs, because the log can be
+/// trimmed only at the boundary between two editlogs.
 async fn compact_and_trim(cluster: &DevCluster) {
     let mut client = cluster.connect("proxy-1").await;
     for _ in 0..20 {
@@ -94,7 +95,7 @@ async fn an_empty_target_begins_from_the_journals_base() {
             );
         }
 
-        // If the target can't read the base, the replay reports that and writes nothing to it (H24).
+        // If the target can't read the base, the replay reports the problem and writes nothing to the target (H24).
         if name.starts_with("valkey") {
             let feed = Feed::new(&cluster, Server::start(&[]).await);
             let (succeeded, log) = feed.run(&["--until-tail"]).await;
@@ -124,7 +125,7 @@ async fn a_target_behind_the_trim_is_refused_and_a_half_loaded_target_is_never_d
     old.assert_fails(&["--until-tail"], &["Empty it (FLUSHALL, FUNCTION FLUSH)"])
         .await;
 
-    // At 20 commands per second, the kill happens while the replay loads the base.
+    // The limit of 20 commands per second makes the replay so slow that it is still loading the base when it is killed.
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     let slowly = ["--max-commands-per-second", "20"];
     let replay = feed.start(&slowly);

@@ -1,5 +1,5 @@
-//! Tests client mode, in which the replay writes to a target server as an ordinary client. It must handle binary names and values, and
-//! also effects that a server normally accepts only from its master.
+//! Tests client mode, in which the replay writes to a target server as an ordinary client. The replay must handle binary names and values.
+//! It must also handle the replicated commands (*effects*) that a server normally accepts only from its master.
 
 use crate::support::client_mode::{Feed, field_expiry_times};
 use redis::aio::MultiplexedConnection;
@@ -15,7 +15,8 @@ async fn cluster(server: &Path) -> DevCluster {
     DevCluster::start(Options::default().replicas(0).server(server)).await
 }
 
-/// Trims streams in every possible way. Approximate trimming removes whole nodes, so its result depends on the server's node layout.
+/// Trims Redis streams in every possible way. A server stores a stream's entries in blocks, which Redis calls nodes. Approximate trimming
+/// removes only whole blocks, so its result depends on how the server has divided the entries.
 async fn trim_streams(conn: &mut MultiplexedConnection) {
     run_commands(conn, "CONFIG SET stream-node-max-entries 10").await;
     let mut pipe = redis::pipe();

@@ -1,5 +1,5 @@
-//! With a filter in client mode, the included keys equal the master's, even if commands also touch excluded keys
-//! (docs/guides/client-mode.md).
+//! Tests the filters of client mode (docs/guides/client-mode.md). The keys that a filter includes must be equal on the target and the
+//! master, even if commands also touch excluded keys.
 
 use crate::support::client_mode::{Feed, POSITION_KEY, expire_short_ttls, write_random_commands};
 use redoubt_tests::{
@@ -54,7 +54,7 @@ async fn included_keys_equal_those_of_the_master() {
     filter_args.push("--until-tail");
     let [first, late, all] = [
         Feed::new(&cluster, Server::start(&[]).await),
-        // Redis and Valkey each report the key positions of their own commands.
+        // This target runs Valkey, because Redis and Valkey each report their own key positions for their commands.
         Feed::new(
             &cluster,
             Server::start_debuggable(&stock_server("valkey-9.1.2"), &[]).await,
@@ -76,7 +76,7 @@ async fn included_keys_equal_those_of_the_master() {
         feed.assert_succeeds(&filter_args).await;
         feed.assert_succeeds(&["--let-go"]).await;
         run_commands(&mut feed.server.connect().await, &format!("DEL {POSITION_KEY}")).await;
-        // This comparison allows for Redis and Valkey, which dump functions in different format versions.
+        // Redis and Valkey dump functions in different format versions. This comparison tolerates that difference.
         let (mut one, mut other) = (all.server.connect().await, feed.server.connect().await);
         let found = differences_ignoring_times(&mut one, &mut other).await.unwrap();
         assert!(found.is_empty(), "{found:#?}");

@@ -4,10 +4,12 @@ use redoubt_tests::{DevCluster, Options, Outcome, TokenWriters, assert_catches, 
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// This is longer than the restarts, an election, the dead proxy's lease and a takeover together.
+/// How long the cluster may take to serve again. The time is enough for all of these steps: the processes restart, the nodes elect a
+/// leader, the dead proxy's lease expires, and a takeover runs.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 3;
-/// The journal nodes are killed first, so the proxy could send a later acknowledgement only by not waiting for the journal.
+/// The processes to kill, in order. The journal nodes die first, so nothing more can be committed. A proxy that acknowledges a new write
+/// after that has not waited for the journal.
 const JOURNAL_AND_PROXY: [&str; 4] = ["journal-1", "journal-2", "journal-3", "proxy-1"];
 
 /// Returns the master's run_id and replid.

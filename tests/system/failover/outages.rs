@@ -1,7 +1,8 @@
-//! Measures how long writes stop after a fault. The test uses two cells and a client that knows both, and injects one fault at a time.
+//! Measures for how long writes are unavailable after a fault. The test uses two cells and a client that knows both, and injects one fault
+//! at a time.
 //!
-//! `make outages` runs many rounds and prints a table. The normal suite runs a few rounds of each fault, to show that no write is lost and
-//! that the other cell serves.
+//! `make outages` runs many rounds and prints a table. The normal test suite runs only a few rounds of each fault, to show that no write is
+//! lost and that the other cell takes over.
 
 use redoubt_client::Writer;
 use redoubt_tests::{DevCluster, Options, eventually, succeeded};
@@ -111,7 +112,7 @@ impl Counter {
     }
 
     /// Stops the client and returns the number of acknowledgements. Asserts that each value is higher than the previous value. This shows
-    /// that no increment was lost, or seen before it was durable.
+    /// that no acknowledged increment was lost, and that the client saw no value before it was durable.
     fn finish(self) -> usize {
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().unwrap();
@@ -160,7 +161,7 @@ async fn wait_until_healthy(cluster: &DevCluster) {
     .await;
 }
 
-/// Injects one fault. Returns how long writes stopped.
+/// Injects one fault. Returns for how long writes were unavailable.
 async fn run_round(cluster: &DevCluster, counter: &Counter, fault: Fault) -> Duration {
     wait_until_healthy(cluster).await;
     counter.wait_for_progress().await;

@@ -1,4 +1,4 @@
-//! A former master becomes a replica again, after the proxy has saved the writes that never reached the journal.
+//! Tests that a former master becomes a replica again. Before that, the proxy must save the master's writes that never reached the journal.
 
 use redoubt_tests::{
     DevCluster, Options, RawClient, Server, connect, eventually, query, stock_server, wait_equal, words_of,
@@ -90,7 +90,8 @@ async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
     assert!(!logs.contains("differs"), "{logs}");
 }
 
-/// Takes about 10 s, because the proxy waits 5 s for a barrier's reply before the release deadline starts to run.
+/// This test takes about 10 s. The proxy first waits 5 s for the reply to a barrier, and only then starts to count the time set by
+/// `--release-deadline-ms`.
 #[tokio::test]
 async fn a_busy_master_is_replaced_only_after_the_release_deadline() {
     let options = Options::default()

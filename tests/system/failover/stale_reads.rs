@@ -1,4 +1,5 @@
-//! Reads from a standby cell may be stale, but are never older than the bound and never show data that could still be lost.
+//! Reads from a standby cell may be stale. But their data is never older than --stale-reads-max-ms, and they never show data that could
+//! still be lost.
 
 use redoubt_tests::{DevCluster, Options, RawClient, eventually, exec, query, try_connect, try_query};
 use rustix::process::Signal;

@@ -151,7 +151,7 @@ fn catches_a_transaction_that_is_served_in_part() {
     );
 }
 
-/// Lets sixteen writers request the epoch at the same time. Returns the writers that got it.
+/// Lets sixteen writers request the next epoch at the same time. Returns the writers whose request was granted.
 async fn race(cluster: &DevCluster, lease: Duration) -> Vec<(HolderId, Grant)> {
     let racers = (1..=16).map(|n| {
         let journal = cluster.journal();

@@ -1,6 +1,6 @@
-//! Tests H9 and H25 with real processes. The proxy holds a reply until the journal has committed the offset that a barrier (`INFO
-//! replication`) returns. That offset must come from the session's server, while it is a master. If the server changes, the proxy releases
-//! none of the replies that it holds.
+//! Tests H9 and H25 with real processes. A *barrier* is an `INFO replication` command with which the proxy reads the server's offset. The
+//! proxy holds a reply back until the journal has committed that offset. The offset must come from the session's server, and that server
+//! must be a master at that moment. If the server changes, the proxy releases none of the replies that it holds.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -11,10 +11,11 @@ use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
-/// Longer than a restart, a takeover and a full sync together.
+/// This timeout is longer than a restart, a takeover and a full sync together.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts a cluster with planted pauses, such as before a barrier or before capture reconnects.
+/// Starts a cluster whose proxy can be paused at the given points, for example before it sends a barrier or before it reconnects its
+/// capture link.
 async fn cluster_with(pauses: &[&PausePoint], args: Vec<(&'static str, String)>) -> DevCluster {
     let planted: Vec<_> = pauses.iter().map(|p| p.planted()).collect();
     let options = Options {
@@ -91,7 +92,8 @@ async fn h09_a_server_demoted_and_promoted_from_outside_releases_nothing() {
     let mut client = cluster.client_with_key(SOON).await;
     let mut master = cluster.connect("master-1").await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
-    // The barrier alone must detect the change. The role change also cuts the capture link, so keep the proxy from reconnecting that link.
+    // The barrier alone must detect that the server's role has changed. But the role change also cuts the capture link, and the proxy could
+    // notice the change when it reconnects. So keep the proxy from reconnecting that link.
     barrier.hold();
     attach.hold();
     client.send(&[b"SET", b"held", b"1"]).await;
@@ -127,7 +129,7 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
         PausePoint::new("pause_before_fence"),
         PausePoint::new("pause_before_attach"),
     );
-    // The lease outlasts this test, so only the replid keeps the reply back.
+    // The lease lasts longer than this test. So only the replid check can keep the proxy from releasing the reply.
     let lease = vec![("proxy", "--lease-ms=20000".to_owned())];
     let mut cluster = cluster_with(&[&barrier, &attach], lease).await;
     let mut client = cluster.client_with_key(SOON).await;
@@ -138,12 +140,13 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     let leader = cluster.leader().await;
     let journals = cluster.components_of_kind("journal");
     let followers: Vec<_> = journals.iter().filter(|j| j.name != leader).collect();
-    // Advance the journal past the last barrier, so that an offset of another history can lie between the two.
+    // Advance the journal's tail well beyond the offset of the last barrier. The test later gives the master another history, whose offset
+    // must lie between that barrier's offset and the tail.
     barrier.hold();
     set(&mut master, "filler", 64 << 10).await;
     wait_until_journaled(&cluster, "filler").await;
     attach.hold();
-    // Nothing can be committed, so the write is in no journal.
+    // Pause the followers, so that the journal can't commit the next write.
     for node in &followers {
         cluster.signal(&node.name, Signal::STOP);
     }
@@ -164,8 +167,8 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     }
     attach.release();
 
-    // The server now holds data that is not from the journal, so the proxy refuses it and leaves it unchanged. After a restart, the server
-    // receives the journal again.
+    // The server now holds data that is not from the journal, so the proxy refuses to use the server and leaves it unchanged. After the
+    // server restarts, it receives the journal's data again.
     wait_for_log_with_all(
         &["the journal knows neither replid", "--replicaof"],
         RECOVERY_TIMEOUT,
@@ -200,7 +203,8 @@ async fn h09_a_redirected_upstream_address_never_shows_another_servers_data() {
         cluster.component("replay-1").address,
     );
     let args = ["--name", "cell-2", "--listen", &listen, "--upstream", &upstream];
-    // Each client gets a dedicated connection, which goes to the address's current target.
+    // With this flag, each client gets a dedicated connection. That connection goes to the server that the upstream address points to at
+    // that moment.
     let dedicated_flag = "--shared-upstream=false";
     let args = [
         &args[..],
@@ -256,8 +260,8 @@ async fn h25_a_master_amid_a_failover_gives_no_barrier_offset() {
         PausePoint::new("pause_before_fence"),
         PausePoint::new("pause_before_attach"),
     );
-    // During the failover, the master connects to the proxy, which refuses it. If another thread handled that connection, the refusal could
-    // end the failover before the client's barrier is sent.
+    // During the failover, the master connects to the proxy, and the proxy refuses that connection. Run the proxy with one thread. If a
+    // second thread handled that connection, the refusal could end the failover before the client's barrier is sent.
     let one_thread = vec![("proxy", "--threads=1".to_owned())];
     let mut cluster = cluster_with(&[&barrier, &attach], one_thread).await;
     let mut client = cluster.client_with_key(SOON).await;
@@ -269,8 +273,9 @@ async fn h25_a_master_amid_a_failover_gives_no_barrier_offset() {
     client
         .assert_silent(Duration::from_millis(300), "a reply without a fence")
         .await;
-    // Send FAILOVER directly, since the proxy refuses it. The master picks the proxy's capture link as its up-to-date replica and tries to
-    // become a replica of the proxy. It keeps its replid, and keeps retrying an address that never answers.
+    // Send FAILOVER directly to the master, because the proxy refuses this command. The master sees the proxy's capture link as an
+    // up-to-date replica, and so tries to become a replica of the proxy. The master keeps its replid, and retries an address that never
+    // answers.
     exec(&mut master, "FAILOVER").await;
     eventually("the shape of a replica", SOON, || async {
         let mut master = master.clone();

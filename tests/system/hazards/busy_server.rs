@@ -1,5 +1,5 @@
-//! Tests H11 and H25 with real processes. A busy server can't answer the proxy's barrier (`INFO replication`). That delays replies, but
-//! does not end the session.
+//! Tests H11 and H25 with real processes. The proxy releases replies after the server has answered a barrier (`INFO replication`). A server
+//! that is busy with a script can't answer the barrier. That delays the replies, but does not end the proxy's session.
 
 use redoubt_tests::{
     DevCluster, Options, RawClient, TokenWriters, assert_catches, config_set, contains, eventually,
@@ -107,7 +107,7 @@ async fn h25_a_busy_scripts_message_waits_for_the_scripts_effects() {
     let mut cluster = start_cluster().await;
     let mut subscriber = RawClient::connect(cluster.port("proxy-1")).await;
     subscriber.subscribe("news", SOON).await;
-    // This is the hazard: the server sends the message long before the script ends.
+    // This direct subscriber shows the hazard: the server sends the message long before the script ends.
     let mut direct = RawClient::connect(cluster.port("master-1")).await;
     direct.subscribe("news", SOON).await;
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// Suspends the proxy and kills the capture link, so that the proxy can't reconnect yet.
+/// Kills the capture link. The function first suspends the proxy, so that the proxy can't reconnect yet.
 async fn cut_capture(cluster: &DevCluster, master: &mut MultiplexedConnection) {
     cluster.signal("proxy-1", Signal::STOP);
     let killed: u64 = query(master, ("CLIENT", "KILL", "TYPE", "replica")).await;

@@ -1,4 +1,5 @@
-//! Tests H30 with real processes: when another cell may have taken over, the proxy closes the clients that only wait for data.
+//! Tests H30 with real processes. When another cell may have taken over, the proxy disconnects the clients that send no commands and only
+//! wait for data.
 
 use crate::proxy::caches::caching_client;
 use redoubt_tests::{

@@ -1,4 +1,5 @@
-//! Tests H14 with real processes: a proxy that was suspended past its lease returns no stale data, whatever its clock says.
+//! Tests H14 with real processes: a proxy that was suspended until after its lease expired returns no stale data, even if its clock is
+//! wrong.
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -29,8 +30,8 @@ async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
         .arg("proxy", format!("--reads={reads}"));
     let mut cluster = DevCluster::start(options).await;
     let port = cluster.port("proxy-1");
-    // Keep the server's offset constant while the proxy is suspended. The read then depends on nothing uncommitted, and only the lease
-    // keeps it back.
+    // Keep the server's offset constant while the proxy is suspended. The read then depends on no uncommitted data, so only the check of
+    // the lease can stop the proxy from replying.
     let mut master = cluster.connect("master-1").await;
     config_set(&mut master, "repl-ping-replica-period", "3600").await;
     let mut reader = RawClient::connect(port).await;
@@ -41,8 +42,8 @@ async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
     let (proxy, stopped) = (cluster.signal("proxy-1", Signal::STOP), Instant::now());
     assert!(reader.send(&[b"GET", b"k"]).await);
     take_over_and_write(&cluster.journal(), b"k", b"new").await;
-    // Suspend the nodes, so that the proxy can't learn that a higher epoch has fenced it. It must hold the read, because it can't be sure
-    // that it is still the writer.
+    // Suspend the nodes, so that the proxy can't learn that a higher epoch has fenced it. The proxy must not reply to the read, because it
+    // can't be sure that it is still the writer.
 
     cluster.signal_nodes(Signal::STOP);
     if let Some(clock) = &clock {

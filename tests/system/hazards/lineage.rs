@@ -1,4 +1,5 @@
-//! Tests H15 with real processes: replicas follow changes of replid, with and without bytes between the changes.
+//! Tests H15 with real processes: a replica follows each change of the replid, whether or not the master writes anything between two
+//! changes.
 
 use redoubt_tests::{
     DevCluster, Options, assert_catches, connect, ensure, eventually, exec, info_field, try_connect,
@@ -39,7 +40,8 @@ async fn write_and_wait_for_replica(cluster: &DevCluster, key: &str) {
     );
 }
 
-/// Kills the master and waits until it serves again. This function only reads meanwhile, so the offset does not move.
+/// Kills the master and waits until it serves again. While it waits, this function sends only reads, so the replication offset does not
+/// move.
 async fn kill_and_promote_master(cluster: &DevCluster, replids: usize) {
     cluster.kill_all(&["master-1"]).await;
     eventually("another replid that serves", RECOVERY_TIMEOUT, || async {
@@ -70,7 +72,7 @@ fn count_syncs(cluster: &DevCluster, name: &str) -> (usize, usize) {
 
 #[tokio::test]
 async fn h15_a_replica_follows_two_promotions_without_another_full_sync() {
-    // Turn off the master's pings, which would move the tail. An epoch without writes then has no bytes.
+    // Turn off the master's pings, which would move the journal's tail. An epoch without writes then adds no bytes to the stream.
     let options = Options::default().flags("master", "--repl-ping-replica-period 3600");
     let mut cluster = DevCluster::start(options).await;
     write_and_wait_for_replica(&cluster, "first").await;
@@ -86,12 +88,13 @@ async fn h15_a_replica_follows_two_promotions_without_another_full_sync() {
         "the first of the two epochs, or the second, has bytes"
     );
     write_and_wait_for_replica(&cluster, "second").await;
-    // A replica that had received these bytes under an older replid could not resume after them.
+    // Kill the replay, so that the replica must reconnect. If the replica had received the last write under an older replid, it would now
+    // need a full sync.
     cluster.kill_all(&["replay-1"]).await;
     write_and_wait_for_replica(&cluster, "third").await;
     kill_and_promote_master(&cluster, before + 3).await;
     write_and_wait_for_replica(&cluster, "fourth").await;
-    // Such a replica could not resume after its own restart either.
+    // A replica with an outdated replid would also need a full sync after its own restart.
     cluster.dev("stop", "replica-1").await;
     write_key(&cluster, "fifth").await;
     cluster.dev("start", "replica-1").await;

@@ -132,8 +132,8 @@ async fn h12_capture_stops_acknowledging_while_bytes_stay_uncommitted_too_long()
     cluster.set_quorum_stopped(true);
     first.send(&[b"SET", b"first", b"1"]).await;
     wait_for_key(&master, "first", SOON).await;
-    // This takes a little over twice the maximum lag: capture first stops repeating its acknowledgement, and then the master's own limit
-    // passes.
+    // This takes a little over twice the maximum lag. After one maximum lag, capture stops repeating its acknowledgement. After another,
+    // the master stops counting capture as a good replica.
     eventually("the master misses its replica", SOON, || async {
         let mut master = master.clone();
         let good = info_field(&mut master, "replication", "min_slaves_good_slaves").await;
@@ -162,7 +162,7 @@ async fn h12_capture_stops_acknowledging_while_bytes_stay_uncommitted_too_long()
     cluster.set_quorum_stopped(false);
     first.expect("+OK\r\n", SOON).await;
     second.expect_prefix("-NOREPLICAS", SOON).await;
-    // The master counts its replicas once a second.
+    // The master counts its good replicas only once a second, so retry the write.
     let proxy = cluster.port("proxy-1");
     eventually("writes are taken again", SOON, || async {
         let mut conn = try_connect(proxy).await?;

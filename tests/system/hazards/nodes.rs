@@ -57,7 +57,7 @@ async fn assert_no_quorum(cluster: &DevCluster, tokens: &TokenWriters) {
 struct NodeRoles {
     /// The node that loses its disk and returns.
     wiped: Component,
-    /// The node that misses entries which the other two commit. Later, only this node and the wiped node are running.
+    /// The node that misses some entries while the other two nodes commit them. Later, only this node and the wiped node are running.
     lagging: Component,
     /// The node that has all entries and dies.
     dying: Component,
@@ -96,7 +96,8 @@ async fn a_wiped_node_returns_while_a_peer_dies(
     tokens.wait_for_progress(50, SOON).await;
     let roles = NodeRoles::assign(&cluster, lagging_is_leader).await;
     let (wiped, lagging, dying) = (&roles.wiped, &roles.lagging, &roles.dying);
-    // Kill the node first. A leader that stops cleanly hands over its leadership, so its stored vote would no longer say that it leads.
+    // Kill the node before `stop` can stop it cleanly. A leader that stops cleanly hands over its leadership, so its stored vote would no
+    // longer say that it leads.
     cluster.kill(&lagging.name);
     cluster.dev("stop", &lagging.name).await;
     tokens.wait_for_progress(100, Duration::from_secs(30)).await;
@@ -136,7 +137,7 @@ async fn a_wiped_node_returns_while_a_peer_dies(
 
 #[tokio::test]
 async fn h06_a_wiped_node_is_not_counted_and_not_bootstrapped_again() {
-    // A stopped leader must also not resume as leader when it restarts.
+    // The lagging node is the leader when it is killed. So this test also checks that the node does not resume as leader when it restarts.
     a_wiped_node_returns_while_a_peer_dies(true, async |roles| {
         let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &roles.remaining_endpoints()]).await;
         assert_eq!(code, 1, "{out}{err}");
@@ -226,7 +227,7 @@ async fn h06_an_interrupted_bootstrap_is_completed_with_the_same_identity() {
         replid: "c".repeat(40),
         members,
     };
-    // Only one of the three nodes gets the request, and is then killed.
+    // Only one of the three nodes gets the request. That node is then killed and restarted.
     assert_eq!(send_bootstrap(&addresses[1], &first_request).await, None);
     nodes[1].take().expect("it runs").kill().await;
     nodes[1] = Some(node(dir.path(), names[1], &addresses[1]));

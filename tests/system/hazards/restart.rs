@@ -39,8 +39,8 @@ async fn wait_for_all_links(cluster: &DevCluster) {
     }
 }
 
-/// Stops the load. Asserts that the replicas and a server rebuilt from the journal alone equal the master and hold every acknowledged
-/// write.
+/// Stops the load, and builds a new server from the journal alone. Asserts that this server and all replicas have the same data as the
+/// master, including every acknowledged write.
 async fn assert_nothing_lost(cluster: &DevCluster, tokens: TokenWriters) {
     let outcome = tokens.stop().await;
     let mut master = cluster.connect("master-1").await;
@@ -59,7 +59,8 @@ async fn h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced
     tokens.wait_for_progress(100, SOON).await;
     cluster.dev("stop", "journal-1").await;
     tokens.wait_for_progress(500, SOON).await;
-    // Wait until the replicas are ahead of node 1, even if their replay was reading from that node.
+    // Wait until the replicas are ahead of node 1. Their replay may have been reading from that node, and must then switch to another node
+    // first.
     let now = cluster.journal().describe(SOON).await.expect("a quorum answers");
     for replica in cluster.components_of_kind("replica") {
         eventually(&format!("{} ahead of node 1", replica.name), SOON, || async {

@@ -1,4 +1,5 @@
-//! Tests H2 with real processes. If an append gets no response, either it is stored exactly once, or it is neither stored nor acknowledged.
+//! Tests H2 with real processes. An append that gets no response may have only two outcomes. Either the journal stores the write exactly
+//! once, or the write is not stored and the client gets no acknowledgement.
 
 use redoubt_tests::{
     DevCluster, Options, PausePoint, RawClient, assert_catches, connect, contains, ensure, eventually,
@@ -8,7 +9,7 @@ use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
-/// Longer than a restart, a takeover and a full sync together.
+/// This timeout is longer than a restart, a takeover and a full sync together.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A release deadline longer than any of these tests, so that the proxy never gives up on a held reply.
 const LONG_DEADLINE: &str = "--release-deadline-ms=120000";
@@ -34,7 +35,7 @@ async fn list_of(port: u16) -> Vec<String> {
     query(&mut connect(port).await, ("LRANGE", "list", 0, -1)).await
 }
 
-/// Waits until the server at `port` has `pushed` at the end of the list.
+/// Waits until the last element of the list is `pushed` on the server at `port`.
 async fn until_pushed(port: u16, pushed: &str) {
     eventually(pushed, SOON, || async {
         let list = list_of(port).await;
@@ -137,14 +138,15 @@ async fn h02_other_bytes_at_the_same_offset_do_not_acknowledge_a_write() {
     let renewal = PausePoint::new("pause_before_renewal");
     let mut cluster = cluster_with(&renewal, &[LONG_DEADLINE, "--lease-ms=6000"]).await;
     let mut client = client_of(&cluster).await;
-    // Pause the lease renewals. Then only its append can tell the proxy that a higher epoch has fenced it.
+    // Pause the lease renewals. A higher epoch will fence the proxy later. Without renewals, the proxy can learn that only from the
+    // response to its append.
     renewal.hold();
     tokio::time::sleep(Duration::from_millis(500)).await;
     let nodes = cluster.components_of_kind("journal");
     cluster.signal_nodes(Signal::STOP);
     client.send(&[b"RPUSH", b"list", b"lost"]).await;
     until_pushed(cluster.port("master-1"), "lost").await;
-    // The barrier completes while the lease is valid, so only the missing commit keeps the reply back.
+    // The barrier completes while the lease is still valid. So the proxy holds the reply for one reason only: the write is not committed.
     client
         .assert_silent(Duration::from_millis(500), "a write that no node has")
         .await;

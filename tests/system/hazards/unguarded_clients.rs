@@ -1,5 +1,5 @@
-//! Tests H27 with real processes. A client of a standby must never become a direct client of the master, because its replies would not be
-//! held until they are committed.
+//! Tests H27 with real processes. A client that is connected directly to a standby server must not stay connected when that server becomes
+//! the master. Such a client would bypass the proxy, so it could get replies before the writes behind them are committed.
 
 use redoubt_tests::{DevCluster, Options, RawClient, connect, eventually, try_query};
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
-//! Tests H17, H23 and H24 with real servers of several versions.
+//! Tests hazards H17, H23 and H24 with real servers of several versions.
 //!
-//! The proxy does not promote a server that could have skipped some of the journal's commands, even if it has received the whole journal.
-//! It promotes a newer server. It refuses a server that is too old, and logs the reason. Every version can read the base that starts a full
-//! sync.
+//! The proxy does not promote a server that could have skipped some of the journal's commands, even if that server has received the whole
+//! journal. The proxy does promote a server whose version is newer than the last master's. The proxy refuses a server that is too old, and
+//! logs the reason. Every server version can read the base (the RDB snapshot) that starts a full sync.
 
 use crate::support::second_proxy::Standby;
 use redoubt_client::Session;
@@ -28,7 +28,8 @@ async fn cluster_of(args: &[&str]) -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Starts a cluster, writes `k` to databases 0 and 30, and stops the writer. Not every server has a database 30.
+/// Starts a cluster, writes `k` to databases 0 and 30, and stops the writer. A server with the default of 16 databases can't apply the
+/// write to database 30.
 async fn journal_without_a_writer() -> DevCluster {
     let cluster = cluster_of(&["--databases", "32"]).await;
     run_commands(

@@ -1,4 +1,5 @@
-//! Tests H26 with real processes: an address or a setting leads to a program that does not belong to this journal (a stranger).
+//! Tests H26 with real processes. In this hazard, an address or a setting points to a *stranger*: a program that does not belong to this
+//! journal.
 
 use futures_util::future::join_all;
 use redoubt_tests::{
@@ -70,8 +71,8 @@ async fn h26_a_standby_forwards_clients_only_to_the_process_that_holds_the_epoch
 #[tokio::test]
 async fn h26_a_writer_of_an_earlier_release_gets_clients_only_while_it_renews_its_lease() {
     let nodes = NodeSet::start(SMALL).await;
-    // A stock server plays the proxy of an earlier release, because both answer a standby in the same way. The holder id of such a proxy
-    // has no tag.
+    // A stock server stands in for the proxy of an earlier release, because both answer a standby in the same way. Such a proxy's holder id
+    // lacks the tag that newer proxies put into their ids.
     let (earlier, holder) = (Server::start(&[]).await, HolderId::new(1).unwrap());
     let (journal, address) = (nodes.client("default"), earlier.address());
     let grant = journal
@@ -131,7 +132,8 @@ async fn h26_a_standby_fed_from_another_journal_refuses_reads_and_the_lease() {
         .await
         .expect("+OK\r\n", SOON)
         .await;
-    // The other journal is longer, so its offsets look recent.
+    // Make the other journal longer than `orders`. A server that replicates the other journal then seems up to date, judging by its offset
+    // alone.
     send(other.port, &[b"SET", b"key", &[b'x'; 4096]])
         .await
         .expect("+OK\r\n", SOON)

@@ -278,7 +278,7 @@ async fn invalid_http_2_closes_the_connection() {
             client.read_until_closed(SOON, &shown).await;
         }
     }
-    // Open connections that send nothing, or half of a preface.
+    // These connections stay open, and send either nothing or only a part of the HTTP/2 preface.
     let mut silent = Vec::new();
     for i in 0..200 {
         let mut client = RawClient::connect(raw.loaded.cluster.port("journal-1")).await;

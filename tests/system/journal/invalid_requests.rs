@@ -1,5 +1,5 @@
-//! Sends writer requests with one invalid field each. The journal refuses each for the matching reason, and the cluster under load is not
-//! affected.
+//! Sends writer requests that each have one invalid field, while the cluster is under load. The journal must refuse each request with the
+//! matching reason, and the load must not be affected.
 
 use crate::support::raw_journal::{
     OTHER_CLUSTER, OTHER_ID, RawJournal, SET, append, assert_refused, changed, entry, refusal_of,
@@ -73,8 +73,8 @@ async fn an_append_with_an_invalid_field_gets_the_matching_refusal() {
             assert!(at.pending_end > 0 && at.tail <= at.pending_end);
         }
     }
-    // The journal detects bad framing only in an append that starts exactly at its end. The load keeps moving that end, so retry after a
-    // mismatch.
+    // The journal detects bad framing only in an append that starts exactly at the journal's end. The load keeps moving that end, so retry
+    // after a `Mismatch` refusal.
     let bad_payloads: [(&str, &[u8]); 6] = [
         ("an empty payload", b""),
         ("garbage", b"\x00\xff\x16\x03\x01garbage"),
@@ -99,7 +99,7 @@ async fn an_append_with_an_invalid_field_gets_the_matching_refusal() {
     let request = raw.valid_append().await;
     let responses = append(&mut raw.follower, vec![request]).await;
     assert_refused("an append to a follower", refusal_of(&responses[0]), NotLeader);
-    // An invalid append does not end the stream for later appends.
+    // After an invalid append, the stream stays open and later appends still get responses.
     let (mut wrong, mut old) = (raw.valid_append().await, raw.valid_append().await);
     entry(&mut wrong).payload_crc ^= 1;
     entry(&mut old).epoch = 1;

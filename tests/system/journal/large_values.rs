@@ -19,7 +19,8 @@ async fn overwrite(cell: &Cell) {
     .await;
 }
 
-/// Waits until the journal is at its quota although its base covers every whole transaction.
+/// Waits until the journal is stuck: its files have reached the quota, and its base already covers every complete transaction, so nothing
+/// is left to compact.
 async fn wait_until_stuck(nodes: &NodeSet) {
     let journal = nodes.client("large");
     eventually("a full journal with nothing to compact", SOON, || async {

@@ -372,7 +372,7 @@ async fn a_node_that_moves_is_found_at_its_new_address() {
     }
     let endpoints = nodes.endpoints();
     writer.assert_nothing_lost(&endpoints).await;
-    // Move all nodes at once. They find each other only if `--peers` names one new address.
+    // Move all nodes at once. They find each other only if `--peers` gives them the new address of one node.
     for name in ["n1", "n2", "n3"] {
         nodes.kill(name).await;
     }
@@ -382,7 +382,7 @@ async fn a_node_that_moves_is_found_at_its_new_address() {
     nodes.start("n3", &free_address(), &["--peers", &peer_address]);
     nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
 
-    // Try an unknown name, a wrong node's address, and a node's current address.
+    // An unknown name is refused, and so is the address of another node. A move to the node's own current address succeeds.
     let address = nodes.address("n2");
     let error = nodes.member_refused(&["replace", "nobody", &address]).await;
     assert!(error.contains("no member is called nobody"), "{error}");
@@ -404,7 +404,8 @@ async fn h06_a_copy_of_a_members_directory_is_not_the_member() {
     nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
 }
 
-/// A copy asks whether the original node still runs, but a paused node does not answer.
+/// A node that starts on a copied directory asks whether the original node still runs. A paused original does not answer, so the copy can't
+/// detect it at first.
 #[tokio::test]
 async fn h06_either_a_paused_leader_or_its_copy_exits() {
     // One pause is shorter than an election, and one is longer.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// Node flags that keep the files of `default` as small as those of a named journal.
+/// Node flags that make the journal `default` use files as small as the files of a named journal.
 const SMALL_FILES: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
 
 fn names(numbers: std::ops::Range<u64>) -> Vec<String> {

@@ -98,7 +98,7 @@ async fn start_write(port: u16, key: &str) -> RawClient {
     client
 }
 
-/// Starts clients that write large values as fast as possible, and reconnect after `reconnect_after`.
+/// Starts clients that write large values as fast as possible. Each client reconnects whenever the time `reconnect_after` has passed.
 fn impatient_clients(
     port: u16,
     clients: usize,
@@ -185,7 +185,8 @@ async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() 
     let kept = (BACKLOG_BYTES / 8).to_string();
     let mut master = cluster.connect("master-1").await;
     config_set(&mut master, "repl-backlog-size", &kept).await;
-    // The server raises this limit to the backlog size if it is lower.
+    // If this output buffer limit is lower than the backlog size, the server uses the backlog size instead. That is why the test lowers
+    // both.
     let output = format!("replica {kept} {kept} 60");
     config_set(&mut master, "client-output-buffer-limit", &output).await;
     let full_syncs = cluster.full_syncs();

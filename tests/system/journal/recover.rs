@@ -1,5 +1,6 @@
-//! Most of the journal's nodes are lost permanently. A surviving node becomes a new cluster. It has every write that was acknowledged while
-//! the node took part in the old cluster. Lost nodes that return do not affect the new cluster.
+//! Tests recovery after a majority of the journal's nodes is lost permanently. A surviving node becomes a new cluster. That cluster has
+//! every write that was acknowledged while the node took part in the old cluster. If the lost nodes return, they do not affect the new
+//! cluster.
 
 use crate::journal::membership::{Nodes, SOON, Writer, assert_holds, client_of};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason};
@@ -30,7 +31,7 @@ async fn h06_a_survivor_forms_a_new_cluster_that_returning_nodes_cannot_disturb(
         .await
         .unwrap()
         .cluster;
-    // From here on, every acknowledged write must have reached n3.
+    // Once n1 is killed, a quorum needs n3. So n3 must have every write that is acknowledged from here on.
     let first = nodes.kill("n1").await;
     writer.progress().await;
     let second = nodes.kill("n2").await;

@@ -1,4 +1,4 @@
-//! One command replaces a node that lost its disk, while clients are served.
+//! Tests that one command replaces a node that has lost its disk, and that clients are served during the replacement.
 
 use redoubt_tests::{
     DevCluster, Options, TokenWriters, connect, ensure, eventually, succeeded, words_of, write_all_types,

@@ -59,7 +59,8 @@ async fn sighup_stops_neither_a_node_nor_a_replay() {
     let replay = Program::start("redoubt-replay", &args, &dir.path().join("replay.log"));
     for program in [&node, &replay] {
         eventually("a word about SIGHUP", SOON, || async {
-            // SIGHUP would kill a program that has not installed its handler yet.
+            // Send SIGHUP only after the program has logged something. Before that, it may have no handler yet, and the signal would kill
+            // it.
             match program.log().is_empty() {
                 true => return Err(String::new()),
                 false => program.signal(Signal::HUP),

@@ -1,4 +1,4 @@
-//! Stalled readers cost a node no more memory than its budget for readers, and delay neither other readers nor the writer.
+//! Tests that stalled readers can't make a node exceed its memory budget for readers. They must also not delay other readers or the writer.
 
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::{TailRequest, TailResponse};
@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 const SOON: Duration = Duration::from_secs(10);
 const MIB: u64 = 1024 * 1024;
 const VALUE_BYTES: usize = 4 << 20;
-/// Without a cache, each tail reads its own copy of the records.
+/// The nodes' flags. They turn the cache off, so each tail request reads its own copy of the records.
 const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB --cache-bytes 0 --reader-memory-bytes 16MiB";
 
 /// Opens a connection on which the node can send little more than the first message of each stream.
@@ -55,7 +55,7 @@ async fn raw_tails(address: &str, calls: u32, body: &[u8], is_whole: bool) -> Ra
     bytes.extend(frame(SETTINGS, 0, 0, &[0, 4, 64, 0, 0, 0]));
     bytes.extend(frame(WINDOW_UPDATE, 0, 0, &[64, 0, 0, 0]));
     connection.send_bytes(&bytes).await;
-    // Large frames may follow once the node has opened its own window.
+    // Wait until the node has enlarged its own flow-control window. Only then may this client send large frames.
     let mut greeting = Vec::new();
     while !contains(&greeting, &frame(WINDOW_UPDATE, 0, 0, &[0; 4])[..9]) {
         let more = connection.read(SOON).await.filter(|bytes| !bytes.is_empty());
@@ -96,7 +96,7 @@ impl LoadedCluster {
         Usage::of_processes(&[self.nodes.program(0).pid()]).memory_bytes
     }
 
-    /// Writes another value, and reads all `values` from the first node.
+    /// Writes another value. Then reads the whole journal from the first node, and checks that it is large enough to hold `values` values.
     async fn write_and_read(&self, values: usize) {
         let mut set = redis::cmd("SET");
         set.arg("key").arg(vec![b'x'; VALUE_BYTES]);

@@ -1,4 +1,4 @@
-//! Reads `exceptions.txt`: the commands that no script of this folder has to run.
+//! Reads `exceptions.txt`. That file lists the commands in the manual that the test scripts in this folder need not run.
 
 use super::page::{Page, root};
 use std::fs;

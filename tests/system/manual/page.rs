@@ -1,7 +1,7 @@
 //! Finds the code blocks and shell commands of a Markdown page.
 //!
-//! A block marked `sh` holds commands. So does an indented or unmarked block whose first word looks like a
-//! program or a variable assignment. Mark output as `text` to keep it from being taken for a command.
+//! A block holds commands if its language is `sh`. An indented block, or a block without a language, holds commands if its first word looks
+//! like a program or a variable assignment. Give a block of program output the language `text`, so that it is not mistaken for commands.
 
 use std::fs;
 use std::path::Path;

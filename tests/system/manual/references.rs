@@ -1,4 +1,4 @@
-//! The tests, messages and pages that docs/ refers to exist.
+//! Checks that every test, message and page that docs/ refers to really exists.
 
 use super::page::root;
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Prefixes of the errors in docs/run/troubleshooting.md that come from the server, not from Redoubt.
 const SERVER_ERROR_PREFIXES: [&str; 4] = ["BUSY ", "NOAUTH ", "NOREPLICAS ", "READONLY "];
 
-/// Returns the files below `dir` whose names end with `suffix`, except those that are built or fetched.
+/// Returns the files below `dir` whose names end with `suffix`. Skips hidden directories, `target` and `node_modules`.
 fn files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -23,7 +23,7 @@ fn files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the hazards that a name begins with: 4 and 7 for `h04_h07_a_disk_rots`.
+/// Returns the hazard numbers at the start of a function's name, such as 4 and 7 for `h04_h07_a_disk_rots`.
 fn hazards_of(name: &str) -> impl Iterator<Item = u8> {
     name.split('_')
         .map_while(|word| word.strip_prefix('h')?.parse().ok())
@@ -56,7 +56,7 @@ fn the_documented_hazards_are_exactly_the_tested_hazards() {
     assert_eq!(listed, tested);
 }
 
-/// The first cell of each table row on that page quotes messages, with `…` for their variable parts.
+/// In docs/run/troubleshooting.md, the first column of each table quotes messages. `…` stands for the variable parts of a message.
 #[test]
 fn every_message_in_troubleshooting_exists_in_the_sources() {
     let page = fs::read_to_string(root().join("docs/run/troubleshooting.md")).unwrap();

@@ -1,7 +1,7 @@
-//! Runs a page's script in its own network, mount and PID namespaces. Needs root.
+//! Runs the test script for one page of the manual, in its own network, mount and PID namespaces. This needs root privileges.
 //!
-//! The script can use the page's addresses and paths as they are written. It reaches no network outside, and the
-//! kernel ends all its processes when it exits.
+//! The namespaces let the script use exactly the addresses and paths that the page shows. The script can't reach any outside network, and
+//! the kernel ends all its processes when it exits.
 
 use super::exceptions;
 use super::page::{Page, root};
@@ -30,7 +30,7 @@ pub(super) fn run_script(page: &Page) {
             "--net --pid --kill-child --mount-proc --propagation private bash",
         ))
         .arg(root().join("tests/system/manual/shell.sh"))
-        // No setting or credential of the caller reaches the page's commands.
+        // Clear the environment, so that the page's commands can't see the caller's settings or credentials.
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap())
         .env("REPOSITORY", root())

@@ -66,7 +66,7 @@ async fn wait_until_healthy(site: &Site) -> Value {
         .await
 }
 
-/// Installs and starts the cluster. Returns the block that bootstraps it.
+/// Installs and starts the cluster. Returns the page's code block that bootstraps the cluster.
 async fn set_up(site: &Site, page: &mut Page) -> Block {
     let [install] = page.take("1. Install");
     for (name, n) in HOSTS.iter().zip(1..) {

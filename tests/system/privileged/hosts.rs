@@ -1,5 +1,5 @@
-//! Runs three journal nodes, two cells and their clients on separate hosts, and injects host and network faults. No acknowledged write is
-//! lost. No reply shows lost data, or data older than an earlier reply.
+//! Runs three journal nodes, two cells and their clients on separate hosts, and injects host and network faults. No acknowledged write may
+//! be lost. No reply may show data that is lost later, or data that is older than what an earlier reply showed.
 //!
 //! A *register* is a key that all clients read and write. The test checks each register's history for linearizability. `make hosts` runs
 //! many rounds.

@@ -33,7 +33,7 @@ pub(crate) fn run_command(command: &mut Command) -> String {
     out.trim().to_owned()
 }
 
-/// Packages the programs under test into root's home directory. `kind` is deb or tar.
+/// Builds a package of the programs under test, and puts it in root's home directory. `kind` is `deb` or `tar`.
 pub(crate) fn build_package(system: &System, kind: &str) {
     run_command(
         Command::new(repository().join("packaging/build"))
@@ -48,8 +48,8 @@ pub(crate) fn build_package(system: &System, kind: &str) {
 fn add_node(machine: &Machine, name: &str) {
     let unit =
         std::fs::read_to_string(machine.path("/usr/lib/systemd/system/redoubt-journal.service")).unwrap();
-    // Give the copy its own configuration and directory. The proxy and the replay are ordered after the packaged unit, so order them after
-    // the copy too.
+    // Give the copy its own configuration and directory. systemd starts the proxy and the replay after the packaged unit. Make it start
+    // them after the copy too.
     let unit = unit
         .replace("redoubt/journal", &format!("redoubt/{name}"))
         .replace("redoubt/redoubt.toml", &format!("redoubt/{name}.toml"))

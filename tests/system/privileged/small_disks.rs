@@ -1,6 +1,6 @@
-//! Tests H4 (a full disk) on real file systems of 64 to 128 MiB. Bases, writes and other files fill them while nodes stop, start, compact
-//! and trim. Acknowledged writes must survive, and new writes must be accepted as soon as there is space. Neither may need a manual change
-//! to the nodes' files.
+//! Tests H4 (a full disk) on real file systems of 64 to 128 MiB. The tests fill these file systems with bases, client writes and unrelated
+//! files, while nodes stop, start, compact and trim. Acknowledged writes must survive, and new writes must be accepted as soon as there is
+//! space. Both must hold without any manual change to the nodes' files.
 
 mod disks;
 

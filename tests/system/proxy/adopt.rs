@@ -222,7 +222,7 @@ async fn h22_a_server_is_adopted_under_writes_and_is_not_durable_before() {
     );
     journal.assert_exports(&server, "adopted.rdb").await;
 
-    // From now on the usual takeover applies: another server takes over, fed only from the journal.
+    // From now on, failover works as usual. A second server gets its data only from the journal, and takes over.
     let replay = journal.replay.split_once(':').unwrap();
     let next = Server::start(&["--replicaof", replay.0, replay.1]).await;
     drop(server);
@@ -262,7 +262,7 @@ async fn a_killed_adoption_resumes_and_the_journal_refuses_other_servers() {
     run_commands(&mut client, "SET last 1").await;
     journal.assert_exports(&server, "adopted.rdb").await;
 
-    // The journal has no history from before the adoption. The error must not blame trimming.
+    // The journal has no history from before the adoption. The error must give that reason, and must not say that the history was trimmed.
     let before = journal
         .dir
         .path()
@@ -358,7 +358,7 @@ async fn a_stream_with_a_wrong_length_is_adopted_compacted_and_exported() {
     journal.assert_exports(&server, "wrong-length.rdb").await;
 }
 
-/// Writes that the server receives after the adoption has stopped exist only on that server, so no proxy may overwrite its data.
+/// After an adoption has stopped, new writes exist only on the server. So no proxy may overwrite that server's data.
 #[tokio::test]
 async fn h22_a_server_keeps_its_data_after_an_abandoned_adoption() {
     let journal = Journal::start().await;

@@ -1,5 +1,5 @@
-//! Sends bad input to the RESP ports: garbage, oversized lengths and nested arrays. Each input gets a clear error. The cluster under load
-//! loses no write, restarts no process and keeps its memory bounded.
+//! Sends bad input to the RESP ports: garbage, oversized lengths and nested arrays. Each input must get a clear error. Meanwhile the
+//! cluster runs under a write load. It must lose no write, restart no process and keep its memory bounded.
 
 use redoubt_tests::{
     LoadedCluster, Random, RawClient, assert_catches, connect, eventually, exec, info_field, query,
@@ -8,15 +8,15 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// How much a process may grow beyond its size under the load alone. A client's connection gets at most 0.4 MB of buffers, and a replica's
-/// connection gets a few MB. A length that a request declares never reserves memory.
+/// How much more memory a process may use than it uses with only the background load. A client's connection gets at most 0.4 MB of buffers,
+/// and a replica's connection gets a few MB. No memory is reserved in advance when a request declares a large length.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 
 /// The number of replicas that never read. It is large enough that each journal node serves some of them.
 const STALLED_REPLICAS: u64 = 24;
 
-/// The memory that the replay may use for each replica that never reads. It covers the flow-control window and the prefetch of the
-/// replica's tail, one entry, and allocator overhead.
+/// The memory that the replay may use for each replica that never reads. The replay reads the journal through one tail stream for each
+/// replica. This amount covers that stream's flow-control window and prefetched data, one more entry, and allocator overhead.
 const STALLED_REPLICA_BYTES_MAX: u64 = 6 << 20;
 
 /// Returns pseudo-random bytes for a seed (splitmix64).

@@ -1,9 +1,13 @@
-//! Tests the assumption behind held replies, on a stock server without Redoubt. A *barrier* is an `INFO replication`. If a barrier is sent
-//! after a reply has arrived, its offset covers every effect that the reply depends on.
+//! Tests the assumption on which the proxy's holding of replies is based. The test uses a stock server without Redoubt.
 //!
-//! Many clients send commands of many kinds, each with a unique token, and record each reply when it arrives. One task sends barriers, and
-//! each barrier covers the replies recorded before it was sent. Another task acts as a replica and keeps the server's stream. Finally, the
-//! test finds each token's transaction in that stream, and checks that it ends at or before the barrier's offset.
+//! A *barrier* is an `INFO replication` command, which returns the server's replication offset. An *effect* is a command in the replication
+//! stream. The assumption is this: if a barrier is sent after a reply has arrived, the barrier's offset covers every effect that the reply
+//! depends on.
+//!
+//! Many clients send commands of many kinds, and each command contains a unique token. The clients record each reply when it arrives. One
+//! task sends barriers, and each barrier covers the replies that were recorded before the barrier was sent. Another task acts as a replica
+//! and keeps the server's stream. Finally, the test finds each token's transaction in that stream, and checks that the transaction ends at
+//! or before the barrier's offset.
 #![allow(
     unreachable_pub,
     reason = "part of a test binary; what fails here fails a test"
@@ -28,9 +32,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use wire::{ReplicationStream, RespConnection};
 
-/// The minimum number of replies that get a barrier.
+/// The minimum number of replies that the test checks against a barrier.
 const REPLIES: usize = 100_000;
-/// Enough clients to make every version use its I/O threads.
+/// The number of clients. It is high enough that every server version uses its I/O threads.
 const CLIENTS: u64 = 64;
 /// A timeout that is long enough for any machine.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -276,7 +280,7 @@ fn check_effects(stream: &[u8], from: Offset, with_barrier: &[(Effect, Offset)])
     exact_matches
 }
 
-/// Returns the token in an argument.
+/// Returns the token that `arg` contains, if any.
 fn token_of(arg: &[u8]) -> Option<&str> {
     let begin = arg.iter().position(|b| *b == b'<')?;
     let length = arg[begin..].iter().position(|b| *b == b'>')?;

@@ -58,8 +58,8 @@ fn catches_a_write_that_is_acknowledged_before_its_invalidations() {
     );
 }
 
-/// Writers and caching readers keep the proxy busy. When a write is acknowledged, its invalidation must already be in the reader's socket,
-/// as with a plain server.
+/// Writers and caching readers keep the proxy busy. When a write is acknowledged, its invalidation must already be in the reader's socket.
+/// A plain server gives the same guarantee.
 #[tokio::test]
 async fn no_cache_is_stale_after_an_acknowledged_write() {
     const WRITES: u64 = 400;
@@ -90,7 +90,7 @@ async fn no_cache_is_stale_after_an_acknowledged_write() {
                 let value = value.to_string();
                 writer.send(&[b"SET", key.as_bytes(), value.as_bytes()]).await;
                 writer.expect("+OK\r\n", SOON).await;
-                // Loopback delivers bytes at once, so the runtime only needs time to poll the socket.
+                // The loopback interface delivers bytes at once. So 2 ms is enough here: the runtime only needs time to poll the socket.
                 let wanted = invalidation(&key);
                 match reader.read(Duration::from_millis(2)).await {
                     Some(received) => assert_eq!(String::from_utf8_lossy(&received), wanted),

@@ -79,7 +79,7 @@ async fn past_the_deadline_the_proxy_closes_a_reader_without_a_reply() {
     cluster.down().await;
 }
 
-/// The number of reads in one search for dirty reads in the normal test suite. `make hunt` sets its own number.
+/// The number of reads that one search for dirty reads makes. The normal test suite uses this number, and `make hunt` sets its own number.
 const READS: u64 = 100_000;
 /// The number of faults that such a search injects.
 const FAULTS: u64 = 7;

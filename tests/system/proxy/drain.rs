@@ -1,4 +1,4 @@
-//! Before a proxy stops on request, it answers every executed command and releases its lease.
+//! Tests that a proxy answers every executed command and releases its lease before it stops on SIGTERM.
 
 use crate::support::second_proxy::{Standby, start_without_proxy};
 use redoubt_env::Env;
@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 const SOON: Duration = Duration::from_secs(30);
 const CLIENTS: usize = 8;
-/// How many commands a client sends ahead of its replies. The number is large, so that some commands are always in flight.
+/// The maximum number of unanswered commands per client. The number is large, so that some commands are always in flight.
 const PIPELINE_DEPTH: usize = 5_000;
 const OK: &[u8] = b"+OK\r\n";
 
@@ -35,14 +35,15 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
             let name = format!("{key}:{n}");
             let command = format!("*3\r\n$3\r\nSET\r\n${}\r\n{name}\r\n$1\r\nx\r\n", name.len());
             if write.write_all(command.as_bytes()).await.is_err() {
-                // Keep waiting after a failed write. The client ends only when its reading half ends.
+                // After a failed write, stop sending but don't return. Replies may still arrive, so the client ends only when `reading`
+                // ends.
                 std::future::pending::<()>().await;
             }
         }
     };
     let reading = async {
         let (mut buf, mut bytes) = (vec![0; 64 * 1024], 0);
-        // A reset also ends the connection. The replies before it still count.
+        // A TCP reset also ends the connection. The replies that arrived before the reset still count.
         while let Ok(n @ 1..) = read.read(&mut buf).await {
             assert!(
                 buf[..n]
@@ -64,7 +65,8 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
     }
 }
 
-/// How often each test stops a proxy. A proxy that does not wait for its clients could pass a single run by chance.
+/// How many times each test stops a proxy. One run is not enough, because a proxy that does not wait for its clients could pass it by
+/// chance.
 const STOPS: usize = 2;
 
 async fn stop_proxy_under_load(shared: bool) {
@@ -75,7 +77,7 @@ async fn stop_proxy_under_load(shared: bool) {
     let clients: Vec<JoinHandle<usize>> = (0..CLIENTS)
         .map(|key| tokio::spawn(pipeline(proxy.port, key, Arc::clone(&acked))))
         .collect();
-    // A blocked client gets no reply, and the proxy must not wait for it.
+    // A client that is blocked in BLPOP gets no reply. The proxy must stop without waiting for that client.
     let blocked = tokio::spawn({
         let mut blocked = connect(proxy.port).await;
         async move { try_query::<redis::Value>(&mut blocked, ("BLPOP", "none", "0")).await }

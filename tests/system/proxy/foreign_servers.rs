@@ -155,7 +155,7 @@ async fn h23_a_server_older_than_7_is_refused_and_left_unchanged() {
     let mut cluster = journal_without_a_writer().await;
     let replay = cluster.component("replay-1").address;
     let (host, port) = replay.split_once(':').unwrap();
-    // This server is acceptable in every way except for the version that it will appear to have.
+    // The only problem with this server is its version: the relay below makes it appear to be 6.2.14.
     let server = Server::start(&["--replicaof", host, port]).await;
     let mut conn = server.connect().await;
     let version = info_field(&mut conn, "server", "redis_version").await;
@@ -279,8 +279,9 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
     };
     eventually("a server that is fed to the tail", SOON, || check_server("up", 1)).await;
 
-    // The proxy inspects the server and asks for an epoch. The nodes are suspended, so it gets the epoch only after the load has failed. By
-    // then the full sync has emptied the server. But the server still reports the tail's offset, and REPLICAOF NO ONE would succeed.
+    // The proxy inspects the server and asks for an epoch. The nodes are suspended, so the proxy gets the epoch only after the server has
+    // failed to load a full sync. By then that full sync has emptied the server. But the server still reports the tail's offset, and
+    // REPLICAOF NO ONE would succeed.
 
     cluster.signal_nodes(Signal::STOP);
     let standby = Standby::start(&cluster, server.port, Some(replay.port)).await;

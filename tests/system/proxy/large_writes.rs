@@ -1,17 +1,18 @@
-//! One client's large value or transaction blocks no other client. The risk is that a server by default disconnects a replica that is more
-//! than 256 MB behind, and the proxy captures the stream as a replica.
+//! Tests that one client's large value or transaction does not block other clients. By default, a server disconnects a replica that is more
+//! than 256 MB behind. The proxy captures the stream as a replica, so a large write could disconnect the proxy.
 
 use redoubt_tests::{
     DevCluster, Options, RawClient, TokenWriters, assert_catches, master_offset, memory, wait_equal,
 };
 use std::time::{Duration, Instant};
 
-/// The variable that sets the value's size in MB, up to the server's limit of 512. The transaction is twice as large.
+/// The environment variable that sets the size of the large value in MB, up to the server's limit of 512 MB. The test's transaction is
+/// twice as large as the value.
 const VALUE_MB: &str = "REDOUBT_LARGE_MB";
 const MB: usize = 1 << 20;
-/// The timeout for steps whose duration grows with the size.
+/// The timeout for steps that take longer when the value is larger.
 const LONG_TIMEOUT: Duration = Duration::from_secs(600);
-/// The proxy's memory limit in bytes, which is far less than the data that passes through it.
+/// The test fails if the proxy's peak memory reaches this many bytes. Far more data than this passes through the proxy.
 const PROXY_BYTES_MAX: usize = 256 * MB;
 
 #[tokio::test]

@@ -1,10 +1,11 @@
-//! Real client libraries work through the proxy as they do with Redis, and lose nothing when the proxy or the journal's leader is killed.
-//! The programs in `tests/clients/` check their own replies. These tests then check their data in a server rebuilt from the journal alone.
+//! Tests that real client libraries work through the proxy as they do with Redis, and lose nothing when the proxy or the journal's leader
+//! is killed. The programs in `tests/clients/` check their own replies. These tests then rebuild a server from the journal alone, and check
+//! the programs' data in that server.
 
 use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, exec, query, wait_equal};
 use std::time::Duration;
 
-/// How long a client program may print nothing.
+/// The longest time that a test waits for a client program to print something.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long 1,000 jobs may take after the last kill, on a busy machine.
 const WORK_TIMEOUT: Duration = Duration::from_secs(150);
@@ -16,7 +17,7 @@ async fn assert_journal_matches_master(cluster: &DevCluster) {
     wait_equal(&mut master, &mut rebuilt.connect().await).await;
 }
 
-/// Runs a program that exercises a library. When it prints `writing`, the proxy is killed and restarted.
+/// Runs a program that exercises a library. When the program prints `writing`, the proxy is killed and restarted.
 async fn exercise_library(cluster: &DevCluster, program: &str, args: &[&str], parts: &[&str]) {
     let port = cluster.port("proxy-1").to_string();
     let mut client = ClientProgram::start(program, &[&[port.as_str()], args].concat());
@@ -168,7 +169,8 @@ async fn bullmq_loses_no_job_when_almost_everything_is_killed() {
         let mut kill = |name: &str| killed.push((name.to_owned(), cluster.kill(name)));
         kill(&leader);
         kill(&follower);
-        // The master continues without a quorum, so its new writes exist only in its memory and the proxy's.
+        // The master keeps executing writes although the journal has no quorum. These new writes exist only in the memory of the master and
+        // of the proxy.
         tokio::time::sleep(Duration::from_millis(500)).await;
         kill("master-1");
         kill("proxy-1");

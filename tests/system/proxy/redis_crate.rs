@@ -54,7 +54,8 @@ async fn check_errors(conn: &mut MultiplexedConnection) {
     assert_eq!(conn.get::<_, String>("text").await.unwrap(), "x");
 }
 
-/// Increments a counter from five connections with a read and a write. Without WATCH, some increments would be lost.
+/// Increments a counter from five connections. Each increment is a read followed by a write, so some increments would be lost without
+/// WATCH.
 async fn check_transactions(port: u16) {
     let increment_counter = async || {
         let mut conn = connect(port).await;
@@ -170,7 +171,8 @@ async fn check_manager_survives_kill(cluster: &DevCluster) {
     let config = ConnectionManagerConfig::new()
         .set_push_sender(sender)
         .set_automatic_resubscription()
-        // By default, if the manager's first retry comes before the proxy has restarted, it waits a minute before its second retry.
+        // Limit the delay between retries. By default, the manager waits a minute if its first retry fails because the proxy has not
+        // restarted yet.
         .set_max_delay(1000)
         .set_response_timeout(Duration::from_secs(30));
     let mut manager = ConnectionManager::new_with_config(client(port, true), config)

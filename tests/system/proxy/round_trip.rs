@@ -34,7 +34,8 @@ async fn after_every_redis_benchmark_master_replica_and_journal_are_equal() {
     let mut master = cluster.connect("master-1").await;
     let mut replica = cluster.connect("replica-1").await;
     wait_equal(&mut master, &mut replica).await;
-    // A PING moves the tail every 10 s, so retry until both offsets are read between two PINGs.
+    // The master writes a PING to its replication stream every 10 s, which moves the tail. Retry if such a PING falls between the two
+    // reads.
     let journal = cluster.journal();
     eventually(
         "journal tail = master_repl_offset",

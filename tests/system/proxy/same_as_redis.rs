@@ -1,5 +1,5 @@
-//! A client can't distinguish the proxy from its server. The same program of random commands gets the same bytes from a plain redis-server
-//! and through the proxy.
+//! A client can't distinguish the proxy from its server. The tests send the same random sequence of commands (a *program*) to a plain
+//! redis-server and through the proxy. The replies must have the same bytes.
 
 use crate::proxy::compare::drive::Comparison;
 use crate::proxy::compare::generate::{Generator, Step};
@@ -69,7 +69,7 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
 
     let mut master = cluster.connect("master-1").await;
     // A key written with a past expiry time (`SET k v EXAT 5`) counts in DBSIZE until active expiry or an access removes it. Turn active
-    // expiry off, because only an access happens at the same point of the program on both servers.
+    // expiry off, because it runs at different moments on the two servers. An access happens at the same point of the program on both.
     for server in [&mut plain_conn, &mut master] {
         exec(server, ("DEBUG", "SET-ACTIVE-EXPIRE", 0)).await;
     }
@@ -133,7 +133,7 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
         missing.is_empty() || wanted < 500_000,
         "a long program draws them all"
     );
-    // A stuck program would repeat the same command.
+    // Check that the program was not stuck. A stuck program would repeat the same command many times.
     let (name, most) = covered.most_frequent();
     assert!(
         most < covered.total() / 10,

@@ -1,5 +1,5 @@
-//! Tests every supported server version. A cluster of that version serves, loses nothing when its master dies, and keeps replicas and
-//! rebuilt servers equal.
+//! Tests every supported server version. For each version, a cluster must serve, and must lose nothing when its master dies. Replicas and
+//! rebuilt servers must equal the master.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -39,7 +39,7 @@ macro_rules! server {
     };
 }
 
-// This is Debian 12's server, unless another one is installed.
+// `redis-server` is the Redis 7.0 of Debian 12, unless this machine has another version installed.
 server!(redis_7_0, "redis-server".into(), "redis ", NoSuchCommand);
 server!(
     redis_7_2,
@@ -133,8 +133,8 @@ async fn check_master_restart(program: PathBuf, version: &str, late_hpersist: La
     cluster.down().await;
 }
 
-/// Checks that compaction accepts harmless differences in a replica. PFCOUNT caches its result in the key, even on a replica, and a vector
-/// set's graph is random.
+/// Checks that compaction accepts harmless differences in a replica. There are two such differences. PFCOUNT caches its result in the key,
+/// even on a replica. And each server builds a different random graph for a vector set.
 async fn check_compaction_accepts_harmless_differences(
     cluster: &DevCluster,
     version: &str,
@@ -174,7 +174,8 @@ async fn check_compaction_accepts_harmless_differences(
     assert!(!err.contains("differs"), "{err}");
 }
 
-/// Checks that the proxy refuses HPERSIST only on versions that lose the field when the command is replayed late, as in a rebuild.
+/// Checks that the proxy refuses HPERSIST only on the versions that need it. Those versions lose the field if HPERSIST is replayed after
+/// the field's original expiry time, as in a rebuild.
 async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
     let mut proxy = cluster.connect("proxy-1").await;
     exec(&mut proxy, &["HSET", "h23", "f", "v"]).await;

@@ -1,14 +1,14 @@
-//! The API, the flags and the variables of every release still work.
+//! Tests that the API, the flags and the environment variables of every release still work.
 //!
-//! `tests/released/` has a record of each release, and the scripts that compare it with today's code.
-//! `make record-release` adds a record.
+//! `tests/released/` contains a record of each release. It also contains the scripts that compare each record with the current code. `make
+//! record-release` adds a record.
 
 use redoubt_tests::{ClientProgram, DevCluster, Options, binary, run_commands};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(300);
 
-/// Runs a script of `tests/released/` on today's programs. The test fails if the script does.
+/// Runs a script from `tests/released/` on the current programs. The test fails if the script fails.
 async fn assert_passes(script: &str, args: &[&str]) {
     let cli = binary("redoubt");
     let args = [args, &[cli.parent().unwrap().to_str().unwrap()]].concat();

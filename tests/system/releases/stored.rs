@@ -1,10 +1,12 @@
-//! Data that earlier versions stored can still be read completely.
+//! Tests that data which earlier versions stored can still be read completely.
 //!
-//! `stored/format-N.tar.gz` has the data directories of three nodes and an archive, as the first release with format N left them. They hold
-//! values of all types, a base, and a failover after the base. The tarball also has their dataset, as `redoubt export` wrote it then.
+//! `stored/format-N.tar.gz` holds the data directories of three nodes, and an archive. The first release with format N wrote them. They
+//! contain values of all types, a base, and a failover after the base. The tarball also holds their dataset, as `redoubt export` of that
+//! release wrote it.
 //!
-//! `stored/named-journals.tar.gz` has three nodes with a catalog of named journals. `shop` has a quota, a base, and writes after the base.
-//! `gone` was deleted, and `blog` is empty. `default` was compacted before `blog` was created. The dataset belongs to `shop`.
+//! `stored/named-journals.tar.gz` has three nodes with a catalog of named journals. The journal `shop` has a quota, a base, and some writes
+//! after the base. The journal `gone` was deleted, and `blog` is empty. `default` was compacted before `blog` was created. The exported
+//! dataset in this tarball is that of `shop`.
 
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -89,7 +91,7 @@ async fn data_of_every_released_format_is_fully_readable() {
     }
 }
 
-/// Starts three nodes on a stored format.
+/// Starts three nodes on the stored data directories of `format`.
 fn open(format: &str) -> NodeSet {
     NodeSet::open(
         unpack(format),

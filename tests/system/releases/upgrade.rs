@@ -1,7 +1,7 @@
 //! A cluster is upgraded and downgraded under load, as docs/run/operations.md describes, and loses nothing.
 //!
-//! `UPGRADE_FROM_BIN_DIR` names the earlier programs; `make upgrade` builds them. Without it, today's programs
-//! are on both sides, which tests the procedure alone.
+//! `UPGRADE_FROM_BIN_DIR` names the directory of the earlier version's programs, which `make upgrade` builds. Without that variable, the
+//! test uses today's programs as both versions, and so checks only the procedure.
 
 mod cluster;
 mod journals;
@@ -23,7 +23,7 @@ impl Load {
         futures_util::future::join_all(self.0.iter().map(|tokens| tokens.wait_for_progress(200, SOON))).await;
     }
 
-    /// Hands over while writes are in flight.
+    /// Hands the writer's role over to the other cell while writes are in flight.
     async fn hand_over(&self, cluster: &Cluster, cli: &Version) {
         for tokens in &self.0 {
             tokens.full_speed_for(Duration::from_secs(1));
@@ -81,7 +81,8 @@ async fn replace_cells(cluster: &mut Cluster, load: &Load, from: &Version, to: &
     load.progress().await;
 }
 
-/// Asserts that the journal holds all acknowledged and read writes, and that each cell's server equals the journal.
+/// Asserts that the journal holds every write that was acknowledged or that a client has read. Also asserts that each cell's server has the
+/// same data as the journal.
 async fn assert_nothing_lost(cluster: &Cluster, cli: &Version, outcomes: &[Outcome]) {
     cluster.run(cli, &["verify"]).await;
     let rebuilt = Server::start(&[]).await;

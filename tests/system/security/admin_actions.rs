@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(30);
 /// A caller's name with control characters. Printed without escaping, it would forge a log line and clear the screen.
 const NAME: &str = "ann\nforged\x1b[2J";
 
-/// Runs a command, which must end with `code`. Returns its output and its errors.
+/// Runs a command, which must exit with `code`. Returns its stdout and its stderr.
 async fn run_command(tls: &ClusterTls, endpoints: &str, command: &str, code: i32) -> (String, String) {
     let words: Vec<_> = command.split(' ').chain(["--endpoints", endpoints]).collect();
     let (exit_code, out, err) = redoubt_with_env(&tls.variables(), &words).await;
@@ -100,7 +100,8 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
         table.find("takes over") < table.find("create the journal"),
         "{table}"
     );
-    // Without `--admin`, the JSON output has only the numbered events that existing scripts expect. The reader role sees no caller's name.
+    // Without `--admin`, the JSON output has only the numbered events that existing scripts expect. A user with the reader role can't see
+    // the names of callers.
     let (json, _) = run_command(&admin, &endpoints, "events --output json", 0).await;
     assert!(
         parse_json_lines(&json)

@@ -1,4 +1,5 @@
-//! Text that a peer has chosen can neither control a terminal nor forge a line of a command's output.
+//! Tests that a command escapes any text that comes from a peer. Such text must not be able to control the terminal, or to forge a line of
+//! output.
 
 use redoubt_client::{Cell, ReplicaReport};
 use redoubt_tests::{NodeSet, redoubt};

@@ -41,7 +41,7 @@ async fn until_reply(address: &str, request: &str, wanted: &str) {
     .await;
 }
 
-/// Opens `count` connections that are each served, and checks that the next is refused.
+/// Opens `count` connections, and checks that the server answers on each. Then checks that the server refuses one more connection.
 async fn fill(address: &str, count: usize, request: &str) -> Vec<TcpStream> {
     let mut held = Vec::new();
     for index in 0..count {

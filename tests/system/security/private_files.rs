@@ -1,4 +1,4 @@
-//! Other users of a host can read nothing that the programs write, whatever umask the programs inherit.
+//! Tests that other users of a host can't read any file that the programs write, regardless of the umask that the programs inherit.
 
 use redoubt_tests::{Cell, NodeSet, Program, connect, eventually, exec, free_address};
 use rustix::fs::Mode;

@@ -1,4 +1,5 @@
-//! Tests which peers get a server's password, which certificates open a TLS port, and when a standby is offered to readers.
+//! Tests three things: which peers receive a server's password, which certificates a TLS port accepts, and when a standby is offered to
+//! clients for reads.
 
 use crate::support::second_proxy::{Standby, start_without_proxy};
 use redoubt_env::Env;
@@ -141,7 +142,8 @@ async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
     let journal = cluster.journal();
     let replid = journal.describe(SOON).await.unwrap().lineage.last().replid;
 
-    // The test acts as a replay that sends the empty base, and none of the history after it.
+    // The test plays the role of a replay (the process that feeds replicas from the journal). It sends an empty RDB snapshot, but none of
+    // the writes that follow the snapshot.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let replay = listener.local_addr().unwrap().port();
     let server = Server::start(&["--replicaof", "127.0.0.1", &replay.to_string()]).await;

@@ -171,7 +171,7 @@ async fn running_programs_show_no_secret_at_any_log_level() {
     wait_for_program_log(&refused_sink, "WRONGPASS").await;
     assert_clean("a refused replay", &refused_sink.log());
 
-    // Compaction logs in to the replica.
+    // Run a compaction, because a compaction logs in to the replica with the password.
     cluster.compact().await;
     eventually("the archive in the status", SOON, || async {
         let (_, status, _) = redoubt_with_env(&env, &["status"]).await;

@@ -18,7 +18,7 @@ const PROXY_PASSWORD: &str = "of-the-proxys-user";
 const RIGHTS: &str =
     "+info +client|info +client|kill +config|get +config|set +command +replicaof +replconf +psync +ping";
 
-/// A cell whose server has a password, in addition to the cells of `redoubt dev up`.
+/// A cell whose server has a password. The test starts this cell in addition to the cells that `redoubt dev up` starts.
 struct Cell {
     server: Server,
     proxy: Standby,
@@ -120,7 +120,8 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
         forbidden.to_string().to_uppercase().contains("NOPERM"),
         "{forbidden}"
     );
-    // Change the proxy's password while it serves. Existing connections continue, and new ones read the file again.
+    // Change the proxy's password while the proxy serves clients. Existing connections continue. For new connections, the proxy reads the
+    // password file again.
     let mut direct = first.direct().await;
     std::fs::write(&first.password_file, "another").expect("a file");
     exec(
@@ -160,7 +161,8 @@ async fn first_reply(port: u16, words: &[&str]) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Asserts that an unauthenticated client gets the plain server's reply to every command that the proxy does not refuse.
+/// Sends every command without logging in, both to the proxy and directly to the server. Asserts that the two replies are equal, unless the
+/// proxy refuses the command.
 async fn assert_login_required(cell: &Cell) {
     let mut client = cell.client().await;
     let names: Vec<String> = query(&mut client, ("COMMAND", "LIST")).await;
@@ -256,7 +258,7 @@ async fn the_log_explains_how_to_fix_a_wrong_password() {
         log.contains("--upstream-password-file") && !log.contains("wrong\n"),
         "{log}"
     );
-    // Correcting the file needs no restart.
+    // After the password file is corrected, the proxy works without a restart.
     std::fs::write(&cell.password_file, PROXY_PASSWORD).expect("a file");
     write(&mut cell.client().await, "n", 1).await;
     cell.proxy.kill().await;

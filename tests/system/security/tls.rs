@@ -52,7 +52,7 @@ impl Cell {
         let (link_cert, link_key) = authority.sign("link");
         let client = authority.sign("client");
         let (ca, replay) = (authority.ca(), cluster.port("replay-1").to_string());
-        // This process owns the ports at these offsets from the base.
+        // No other test process uses the ports `base + 1` and `base + 301`.
         let base = free_base();
         let (port, tls_port) = (base + 1, base + 301);
         let tls_port_arg = tls_port.to_string();
@@ -323,7 +323,7 @@ async fn openssl_certificates_work_or_are_refused_with_an_explanation() {
     for (name, cause) in [("old", "X.509 version 1"), ("large", "P-521 key")] {
         assert_ne!(ping(name).await, "PONG");
         cell.proxy.wait_for_log(cause, "panicked").await;
-        // The proxy's own certificate gets the same explanation.
+        // The same certificate is refused with the same explanation when it is used as the proxy's own certificate.
         let identity = Identity {
             cert: dir.join(format!("{name}.crt")),
             key: dir.join(format!("{name}.key")),

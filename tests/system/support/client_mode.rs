@@ -1,4 +1,5 @@
-//! Helpers for client mode: a target, a random write load, and the comparison with the master.
+//! Helps to test client mode, in which the replay applies the journal to a target server with ordinary commands. This module provides the
+//! target, a random write load, and the comparison of the target with the master.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -39,7 +40,7 @@ impl Feed {
         self
     }
 
-    /// Starts a replay into the server, with extra arguments.
+    /// Starts a replay that writes into the server. `args` are extra command-line arguments.
     pub(crate) fn start(&self, args: &[&str]) -> Program {
         let base_args = ["--into", &self.url, "--endpoints", &self.endpoints];
         Program::start("redoubt-replay", &[&base_args, args].concat(), &self.log)
@@ -65,7 +66,8 @@ impl Feed {
         assert_contains(&log, parts);
     }
 
-    /// Applies all committed effects, detaches the server, and compares it with the master, including expiry times.
+    /// Applies everything that the journal has committed, and detaches the target from the replay. Then compares the target with the
+    /// master, including expiry times.
     pub(crate) async fn assert_equal_at_the_end(&self, cluster: &DevCluster) {
         self.assert_succeeds(&["--until-tail"]).await;
         self.assert_succeeds(&["--let-go"]).await;
@@ -81,8 +83,10 @@ impl Feed {
     }
 }
 
-/// Commands of every kind on a few keys, so that they affect each other. `#` is a key number, `%` one of four databases, and `~` a number.
-/// Only a flush undoes writes to `log` and `total`. So those keys reveal a transaction that was applied twice or not at all.
+/// Command templates of every kind. They use only a few keys, so that the commands affect each other. `#` stands for a key number, `%` for
+/// one of four databases, and `~` for a random number.
+///
+/// Only a flush undoes writes to the keys `log` and `total`. So those keys reveal a transaction that was applied twice or not at all.
 const COMMANDS: [&str; 55] = [
     "RPUSH log ~",
     "RPUSH log ~",
@@ -157,8 +161,8 @@ const FIELD_COMMANDS: [&str; 9] = [
 const SCRIPT: &str = "local t = redis.call('TIME') redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], t[2], 'PX', 50) \
     redis.call('PUBLISH', 'c', 'm') redis.call('LPUSH', KEYS[3], redis.call('SPOP', KEYS[4]) or 'none') return 1";
 
-/// A script that adds a stream entry and then reads as a consumer. If there is no entry to read, a master creates the consumer but does not
-/// replicate it (tested on 7.0.15 and 8.2.3).
+/// A script that adds a stream entry and then reads as a consumer. The script adds the entry first so that there is always one to read. If
+/// there were none, a master would create the consumer but not replicate it (tested on 7.0.15 and 8.2.3).
 const CONSUMER_READ_SCRIPT: &str = "redis.call('XADD', KEYS[1], '*', 'f', '1') \
     return redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 2, 'STREAMS', KEYS[1], '>')";
 
@@ -201,7 +205,7 @@ fn command(rng: &mut Random, fields: bool) -> redis::Cmd {
             let words = shape.split(' ').map(|word| {
                 let filled = word.replace('#', &rng.below(4).to_string());
                 let filled = filled.replace('%', &rng.below(4).to_string());
-                // A lone ~ in XADD belongs to MAXLEN.
+                // In XADD, a lone `~` is the Redis syntax `MAXLEN ~`, and not a placeholder.
                 if filled == "~" && shape.starts_with("XADD") {
                     filled
                 } else {
@@ -215,8 +219,8 @@ fn command(rng: &mut Random, fields: bool) -> redis::Cmd {
     }
 }
 
-/// Sends random commands until `stop` is set, some of them in transactions. `fields` adds commands that make hash fields expire. Returns
-/// the number of commands.
+/// Sends random commands until `stop` is set. Some of the commands run in transactions. If `fields` is true, some commands also make hash
+/// fields expire. Returns the number of commands sent.
 pub(crate) async fn write_random_commands(
     mut conn: MultiplexedConnection,
     seed: u64,

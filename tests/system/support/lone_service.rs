@@ -63,7 +63,7 @@ pub(crate) async fn certs(dir: &Path, flags: &str) {
     assert_eq!(code, 0, "{error}");
 }
 
-/// Connects from `host`. Each loopback address counts as a host of its own.
+/// Connects from `host`. The service treats each loopback address as a separate host.
 pub(crate) async fn connect_from(host: &str, address: &str) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(format!("{host}:0").parse().unwrap()).unwrap();

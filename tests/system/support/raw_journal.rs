@@ -1,4 +1,4 @@
-//! A cluster under load and gRPC clients of its journal nodes, for tests that send invalid requests.
+//! Provides a cluster that is under load, together with gRPC clients for its journal nodes. Tests use the clients to send invalid requests.
 #![allow(unreachable_pub, reason = "part of a test binary")]
 
 use redoubt_client::Description;
@@ -16,8 +16,9 @@ pub const OTHER_ID: &str = "0123456789abcdef0123456789abcdef01234567";
 pub const OTHER_CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 pub const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$5\r\nevil!\r\n$1\r\nv\r\n";
 
-/// How much a process may grow beyond its size under the load alone. This covers a few of the largest messages (16 MB each), which a node
-/// receives before it checks them, and the proposals that the log keeps in memory.
+/// How much more memory a process may use during a test than under the background load alone. The limit allows for a few of the largest
+/// messages (16 MB each), because a node receives a message before it checks it. It also allows for the proposals that the log keeps in
+/// memory.
 const GROWTH_BYTES_MAX: u64 = 160 << 20;
 
 /// A cluster in its second epoch or later, with clients of the leader and of one follower.

@@ -1,4 +1,5 @@
-//! Provides a second proxy on a cluster's journal, for a server of the test's choice, and a relay that can falsify replies.
+//! Provides two test helpers. One is a second proxy, which uses a cluster's journal and a server that the test chooses. The other is a
+//! relay that can falsify replies.
 #![allow(
     unreachable_pub,
     reason = "part of a test binary; what fails here fails a test"
@@ -29,7 +30,8 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Starts a proxy in front of the server on port `upstream`. It uses the replay on port `replay`, or else the cluster's.
+    /// Starts a proxy in front of the server on port `upstream`. The proxy uses the replay on port `replay`. If `replay` is `None`, the
+    /// proxy uses the cluster's replay.
     pub async fn start(cluster: &DevCluster, upstream: u16, replay: Option<u16>) -> Standby {
         Self::start_with(cluster, upstream, replay, &[]).await
     }
@@ -129,8 +131,8 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Listens on loopback. In replies, it replaces the first text of each pair in `replacements` by the second, which must have the same
-    /// length.
+    /// Starts a relay that listens on loopback. Each pair in `replacements` holds an original text and its replacement, which must have the
+    /// same length. The relay makes these replacements in the replies that it forwards.
     pub async fn start(mode: Mode, replacements: Vec<(String, String)>) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("its address").port();

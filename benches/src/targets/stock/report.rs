@@ -39,11 +39,12 @@ pub(crate) fn table(kinds: &[Kind], measured: &[Measurement]) -> String {
     table.to_string()
 }
 
-/// Returns a table of the figures that Redoubt has goals for. A table cell is empty if its reference system was not measured.
+/// Returns a table of the measurements for which Redoubt has goals. A table cell is empty if the system that it compares with was not
+/// measured.
 ///
 /// - Throughput, relative to twemproxy and to Redis with `WAIT`.
 /// - The master's CPU time per operation, relative to a stock server.
-/// - How much higher the latency of clean reads is than with twemproxy. A clean read touches no key with an uncommitted write.
+/// - The latency of clean reads, minus their latency with twemproxy. A read is clean if none of its keys has an uncommitted write.
 pub(crate) fn targets(measured: &[Measurement]) -> String {
     let mut table = markdown(
         "load | redoubt | × twemproxy | × WAIT 1 | master's CPU × stock's | clean GET p99 − twemproxy's, µs",

@@ -22,7 +22,7 @@ pub(crate) enum Event {
     Begin,
     /// The journal nodes have formed a cluster.
     Bootstrapped,
-    /// The replay accepts connections, so servers that start now reach it at once.
+    /// The replay process accepts connections. A Redis server that starts from now on can connect to it at once.
     ReplayListens,
     /// Everything was seen healthy at the same time.
     Healthy,

@@ -2,7 +2,7 @@ use super::super::layout::Layout;
 use super::Action::*;
 use super::*;
 
-/// A core and a clock, with processes numbered from 100.
+/// A `Core` with a simulated clock. The simulated processes get ids above 100.
 struct TestCluster {
     core: Core,
     parts: Vec<ComponentSpec>,
@@ -35,7 +35,7 @@ impl TestCluster {
         cluster
     }
 
-    /// Passes an event to the core, and starts the processes that it requests.
+    /// Passes an event to the core. Simulates the start of each process that the core asks for.
     fn apply(&mut self, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         let mut events = vec![event];

@@ -150,7 +150,7 @@ fn a_session_serves_only_once_its_replid_is_recorded_or_it_has_written() {
     session.epoch = second;
     session.at = Offset::new(90);
     assert_eq!(session_state(&d.writer, &d), "starting");
-    // A resumed session adds no replid.
+    // A resumed session adds no replid, so only its first write shows that it serves.
     d.position.tail = Offset::new(91);
     assert_eq!(session_state(&d.writer, &d), "serving");
     d.writer.released = true;
@@ -197,7 +197,8 @@ fn none_yet_is_shown_only_if_all_nodes_answer() {
         text.contains("not bootstrapped") && text.contains("none yet"),
         "{text}"
     );
-    // The node that answers may have lost its disk, or may never have been a member.
+    // The cluster may exist although the only node that answers is not bootstrapped. That node may have lost its disk, or may never have
+    // been a member.
     responses[0].1 = Err(ClientError::Unavailable("gone".into()));
     let text = render(&view_of(&responses), None);
     let head = text.split("NODE").next().unwrap();

@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The bytes of an RDB that are written between two syncs. A broken connection loses at most this much.
+/// The number of bytes of an RDB that are written between two syncs. If the connection breaks, the transfer loses at most this many bytes.
 const SYNC_BYTES: u64 = 8 * 1024 * 1024;
 
 /// An RDB that is being received.
@@ -17,7 +17,7 @@ pub(crate) struct PartialBase {
     pub(super) base: Base,
     pub(super) file: Arc<dyn File>,
     pub(super) path: PathBuf,
-    /// The checksum of each whole chunk that was written. The field `checksum` covers all these chunks together.
+    /// One checksum for each whole chunk that was written. The next field, `checksum`, is a single checksum over all these chunks.
     pub(super) sums: Vec<u32>,
     pub(super) checksum: BaseChecksum,
     /// The bytes after those chunks, which don't fill a chunk yet.

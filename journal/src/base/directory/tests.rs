@@ -253,7 +253,8 @@ fn h04_abandoned_transfers_are_removed_sooner_if_the_log_lacks_space() {
     }
 }
 
-/// Runs a typical sequence: stores a base, stores a second across a restart, and removes the first.
+/// Runs a typical sequence. It stores one base, and then a second base whose transfer is interrupted by a restart. Then it removes the
+/// first base.
 fn run_lifecycle(files: &SimFiles) -> Result<(), PutError> {
     let (first, second) = (rdb(1), rdb(2));
     let (one, two) = (base_of(1, &first), base_of(2, &second));
@@ -286,7 +287,8 @@ fn h19_no_failed_call_leaves_a_partial_base_held() {
             files.fail_nth_of_all(nth, fault);
             let result = run_lifecycle(&files);
             let failed = files.failed_calls();
-            // The failure of a call that is only a hint to the kernel has no consequence. Every other failure is reported.
+            // Some calls are only hints to the kernel, so `result` can be `Ok` although such a call failed. Every other failure is
+            // reported.
             if cut {
                 files.power_cut(nth);
             }
@@ -302,7 +304,7 @@ fn h19_no_failed_call_leaves_a_partial_base_held() {
                 assert_eq!(directory.held(), [base_of(2, &second)], "call {nth} {failed:?}");
             }
             drop(directory);
-            // For each of the two bases, one attempt may find that its unsynced data was damaged.
+            // Three attempts are enough. Each of the two bases can make one attempt fail, because its unsynced data was damaged.
             let mut attempts = (0..3).map(|_| run_lifecycle(&files));
             let again = attempts.find(|r| !matches!(r, Err(PutError::Again(_))));
             let again = again.expect("it comes to an end");

@@ -1,4 +1,5 @@
-//! Derives each named journal's next step from a survey, which is a poll of all voters' copies. It does no I/O.
+//! Decides the next step for each named journal from a survey. A survey asks every voter of the journal `default` for the state of its
+//! copies of the named journals. This module does no I/O.
 //!
 //! A journal is *done* when its members are exactly the copies on the voters of `default`. Every copy has its own node id, so a copy that
 //! was lost and recreated is replaced like a lost node (H6).
@@ -106,10 +107,11 @@ impl Survey {
         self.voters.iter().all(|voter| voter.journals.is_some())
     }
 
-    /// Returns a journal that must finish an earlier change before the voter `leaving` may be removed.
+    /// Returns a journal that must finish an earlier membership change before the voter `leaving` may be removed from `default`.
     ///
-    /// Former voters get no more catalog updates, so they must not be a journal's majority. A voter that does not respond may be removed
-    /// despite that rule. It must stay only if later surveys could not find the journal without it.
+    /// A node that has left `default` gets no more catalog updates. So such nodes must not form the majority of a journal's voters. This
+    /// rule has an exception: if `leaving` does not respond, it must stay only if none of the journal's voters would remain in `default`.
+    /// Later surveys could then not find the journal.
     pub(crate) fn journal_depending_on(&self, leaving: NodeId) -> Option<&JournalName> {
         let depends = |number: u64| {
             let best = self.best_copy(number);
@@ -192,7 +194,8 @@ impl Survey {
             return Err(missing.unwrap_or_default());
         }
         voters.sort_by_key(|member| member.node_id);
-        // A first voter needs no request to join. It takes its Raft group from the seed, and then also proposes the journal's first entry.
+        // A voter that is listed in the journal's seed needs no request to join. It takes its Raft group from the seed, and then also
+        // proposes the journal's first entry.
         let is_first = |id| seed.members.iter().any(|member| member.node.get() == id);
         let join = |voter: &Voter| {
             let empty = voter

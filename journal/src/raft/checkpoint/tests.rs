@@ -1,4 +1,5 @@
-//! Tests that a state loaded from a checkpoint, and a rebuilt index, equal the results of replaying the whole log.
+//! Tests that checkpoints change no result. A state that is loaded from a checkpoint must equal the state after a replay of the whole log.
+//! The same must hold for a rebuilt index.
 
 use super::*;
 use crate::admission::{Acquire, AdmissionOutcome, AppendEntry, EntryIndex, Genesis, IndexEntry, Session};
@@ -19,7 +20,7 @@ use std::sync::Arc;
 
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
 const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n";
-/// One transaction in three fragments, all cut inside a command.
+/// One transaction in three fragments. Both boundaries between the fragments lie inside a command.
 const LARGE: [&[u8]; 3] = [b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$9\r\n12", b"345", b"6789\r\n"];
 const EVERY: CheckpointEvery = CheckpointEvery {
     entries: 7,
@@ -208,7 +209,8 @@ impl TestNode {
         self.reference.applied.unwrap()
     }
 
-    /// Returns the state that a restart loads before it replays the rest, if the log records `committed`.
+    /// Returns the state that a restart loads from a checkpoint, before the rest of the log is replayed. `committed` is the last entry that
+    /// the log records as committed.
     fn restarted(&self, committed: LogId) -> JournalState {
         let checkpoint = Checkpoint::newest(&self.storage, Some(committed), CLUSTER);
         JournalState::from_checkpoint(checkpoint, EVERY, &self.env)
@@ -241,7 +243,7 @@ impl TestNode {
         Pages::new(self.env.clone(), self.storage.clone(), EVERY)
     }
 
-    /// Reads the index from `seek` to the end, in steps as a tail does.
+    /// Reads the index from `seek` to the end. It reads a few entries at a time, as the `Tail` call does.
     fn read_index_from(&self, pages: &Pages, machine: &StateMachine, mut seek: Seek) -> Vec<IndexEntry> {
         let mut all = Vec::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

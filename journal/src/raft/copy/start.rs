@@ -1,4 +1,4 @@
-//! Builds a copy from its opened directory, and starts its tasks.
+//! Builds this node's copy of a journal from the opened data directory, and starts the copy's tasks.
 
 use super::JournalCopy;
 use crate::base::commit::{BaseChecker, Compaction};
@@ -33,7 +33,7 @@ impl JournalCopy {
     /// Opens the data directory, and starts Raft if the node belongs to a cluster.
     ///
     /// # Errors
-    /// When the directory is locked, damaged below what is known durable, or of an unknown format.
+    /// When the directory is locked, has an unknown format, or has damage in data that is known to be durable.
     pub async fn open(env: Env, config: NodeConfig) -> Result<Arc<JournalCopy>, NodeError> {
         let setup = CopyConfig::for_default_journal(env, config);
         let directory = setup.open_directory()?;
@@ -73,7 +73,8 @@ impl JournalCopy {
         Ok(copy)
     }
 
-    /// Creates the copy's jobs. Each job gets only jobs that were created before it.
+    /// Creates the copy's components, such as the proposer and the trimmer. Each component refers only to components that were created
+    /// before it.
     fn assemble(setup: CopyConfig, directory: OpenDirectory, machine: StateMachine) -> JournalCopy {
         let (env, config, named) = (setup.env, Arc::new(setup.config), setup.named);
         let (storage, bases, conditions) = (directory.storage, directory.bases, Conditions::default());

@@ -1,4 +1,5 @@
-//! Runs a copy's background jobs. A task holds the copy only while it works, so a task that sleeps does not keep the copy open.
+//! Runs the background tasks of a node's copy of a journal. A task holds a strong reference to the copy only while the task works, so a
+//! sleeping task does not keep the copy open.
 
 use super::JournalCopy;
 use crate::base::ReadBaseError;
@@ -88,7 +89,8 @@ impl JournalCopy {
         while let Some(copy) = copy.upgrade() {
             let history = history.get_or_insert_with(|| ProbeHistory::new(copy.env.now()));
             copy.addresses.check_addresses(history).await;
-            // Check often at first: a node with a copied directory must find out before it can stand for election.
+            // Check often until Raft runs. If the node's directory was copied from another node, the node must detect that before it can
+            // stand for election.
             let pause = if copy.consensus.raft().is_ok() {
                 CHECK_ADDRESS_EVERY
             } else {
@@ -106,13 +108,14 @@ impl JournalCopy {
             )),
             _ => self.fetcher.repair_bases().await,
         };
-        // Trim even after a failure. The base that can't be repaired may be obsolete, or an obsolete base may take the space that the
-        // journal's base needs.
+        // Trim even if fetching or repairing has failed, because trimming may remove the cause. A base that can't be repaired may be
+        // obsolete. An obsolete base may also occupy the space that the journal's current base needs.
         self.trimmer.trim_below_bases().await?;
         repaired
     }
 
-    /// Pauses an upkeep task for `pause`, and then for as long as the journal is quiet. `default` is never quiet.
+    /// Pauses a background task for `pause`, and then for as long as the journal is quiet. A journal is quiet when it has not changed for a
+    /// few seconds. The journal named `default` is never quiet.
     async fn pause_upkeep(self: Arc<Self>, pause: Duration) {
         let (env, mut quiet) = (self.env().clone(), self.heartbeats.quiet.subscribe());
         drop(self);

@@ -36,11 +36,12 @@ use tokio::sync::watch;
 
 type Metrics = RaftMetrics<TypeConfig>;
 
-/// The maximum age of a quorum's last response when the leader proposes. openraft refuses once that age reaches [`ELECTION_TIMEOUT_MAX`].
+/// When the leader proposes, the last response from a quorum must be younger than this. openraft refuses a proposal once that response is
+/// as old as [`ELECTION_TIMEOUT_MAX`].
 const ACKNOWLEDGED_WITHIN: Duration = ELECTION_TIMEOUT_MAX.saturating_sub(HEARTBEAT_INTERVAL);
 /// How long a journal's background tasks (its upkeep) continue after the last change. After that the journal is *quiet*.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
-/// The upkeep of a quiet journal still runs once per this many ticks.
+/// The number of ticks between two runs of the upkeep while a journal is quiet.
 const QUIET_UPKEEP_EVERY_TICKS: u64 = 120;
 
 /// The values that a journal's upkeep depends on. Lease renewals change none of them.
@@ -58,10 +59,10 @@ struct Activity {
 #[derive(Debug, Default)]
 pub(crate) struct HeartbeatState {
     ticks: u64,
-    /// When this copy started, or last led.
+    /// The time at which this copy started, or at which it was last the leader.
     follows_since: Option<BootTime>,
-    /// The term whose leadership this copy has handed over. The copy sends no more shared heartbeats in that term, so an election follows
-    /// if the successor fails.
+    /// The term in which this copy handed its leadership to a successor. The copy sends no more shared heartbeats in that term, so an
+    /// election follows if the successor fails.
     pub(crate) handed_over_term: Option<u64>,
     committed_end: u64,
     election: Option<ElectionTimer>,
@@ -80,7 +81,8 @@ fn is_membership_stable(metrics: &Metrics) -> bool {
         && membership.log_id() == metrics.committed_membership_config.log_id()
 }
 
-/// Queues a trigger, unless the Raft group's queue is full. A full queue must not delay the other journals, and a later tick tries again.
+/// Queues a request to openraft, such as a request to start an election. If the Raft group's queue is full, the request is dropped, because
+/// waiting would delay the other journals. A later tick tries again.
 fn trigger_without_waiting(trigger: impl Future) {
     tokio::task::unconstrained(trigger).now_or_never();
 }
@@ -118,7 +120,8 @@ impl Heartbeats {
         if self.sends_heartbeats(&metrics) {
             let mut state = self.heartbeat_state();
             state.follows_since = Some(now);
-            // Send the commit of the previous tick, because under load every follower lags slightly.
+            // Send the commit position of the previous tick. Under load, every follower is slightly behind the current position, and would
+            // report that it lags.
             let committed_end = std::mem::replace(&mut state.committed_end, committed_end(&metrics));
             let members = metrics.membership_config.nodes();
             for (id, peer) in members.filter(|(id, _)| **id != metrics.id) {
@@ -204,8 +207,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the denial of a pre-vote, if shared heartbeats show that there is a leader. openraft does not see those heartbeats, and
-    /// would let any restarted node depose the leader of an idle journal.
+    /// Returns a response that denies a pre-vote, if shared heartbeats show that there is a leader. openraft does not see those heartbeats.
+    /// Without this check, it would let any restarted node depose the leader of an idle journal.
     pub(crate) fn deny_pre_vote(&self, raft: &Raft) -> Option<v1::RaftVoteResponse> {
         if !self.is_named {
             return None;

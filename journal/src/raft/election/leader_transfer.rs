@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a node checks its own condition.
+/// How often a node checks the condition of its own disk.
 const CHECK_DISK_EVERY: Duration = Duration::from_millis(250);
 /// The pause after an attempt to hand over the leadership, which gives the next leader time to appear.
 const PAUSE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
@@ -26,7 +26,8 @@ pub(crate) struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    /// Hands the leadership over if this node's disk is unwell and a follower's disk is well. Returns the pause until the next check.
+    /// Hands the leadership over if this node's disk is slow or short of space, and a follower's disk is healthy. Returns the pause until
+    /// the next check.
     pub(crate) async fn check_disk(&self) -> Duration {
         let condition = self.space.condition();
         if condition == Condition::Well {

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 /// The probation: how long a follower must be up to date before it is asked to lead.
 const PROBATION: Duration = Duration::from_secs(5);
-/// The probation of a follower whose disk was slow or full, or that was already asked to lead. It keeps the leadership from moving back and
-/// forth between two nodes.
+/// The probation of a follower whose disk was slow or full, or of a follower that was already asked to lead. The longer wait keeps the
+/// leadership from moving back and forth between two nodes.
 const LONG_PROBATION: Duration = Duration::from_secs(30);
 
-/// Returns the voters in the order in which they should lead the journal `number`. Second choices rotate too, so the remaining nodes share
-/// the journals of a failed node.
+/// Returns the voters in the order in which they should lead the journal `number`. Journals that have the same first choice differ in their
+/// second choice. So if a node fails, its journals spread over the remaining nodes.
 pub(super) fn preferred_leaders(membership: &Membership, number: u64) -> Vec<u64> {
     let mut voters: Vec<u64> = membership.voter_ids().collect();
     voters.sort_by_key(|id| membership.get_node(id).map(|peer| &peer.name));
@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_follower_leads_only_after_it_was_well_for_a_while() {
-        // Returns the first heartbeat, at four a second, at which the follower passes. Heartbeats 8 to 12 get the response `response`.
+        // Simulates four heartbeats a second, and returns the first heartbeat at which the follower may be asked to lead. The follower
+        // answers heartbeats 8 to 12 with `response`.
         let passes = |response: Option<(bool, Condition)>| {
             let mut probation = Probation::default();
             (0..1000).find(|heartbeat| {

@@ -8,9 +8,11 @@ use redoubt_types::BootTime;
 use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
 use std::time::Duration;
 
-/// The preferred follower stands for election after this long without a leader. By then the other followers grant pre-votes.
+/// The follower of rank 0 stands for election after it has not heard from a leader for this long. By then, the other followers are willing
+/// to grant pre-votes.
 pub(super) const LEADER_SILENCE_MAX: Duration = ELECTION_TIMEOUT_MAX.saturating_add(HEARTBEAT_INTERVAL);
-/// How much longer each further follower waits. It exceeds the heartbeat interval, so two followers rarely split the vote.
+/// Each follower waits this much longer than the follower ranked before it. The step exceeds the heartbeat interval, so two followers
+/// rarely split the vote.
 const RANK_STEP: Duration = Duration::from_millis(400);
 /// How much each failed attempt widens the range of the next wait.
 const SPREAD_STEP: Duration = Duration::from_millis(750);
@@ -25,7 +27,8 @@ pub(super) struct ElectionTimer {
 }
 
 impl ElectionTimer {
-    /// Returns the timer of a copy that last heard a leader at `last_leader_contact`, and has `rank` followers before it.
+    /// Returns the timer of a copy that last heard from a leader at `last_leader_contact`. `rank` is the number of followers that stand for
+    /// election before this copy.
     pub(super) fn new(last_leader_contact: BootTime, rank: u32, term: u64) -> Self {
         ElectionTimer {
             due: last_leader_contact.plus(LEADER_SILENCE_MAX + RANK_STEP * rank),
@@ -34,7 +37,8 @@ impl ElectionTimer {
         }
     }
 
-    /// Whether to stand for election now. A new `term` shows that another election is under way, which gets time to finish first.
+    /// Whether to stand for election now. If `term` has changed, another election is under way. The timer then restarts, so that the other
+    /// election has time to finish.
     pub(super) fn is_due(&mut self, term: u64, now: BootTime, random: impl FnOnce() -> u64) -> bool {
         let is_under_way = std::mem::replace(&mut self.term, term) != term;
         if !is_under_way && now < self.due {
@@ -54,7 +58,8 @@ impl ElectionTimer {
 mod tests {
     use super::*;
 
-    /// Returns the milliseconds at which a copy stands, if the random wait is always the longest and another copy stands at `other_at`.
+    /// Returns the times, in milliseconds, at which a copy stands for election. The random wait is always the longest possible, and another
+    /// copy starts an election at `other_at`.
     fn attempts(rank: u32, other_at: u64) -> Vec<u64> {
         let mut timer = ElectionTimer::new(BootTime::default(), rank, 0);
         let at = |ms| BootTime::new(Duration::from_millis(ms));

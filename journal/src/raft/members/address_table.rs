@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// After this long without contact from a leader, a node asks the others for their addresses. An election takes less time.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(5);
-/// The maximum number of removed members' names that are kept. They let a repeated removal report success.
+/// The table keeps the names of at most this many removed members. If a request to remove one of them is repeated, the node finds the name
+/// and reports success.
 const REMOVED_NAMES_MAX: usize = 64;
 
 /// The members' addresses, shared by all connections to them.
@@ -21,7 +22,7 @@ impl Addresses {
     }
 }
 
-/// The table of the members' addresses. It is pure.
+/// The table of the members' addresses. It does no I/O.
 #[derive(Debug, Default)]
 pub(crate) struct AddressTable {
     /// The members according to the membership.
@@ -30,12 +31,13 @@ pub(crate) struct AddressTable {
     discovered: BTreeMap<u64, String>,
     /// The names of former members.
     removed_names: VecDeque<String>,
-    /// When a leader last reached this node, and the random number of that leader's process.
+    /// The time when a leader last reached this node, and the random number that identifies that leader's process.
     pub(super) last_leader_contact: Option<(BootTime, u64)>,
 }
 
 impl AddressTable {
-    /// Adopts a new membership. If the membership changes a member's address, that address replaces the discovered one.
+    /// Adopts a new membership. If the new membership gives a member a new address, the table forgets the address that it had discovered
+    /// for that member.
     pub(crate) fn apply_membership(&mut self, membership: &Membership) {
         let members: BTreeMap<u64, Peer> = membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
         if members == self.members {

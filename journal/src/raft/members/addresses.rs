@@ -1,20 +1,22 @@
 //! Tracks the members' addresses. A member is known by its identity, so it stays the same member when its address changes.
 //!
-//! Suppose journal-2 restarts with another `--listen`. Its peers would keep calling the old address, and it would wait for them for ever.
-//! So it calls each peer (`Meet`) with its identity and its new address:
+//! Suppose journal-2 restarts with another `--listen`. Its peers would keep calling the old address, and journal-2 would wait for ever for
+//! their calls. So journal-2 calls each peer (`Meet`) with its identity and its new address:
 //!
 //! 1. The peer calls back at the new address, and accepts that address only if the same process answers there.
 //! 2. The peer also calls the old address. If another process answers there under the same identity, the data directory was copied. Two
-//!    nodes that share one vote can elect two leaders (H5, H6). The peer reports this, and the caller exits. The first call precedes the
-//!    first election, so the caller exits before it becomes a candidate.
-//! 3. From then on the peer uses the new address. Every other request names the node id that it is for, so a wrong address costs time but
-//!    never produces a vote.
-//! 4. A node's directory may have been copied while the node was paused. Its address has not changed, so no peer would check it. If the
-//!    node is a follower, it then hears from no leader and calls its peers. A leader calls its peers periodically.
-//! 5. The leader writes the new address into the membership, for the nodes that got no call. The member stops calling once its own log has
-//!    that entry.
+//!    processes with one identity could vote twice, and so elect two leaders (H5, H6). The peer reports the duplicate, and the caller
+//!    exits. A node makes its first call before its first election, so the caller exits before it becomes a candidate.
+//! 3. From then on the peer uses the new address. Every request except `Meet` must name the id of the node that should receive it. So a
+//!    wrong address costs time but never produces a vote.
+//! 4. The leader writes the new address into the membership, so that nodes that got no call learn it too. The moved member stops calling
+//!    once its own log has that entry.
 //!
-//! A member that finds no leader uses the same call to ask the others for all addresses. If all members moved at once, none can find
+//! A node's directory may also be copied while the node is paused. When the original node resumes, its address has not changed, but it must
+//! still learn of the copy. A follower learns of it because it hears from no leader and therefore calls its peers. A leader learns of it
+//! because a leader calls its peers periodically.
+//!
+//! A member that finds no leader also calls `Meet`, to ask the others for all addresses. If all members moved at once, none can find
 //! another, so `--peers` must supply a first address.
 
 use crate::raft::config::NodeConfig;
@@ -40,7 +42,8 @@ use tokio::sync::watch;
 const DUPLICATE_CHECK_EVERY: Duration = Duration::from_secs(5);
 /// The minimum time between two different log messages about unreachable members.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-/// After this many successive checks, a leader assumes that a half-done membership change was abandoned, and finishes it.
+/// A leader finishes a half-done membership change once this many successive checks have seen it. The leader then assumes that the change
+/// was abandoned.
 const FINISH_CHANGE_AFTER_CHECKS: u32 = 10;
 /// The deadline of the call that verifies an address.
 const CALL_BACK_DEADLINE: Duration = Duration::from_millis(1000);
@@ -56,7 +59,7 @@ pub(crate) struct Caller {
     pub(crate) me: NodeId,
     pub(crate) name: String,
     pub(crate) address: String,
-    /// A random number that distinguishes two processes with the same identity.
+    /// A random number that identifies this process. Two processes that claim the same node identity have different numbers.
     pub(crate) process_nonce: u64,
 }
 
@@ -262,7 +265,8 @@ impl AddressKeeper {
         };
         let membership = stored.membership();
         let now = self.env.now();
-        // openraft names the last leader that it voted for, even if that leader no longer reaches this node.
+        // The leader in openraft's metrics is the last one that this node voted for, even if that leader no longer reaches this node. So
+        // use the time of the last contact instead.
         let last_leader_contact = {
             let mut table = self.consensus.addresses();
             table.apply_membership(membership);
@@ -350,8 +354,8 @@ impl AddressKeeper {
         Ok(())
     }
 
-    /// Whether another member can reach this node at its announced address. A leader can't check that alone. If no other member could reach
-    /// the address, the cluster would lose this node at the next leader change.
+    /// Whether another member can reach this node at its announced address. A leader can't check that alone. If no other member can reach
+    /// the address, a later leader won't be able to contact this node.
     async fn is_reachable_by_peer(&self, caller: &Caller) -> bool {
         let others = self.consensus.other_members();
         let called = others.map(|(id, peer)| async move {
@@ -426,7 +430,8 @@ impl AddressKeeper {
         }
     }
 
-    /// Whether member `id` is the leader and has reached this node recently, from a process other than `process_nonce`.
+    /// Whether member `id` is the leader and has contacted this node recently. A contact from the process with the nonce `process_nonce`
+    /// does not count.
     fn is_led_by(&self, id: u64, process_nonce: u64) -> bool {
         let Ok(raft) = self.consensus.raft() else {
             return false;
@@ -456,8 +461,8 @@ impl AddressKeeper {
                 "{} is of cluster {cluster}, not of {}",
                 caller.name, envelope.cluster_id
             );
-            // The caller lists this node as a member. This node may have been a member until it was recovered as a new cluster
-            // (`recover.rs`).
+            // If the request names this node's id, the caller's cluster still lists this node as a member. This node may have left that
+            // cluster when it was recovered into a new cluster (`recover.rs`).
             if envelope.to_node == caller.me.get() {
                 why += ". If that one was given up (redoubt recover), none of its nodes may run on its old directory";
             }
@@ -477,7 +482,8 @@ impl AddressKeeper {
         if let (Some(member), Some((id, peer))) = (announced, known) {
             let verified = caller.verify(&self.peers, &member, request.life, &peer.address);
             match verified.await {
-                // The leader may only be paused, and the caller may be a copy of it. A node that really moved will call again.
+                // The caller has the leader's identity, and the leader's old address is silent. The leader may only be paused, and the
+                // caller may be a copy of it, so refuse the new address. A node that really moved will call again.
                 Ok(true) if self.is_led_by(id.get(), request.life) => {
                     let (name, at) = (&peer.name, &peer.address);
                     response.refused = Some(format!("{name} led from {at} a moment ago"));

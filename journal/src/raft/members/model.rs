@@ -1,14 +1,14 @@
 //! Checks that no interleaving of membership changes on a few nodes loses a committed entry.
 //!
-//! This is a model of openraft's Raft, driven by the real steps of a leader ([`next_step`]). Each node has a term and a log. A
-//! configuration takes effect as soon as it is in a node's log, committed or not. In every state:
+//! This is a model of openraft's Raft. Its leaders choose their steps with the production code ([`next_step`]). Each node has a term and a
+//! log. A configuration takes effect as soon as it is in a node's log, committed or not. In every state:
 //!
 //! - Any node may be elected by any majority that grants its vote.
 //! - A leader may write, take the next step of any requested change, or send one more entry to one follower.
 //! - A deposed leader may continue until it learns of the new term.
 //!
-//! The model represents a crash as a leader that takes no further step. It represents a repeated command as a step that comes later, or
-//! from another leader.
+//! The model represents a crash as a leader that takes no further step. It represents a repeated command as a step that is taken later, or
+//! by another leader.
 //!
 //! When a rule is deliberately broken, the search must find a lost entry. This shows that the search covers the right cases.
 
@@ -67,7 +67,8 @@ type Entry = (u8, Payload);
 struct Node {
     term: u8,
     log: Vec<Entry>,
-    /// While the node believes that it leads: the committed length of its log, and the length that each node has.
+    /// Set while the node believes that it leads. It holds the number of committed entries in the node's log, and the number of entries
+    /// that each node has received from that log.
     leader_state: Option<(usize, [u8; 5])>,
 }
 
@@ -95,11 +96,12 @@ struct Rules {
     voters: NodeSet,
     changes: Vec<Change>,
     term_max: u8,
-    /// Members no longer change once a log has this length. Otherwise two opposite changes would undo each other for ever.
+    /// A leader makes no more membership changes once its log has this many entries. Otherwise two opposite changes would undo each other
+    /// for ever.
     entries_max: usize,
-    /// Old and new voters both count between the two halves of a change.
+    /// Whether a change of voters uses joint consensus, in which a quorum needs a majority of both the old and the new voters.
     joint: bool,
-    /// No change is written before the last one is committed.
+    /// Whether a leader waits until the previous membership change is committed before it writes the next one.
     one_at_a_time: bool,
 }
 
@@ -209,7 +211,7 @@ impl ClusterState {
         };
         let voters = config.previous_voters.unwrap_or(0) | config.voters;
         let possible_voters = node_set(ids(voters & !me).filter(|other| grants(*other)));
-        // Try every majority that has no spare vote.
+        // Try every minimal majority, that is, every majority that needs all of its votes.
         for others in (0..=possible_voters).filter(|set| set & !possible_voters == 0) {
             let granted = others | me;
             let spare = ids(others).any(|other| config.is_quorum(granted & !(1 << other)));
@@ -291,7 +293,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Commits the longest prefix that a majority has and that ends with an entry of the leader's own term.
+    /// Commits the longest prefix of the leader's log that is stored on a majority. The prefix must end with an entry of the leader's own
+    /// term.
     fn commit(&mut self, id: usize, config: Config) -> Result<(), String> {
         let node = &mut self.nodes[id];
         let Some((committed, log_lengths)) = node.leader_state else {

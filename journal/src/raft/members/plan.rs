@@ -179,7 +179,8 @@ pub(crate) fn next_step(
     }
 }
 
-/// Adds or replaces one voter at a time, and removes voters only after all additions.
+/// Returns the next step towards the `wanted` voters. The steps add or replace one voter at a time. Any remaining unwanted voters are
+/// removed last.
 fn align(membership: &MembershipView, wanted: &[SeedMember]) -> Result<Step, String> {
     if wanted.is_empty() {
         return Err("no voter is named".to_owned());

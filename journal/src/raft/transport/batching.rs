@@ -1,17 +1,19 @@
 //! Sends fewer, larger requests to a follower that the quorum does not need.
 //!
-//! A request costs a follower the same wake-ups and the same sync, whether it has one entry or ten. A follower is *surplus* if its latest
-//! response came after those entries were committed. Its stream then waits for [`PAUSE`] after each request, and openraft puts all entries
-//! of that time into the next one:
+//! A request costs a follower the same wake-ups and the same sync, whether it has one entry or ten. A follower is *surplus* if the entries
+//! that it last acknowledged were already committed when its response arrived. The leader waits for [`PAUSE`] after each request to a
+//! surplus follower. All entries that are appended during the pause go into the next request. The diagram shows which entries two followers
+//! get over time:
 //!
 //! ```text
 //! needed    1  2  3  4  5  6  7  (hangs)
 //! surplus   1           2-5         6-8  9  10     its response commits 8, so it is needed from then on
 //! ```
 //!
-//! - The followers whose responses made the latest commit are not surplus. So a quorum always gets each entry at once.
+//! - The followers whose responses caused the latest commit are not surplus. So a quorum always gets each entry at once.
 //! - If a follower of that quorum fails or slows down, the surplus follower gets the entry after one pause at most.
-//! - A follower that catches up gets no pause. Entries that are more than a pause apart never wait.
+//! - There is no pause while a follower is catching up.
+//! - An entry never waits if it comes more than one pause after the previous entry.
 //!
 //! This module only delays requests, as a network could. It has no part in what counts as committed.
 
@@ -27,7 +29,8 @@ use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause lasts about as long as several appends on a fast disk. Readers of a surplus follower see a commit this much later.
+/// The pause lasts about as long as several appends on a fast disk. A client that reads from a surplus follower sees a commit up to one
+/// pause later.
 pub(crate) const PAUSE: Duration = Duration::from_millis(4);
 
 type Request = AppendEntriesRequest<TypeConfig>;

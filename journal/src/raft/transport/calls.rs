@@ -1,4 +1,4 @@
-//! Makes the calls to peers that openraft does not make itself.
+//! Makes the calls to peers that Redoubt needs in addition to openraft's own calls.
 
 use super::connections::Peers;
 use super::envelope::{describe_status, envelope};
@@ -10,7 +10,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Base, NodeId};
 use std::sync::Arc;
 
-/// Calls the other members in this copy's name.
+/// Calls the other members on behalf of this node's copy of the journal.
 #[derive(Clone)]
 pub(crate) struct Transport {
     pub(crate) env: Env,
@@ -51,7 +51,10 @@ impl Transport {
         }
     }
 
-    /// Asks a peer to vouch for `base`. With `adopts`, the peer checks only that it holds the base.
+    /// Asks a peer to confirm that it holds `base`, and that its log agrees with the base.
+    ///
+    /// `adopts` means that `base` is the dataset of a running server, and that the journal will begin with this base. No log exists for the
+    /// time before such a base, so the peer checks only that it holds the base.
     pub(crate) async fn ask_peer_to_verify_base(
         &self,
         id: NodeId,

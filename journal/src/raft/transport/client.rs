@@ -45,7 +45,8 @@ pub(crate) struct Network {
     /// A random number that identifies this process.
     pub(crate) process_nonce: u64,
     pub(crate) peers: Peers,
-    /// Named journals share their connections (`transport/split_stream.rs`).
+    /// Whether the journal is a named journal, and not the journal `default`. Named journals share their connections
+    /// (`transport/split_stream.rs`).
     pub(crate) is_named: bool,
     pub(crate) progress: watch::Receiver<Progress>,
 }
@@ -63,7 +64,7 @@ pub(crate) struct Connection {
     dedicated: Option<(String, RaftClient<Channel>)>,
     me: u64,
     target: u64,
-    /// The number of consecutive attempts to stream that got no response.
+    /// How many consecutive attempts to open a stream got no response.
     failures: Arc<AtomicU32>,
     /// Whether this connection pauses after a failed attempt.
     pauses_after_failure: bool,
@@ -75,11 +76,12 @@ pub(crate) struct Connection {
 /// The pause after a first failed attempt. It doubles with each further failure. openraft alone would retry an unreachable peer without a
 /// pause.
 const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// The longest pause between attempts, and so the longest wait for a node that comes back.
+/// The longest pause between attempts. When a peer comes back, this limits how long the pause delays the next attempt.
 const STREAM_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// openraft's own backoff before it opens another stream. It is added to the pause after a failed attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The longest backoff of openraft for a named journal. The backoff ends as soon as the peer responds to a shared heartbeat.
+/// The longest backoff that openraft uses for a named journal. Named journals share their heartbeats, and the backoff ends as soon as the
+/// peer responds to one.
 const NAMED_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// How long a peer may take to install a snapshot.
@@ -108,8 +110,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Connection {
-        // Heartbeats have their own interval and a short deadline. A pause would use up that deadline on every attempt, for the rest of the
-        // term.
+        // Heartbeats have their own interval and a short deadline. If this connection paused after a failure, the pause would use up the
+        // deadline. That heartbeat would fail too, and so would every later heartbeat of the term.
         Connection {
             pauses_after_failure: false,
             ..self.new_client(target, node).await
@@ -201,8 +203,11 @@ impl Connection {
         }
     }
 
-    /// Prepares another attempt to stream: waits longer after each failure, and drops the old connection. Data that was sent on abandoned
-    /// streams still counts against a connection's window, which could lock out a returning follower for ever.
+    /// Prepares another attempt to open a stream. After a failure, it pauses and drops the old connection. The pause grows with each
+    /// failure.
+    ///
+    /// Data that was sent on abandoned streams still counts against the connection's flow-control window. So the old connection might never
+    /// be able to send to a follower that comes back.
     async fn prepare_retry(&mut self) {
         let failures = self.failures.load(Ordering::Relaxed);
         if failures > 0 {
@@ -268,7 +273,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let response = response.await?;
         let condition = Condition::from_wire(response.condition);
         let response = append_from_wire(response)?;
-        // Record the condition only after a valid response. A refusal may come from a different node.
+        // Record the peer's disk condition only after a valid response. A refusal may come from a different node than the target.
         self.conditions
             .disks()
             .record_report(self.target, condition, self.env.now());
@@ -289,8 +294,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let failures = Arc::clone(&self.failures);
             failures.fetch_add(1, Ordering::Relaxed);
             let (envelope, process_nonce) = (self.envelope.clone(), self.process_nonce);
-            // Don't batch for a named journal. Its followers stand for election in a fixed order. If the first follower lagged, it would
-            // lose its election and delay the next candidate.
+            // Don't delay requests to batch them for a named journal. The followers of such a journal stand for election in a fixed order.
+            // If batching made the first follower lag, that follower would lose its election and delay the next candidate.
             let pause = if self.is_named { Duration::ZERO } else { PAUSE };
             let (mut batching, progress) = (FollowerBatching::default(), self.progress.clone());
             let requests = batching

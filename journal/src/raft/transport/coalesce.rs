@@ -1,11 +1,13 @@
-//! Reduces the requests to followers. A request that only announces a commit waits briefly for the next entries.
+//! Reduces the number of requests to followers. A request that only announces a commit waits briefly for the next entries.
 //!
 //! Whenever the commit index moves, openraft sends each follower a request without entries. Under load, the next entries follow a moment
-//! later and announce the commit again. So a request without entries is held for up to [`COMMIT_HOLD`]. Any request that arrives meanwhile
-//! replaces it, since it has the same preceding log and at least the same commit. openraft applies an acknowledgement to all earlier
-//! requests that it covers, so it never misses the dropped request.
+//! later and announce the commit again. So a request without entries is held for up to [`COMMIT_HOLD`]. If a newer request arrives
+//! meanwhile, the held request is dropped. Nothing is lost, because the newer request has the same previous log id and the same or a later
+//! commit index. openraft needs no separate acknowledgement for the dropped request, because it applies an acknowledgement to all earlier
+//! requests that the acknowledgement covers.
 //!
-//! Followers learn of an idle journal's last commit that much later, which delays only their readers.
+//! When a journal goes idle, the followers learn of its last commit up to `COMMIT_HOLD` later. This delays only the clients that read from
+//! followers.
 
 use crate::raft::types::TypeConfig;
 use futures_util::future::{Either, select};
@@ -15,8 +17,8 @@ use redoubt_env::Env;
 use std::pin::pin;
 use std::time::Duration;
 
-/// The longest time that a request without entries is held. It is longer than a client's turnaround under load, and much shorter than a
-/// heartbeat.
+/// The longest time that a request without entries is held. This is longer than a busy client needs to send its next write after a reply.
+/// It is much shorter than the heartbeat interval.
 const COMMIT_HOLD: Duration = Duration::from_millis(2);
 
 type Request = AppendEntriesRequest<TypeConfig>;

@@ -20,7 +20,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 /// A call's responses, once the peer has accepted the call.
 type CallResult = Result<Messages<RaftAppendResponse>, Status>;
 
-/// One connection to each address, made when it is first used and again when it breaks. Clones share the connections.
+/// Holds one connection to each address. A connection is opened on first use, and is opened again after it breaks. Clones share the
+/// connections.
 #[derive(Clone)]
 pub(crate) struct Peers {
     env: Env,
@@ -42,20 +43,22 @@ impl Peers {
         known.or_insert_with(|| channel(&self.env, address)).clone()
     }
 
-    /// The peer at `address`, over the shared connection.
+    /// Returns a client for the peer at `address`. The client uses the shared connection.
     pub(crate) fn shared_client(&self, address: &str) -> RaftClient<Channel> {
         raft_client(self.channel(address))
     }
 
-    /// The peer at `address`, over a new connection that closes when its last user is gone.
+    /// Returns a client for the peer at `address`. The client uses a new connection, which closes when its last user is gone.
     pub(crate) fn dedicated_client(&self, address: &str) -> RaftClient<Channel> {
         raft_client(channel(&self.env, address))
     }
 
-    /// Sends the first of `requests` to `peer` by gRPC. After its response, the other requests are sent as in [`Peers::replicate`].
+    /// Sends the first of `requests` to `peer` by gRPC. After the peer has responded, the other requests are sent as in
+    /// [`Peers::replicate`], over a new connection.
     ///
-    /// Many streams have only one request: each heartbeat, and each probe by which a new leader finds the end of a follower's log. Nothing
-    /// commits before the last probe, so a new connection for each probe would lengthen every failover.
+    /// Many streams have only one request, and so need no new connection. Each heartbeat is such a stream. So is each probe that a new
+    /// leader sends to find the end of a follower's log. Nothing commits before the last probe, so a new connection for each probe would
+    /// lengthen every failover.
     pub(crate) fn probe_then_replicate(
         self,
         peer: RaftClient<Channel>,
@@ -79,7 +82,8 @@ impl Peers {
         responses.try_flatten_stream().boxed()
     }
 
-    /// Streams `requests` to the peer at `address` over a new connection. It uses frames, or gRPC if the peer does not accept frames.
+    /// Streams `requests` to the peer at `address` over a new connection. Uses the protocol of the module `frames`, or gRPC if the peer
+    /// does not accept that protocol.
     pub(crate) fn replicate<'a>(
         &'a self,
         address: &'a str,

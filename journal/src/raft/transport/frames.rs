@@ -55,10 +55,11 @@ const HTTP2_HEADER_BYTES: usize = 9;
 const READ_BYTES: usize = 16 * 1024;
 /// How long a leader waits for any frame.
 const FOLLOWER_SILENCE_MAX: Duration = KEEPALIVE_EVERY.saturating_add(KEEPALIVE_TIMEOUT);
-/// How long a follower waits for any frame. A timeout would only free a socket, so this is long enough to outlast a leader's pause.
+/// How long a follower waits for any frame. The follower gains only a free socket from a timeout, so the limit is long enough to keep the
+/// connection while a leader is paused.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How long a follower keeps the connection if it ends the call first. Closing it with unread requests sends a reset, which could overtake
-/// the last response.
+/// How long a follower keeps the connection open if the follower ends the call before the leader does. Closing a connection with unread
+/// requests sends a TCP reset, and the reset could overtake the last response.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// One direction of a call.
@@ -70,7 +71,8 @@ pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;
 /// When the peer does not accept frames. It may run an earlier version, or refuse this node.
 pub(crate) async fn greet(conn: &mut impl Conn) -> io::Result<()> {
     send(conn, GREETING).await?;
-    // An HTTP/2 frame begins with its length in three bytes, and the first of those is 0 here.
+    // Skip the HTTP/2 frames that come before the greeting. Such a frame begins with its length in three bytes. These frames are short, so
+    // their first byte is 0, unlike the first byte of the greeting.
     loop {
         let first = conn.read_u8().await?;
         if first != 0 {
@@ -84,7 +86,7 @@ pub(crate) async fn greet(conn: &mut impl Conn) -> io::Result<()> {
 /// Reads the other side's greeting.
 ///
 /// # Errors
-/// At the first bytes that differ, or when the connection ends before.
+/// As soon as the bytes differ from the greeting, or when the connection ends before the greeting is complete.
 pub(crate) async fn expect_greeting(mut input: impl AsyncRead + Unpin) -> io::Result<()> {
     let (mut missing, mut bytes) = (GREETING, [0; GREETING.len()]);
     while !missing.is_empty() {
@@ -136,7 +138,8 @@ where
 {
     let (input, mut output) = tokio::io::split(conn);
     send(&mut output, GREETING).await?;
-    // Another task may read the requests, and must not outlive the responses.
+    // The handler may read the requests in another task. That task must end when the responses end, so this channel then ends the stream of
+    // requests.
     let (stop_sender, stop_receiver) = oneshot::channel::<()>();
     let all_read = Arc::new(AtomicBool::new(false));
     let at_end = all_read.clone();
@@ -161,8 +164,8 @@ async fn send(output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Resul
     output.flush().await
 }
 
-/// Writes `messages` as frames. It takes the next message only when the socket has accepted the last, so a slow peer gets fewer and larger
-/// messages.
+/// Writes `messages` as frames. This function takes the next message only when the socket has accepted the previous message. Data for a
+/// slow peer therefore collects into fewer and larger messages.
 async fn write<M: Message>(
     env: &Env,
     output: &mut (impl AsyncWrite + Unpin),
@@ -236,7 +239,8 @@ struct Reader<R> {
     buffer: BytesMut,
     silence_max: Duration,
     last_read_at: BootTime,
-    /// Fires when the silence must be checked. A timer for each read would cost a system call.
+    /// Fires when it is time to check how long the peer has been silent. The reads share this timer, because a new timer for each read
+    /// would cost a system call.
     silence_timer: Timer,
 }
 
@@ -263,11 +267,12 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok((kind, self.buffer.split_to(length).freeze()))
     }
 
-    /// Reads until the buffer has `bytes`.
+    /// Reads until the buffer holds at least `bytes` bytes.
     async fn fill(&mut self, bytes: usize) -> io::Result<()> {
         while self.buffer.len() < bytes {
             if self.buffer.capacity() < bytes {
-                // Avoid `reserve`, which may double the capacity. A payload keeps its whole allocation alive while it is cached.
+                // Avoid `reserve`, which may double the capacity. A decoded payload points into this buffer, so the whole allocation stays
+                // in memory while the payload is cached.
                 let mut larger = BytesMut::with_capacity(READ_BYTES.max(bytes + HEADER_BYTES));
                 larger.put_slice(&self.buffer);
                 self.buffer = larger;

@@ -97,7 +97,8 @@ impl RaftService {
             .map(move |request: Result<_, Status>| {
                 let request = request.map_err(|status| status.to_string())?;
                 copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
-                // Refuse entries that don't fit. They would block the storage, and every operation after them.
+                // Refuse entries for which the disk has no space. Their append would wait in the storage, and would block every later
+                // operation.
                 if !request.entries.is_empty() && copy.condition() == Condition::Full {
                     let bytes = request.entries.iter().map(|e| e.encoded_len() as u64).sum();
                     if !copy.storage.has_emergency_space(bytes) {
@@ -140,7 +141,8 @@ impl RaftService {
 
     /// Returns records of `first..end` for a peer that lacks them.
     async fn fetch(&self, first: u64, end: u64) -> Result<v1::RaftFetchResponse, String> {
-        // Get the commit before the records, so that the records below it are certainly the committed ones.
+        // Read the end of the committed log first, and the records second. In the other order, a record could be read and then replaced
+        // before the commit, and the response would wrongly present it as committed.
         let committed_end = self.copy.progress().borrow().applied_end;
         let before = first.checked_sub(1).and_then(|i| self.copy.storage.log_id_at(i));
         let records = self.copy.records(first, end, RAFT_BATCH_BYTES_MAX as u64).await;

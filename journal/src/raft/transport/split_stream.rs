@@ -1,8 +1,9 @@
-//! Replicates a named journal over the connection that suits its traffic.
+//! Replicates a named journal over a shared connection while its traffic is light, and over a dedicated connection while its traffic is
+//! heavy.
 //!
-//! With a connection per journal, the number of open files would grow with the journals. With one connection for all, a journal that
-//! catches up, or whose follower's disk hangs, could fill the HTTP/2 window that the others need. So openraft's one long stream is split
-//! into *parts*, and each part is a separate call:
+//! With a connection per journal, the number of open files would grow with the number of journals. With one connection for all journals,
+//! one journal could fill the HTTP/2 window that the others need. That could happen while the journal catches up, or while its follower's
+//! disk hangs. So this module splits openraft's one long stream into *parts*, and each part is a separate call:
 //!
 //! ```text
 //! idle       renewals only          writes                    idle
@@ -24,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// Traffic is light if a [`PERIOD`] has no more bytes than this.
+/// Traffic is light if at most this many bytes are sent in one [`PERIOD`].
 const LIGHT_BYTES: usize = 32 * 1024;
 /// The period over which traffic is measured. A part also ends after this long without a request.
 const PERIOD: Duration = Duration::from_secs(3);
@@ -76,7 +77,7 @@ struct SplitStream<A> {
     env: Env,
     peers: Peers,
     address: A,
-    /// The current part sends the remaining requests here when it ends. If there are no more requests, it drops the sender.
+    /// When the current part ends, it sends the remaining requests to this receiver. If no requests remain, the part drops the sender.
     remainder: oneshot::Receiver<Remainder>,
     responses: Option<Messages<RaftAppendResponse>>,
 }
@@ -196,7 +197,7 @@ impl StreamPart {
 mod tests {
     use super::*;
 
-    /// Feeds a part a request of `bytes` ten times a second. Returns how the part ends, and how many requests it has carried.
+    /// Counts ten requests a second for one part, each of size `bytes`. Returns how the part ends, and how many requests it has carried.
     fn first_part_end(is_dedicated: bool, bytes: usize) -> Option<(PartDecision, u64)> {
         let mut meter = TrafficMeter {
             is_dedicated,

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 /// The maximum number of entries in each of the two lists: changes and reads.
 const ENTRIES_MAX: usize = 1000;
-/// An equal request within this time is a repetition. Clients repeat requests to poll a change of members, to retry a refused handover, and
-/// to resume a read.
+/// A request counts as a repetition if it arrives within this time after an equal request. Clients repeat requests to poll a change of
+/// members, to retry a refused handover, and to resume a read.
 const REPETITION_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Change,
-    /// A change that the log of `default` records for another journal.
+    /// A change to the catalog of journals. It concerns another journal, but the log of the journal `default` records it.
     Catalog,
     Read,
 }
@@ -71,7 +71,8 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Adds `entry` unless it repeats an unfinished request with the same outcome. Returns whether it was added.
+    /// Adds `entry`, and returns whether it was added. The entry is skipped if it repeats a recent request that is not done yet, and its
+    /// outcome is the same as before.
     pub(super) fn add(&mut self, entry: &Entry) -> bool {
         let list = match entry.kind {
             Kind::Read => &mut self.reads,

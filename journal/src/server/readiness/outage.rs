@@ -1,7 +1,8 @@
 //! Recognizes an outage that only a restart of other nodes can end.
 //!
 //! A StatefulSet replaces one Pod, and waits until that Pod is ready. If all nodes have a wrong image or flag, the first corrected node
-//! finds no quorum, and the correction would never reach the others. So a probe can ask for HTTP status 200 during such an outage too.
+//! finds no quorum and never becomes ready. Kubernetes would then never correct the other nodes. To avoid this, a readiness probe can add
+//! `or-others-down` to its query. The node then reports that it is ready (HTTP status 200) during such an outage.
 //!
 //! Only a refused connection shows that a node is down. A silent node may be serving on the other side of a network partition.
 
@@ -24,7 +25,8 @@ enum PeerState {
     MayServe,
 }
 
-/// Whether so many nodes are down that none can serve. A node without a cluster knows the others from `--peers`.
+/// Whether so many nodes are down that no node can serve. If this node belongs to no cluster yet, it takes the other nodes' addresses from
+/// `--peers`.
 pub(super) async fn are_others_down(copy: &JournalCopy) -> bool {
     let (config, own_id) = (copy.config(), copy.identity().node);
     let is_empty = copy.identity().cluster.is_none();
@@ -48,7 +50,7 @@ fn is_outage(is_empty: bool, others: &[PeerState]) -> bool {
     match is_empty {
         // A bootstrap needs every node.
         true => down > 0 && !others.contains(&PeerState::MayServe),
-        // This node and the other nodes that are not down do not form a majority.
+        // So many other nodes are down that the remaining nodes, including this one, are not a majority.
         false => 2 * down > others.len(),
     }
 }

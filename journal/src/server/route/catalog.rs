@@ -17,7 +17,7 @@ use redoubt_types::{JournalName, Quota};
 use std::time::Duration;
 use tonic::{Code, Request, Response};
 
-/// The minimum number of editlogs that a disk quota must hold.
+/// A disk quota must be large enough for at least this number of editlogs.
 const QUOTA_EDITLOGS_MIN: u64 = 8;
 /// How long a listing waits for a quorum's confirmation.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +42,8 @@ fn format_quota(quota: Option<v1::Quota>) -> String {
 }
 
 impl Router {
-    /// Refuses unless the node at `address` can read a log that has a catalog.
+    /// Checks that the node at `address` can read catalog entries in the Raft log. Returns a refusal if the node is too old or does not
+    /// answer.
     pub(super) async fn check_catalog_support(&self, name: &str, address: &str) -> Result<(), Refusal> {
         match self.0.list_journals_at(address).await {
             Ok(_) => Ok(()),
@@ -157,7 +158,7 @@ impl Catalog for Router {
         let action = self.0.audit.begin_in_catalog(&request, &r.journal, &action)?;
         let created = self.create(&default.copy, request.into_inner()).await;
         match &created {
-            // The operator requests its journals at each start, so don't record a request that changed nothing.
+            // The Kubernetes operator asks to create its journals each time that it starts. So don't record a request that changed nothing.
             Ok(true) => action.discard(),
             created => action.end_with_response(created.as_ref().err()),
         }

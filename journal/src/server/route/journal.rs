@@ -25,8 +25,8 @@ impl Journal for Router {
     type WatchWriterStream = ResponseStream<v1::WatchWriterResponse>;
     type WatchEventsStream = ResponseStream<v1::WatchEventsResponse>;
 
-    /// Serves a stream of appends, whose first request chooses the journal. The response stream opens before that request arrives, since a
-    /// client may wait for it.
+    /// Serves a stream of appends. The first request in the stream chooses the journal. The response stream opens before that request
+    /// arrives, because a client may wait for the response stream before it sends anything.
     async fn append(&self, request: Request<Streaming<v1::AppendRequest>>) -> RpcResult<Self::AppendStream> {
         let (host, access) = (self.0.clone(), Access::from_request(&request)?);
         let mut requests = request

@@ -1,4 +1,5 @@
-//! Runs a membership change. It changes the members of `default` first, and is done when all named journals have the same members.
+//! Runs a membership change. The members of the journal `default` change first. The change is done when every named journal has the same
+//! members as `default`.
 
 use super::Router;
 use crate::raft::{Change, ChangeProgress, JournalCopy};
@@ -68,7 +69,8 @@ impl Router {
         let Some(survey) = self.0.survey().await else {
             return ChangeProgress::GoesOn("the named journals are next".to_owned());
         };
-        // Wait for the new node's response. Nothing else distinguishes it from an earlier node with the same name and address.
+        // Wait for the new node's response. Only that response distinguishes the new node from an earlier node with the same name and
+        // address.
         if let Some(new) = new.filter(|new| !survey.has_responded(new.node)) {
             return ChangeProgress::GoesOn(format!("{} does not answer", new.name));
         }

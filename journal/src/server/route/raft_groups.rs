@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
 impl Router {
-    /// Invites a copy to join its Raft group. The journal's own task performs the join. Otherwise a caller could interrupt Raft's start by
-    /// disconnecting.
+    /// Invites this node's copy of a journal to join the journal's Raft group. The journal's own task performs the join. If this request
+    /// performed the join, the caller could interrupt the start of Raft by disconnecting.
     fn invite(&self, request: v1::JoinGroupRequest) -> Result<(), String> {
         let join = request.join.ok_or("field `join` is missing")?;
         let handle = self.0.copy_by_number(request.number);

@@ -1,4 +1,4 @@
-//! Shares a directory's lock among all threads that change its files.
+//! Shares a directory's lock among all threads that change the directory's files.
 //!
 //! No thread changes a file after the lock is released. By then the directory may have another owner, or be under repair.
 

@@ -1,4 +1,4 @@
-//! Names, creates and reads editlog files. It knows nothing about their records.
+//! Names, creates and reads editlog files. This module does not parse the records in them.
 
 use super::spares::Spare;
 use crate::record::error::{Failure, OpenError, SYNC};
@@ -11,11 +11,13 @@ use std::sync::Arc;
 pub(crate) const PREFIX: &str = "editlog-";
 const PATCH_PREFIX: &str = "patch-";
 pub(crate) const CONTENTS_PREFIX: &str = "contents-";
-/// The bit that distinguishes a patch's number from an editlog's.
+/// This bit is set in the number of a patch, and clear in the number of an editlog. A patch is a file with records that a repair fetched to
+/// replace corrupt ones.
 pub(crate) const PATCH_BIT: u32 = 1 << 31;
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 const ZERO_SLICES_MAX: u64 = 64;
-/// After a large read has failed, the file is read again in pieces of this size. A disk always loses at least a whole page.
+/// After a large read has failed, the file is read again in pieces of this size. Smaller pieces would recover no more data, because a disk
+/// always loses at least a whole page.
 const PAGE_BYTES: usize = 4096;
 
 /// Returns the path of editlog `number`, or of a patch if the number has [`PATCH_BIT`].
@@ -60,7 +62,7 @@ pub(crate) fn bytes_in(files: &dyn Files, dir: &Path) -> io::Result<u64> {
         |n: &&String| number_of(n).or_else(|| patch_number_of(n)).is_some() || range_of(n).is_some();
     let bytes = names.iter().filter(is_ours).map(|name| {
         match files.open(&dir.join(name), Mode::Read) {
-            // The file has just been merged. The next call counts its bytes in the merged file.
+            // A merge has just removed this file. The next call counts these bytes as part of the merged file.
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(0),
             opened => opened?.len(),
         }
@@ -153,8 +155,8 @@ pub(crate) struct NewEditlog {
     pub(crate) bytes: u32,
 }
 
-/// Creates an editlog of at least `bytes`, with its header followed by zeros. Reuses `spare`, if given. A crash can never leave the editlog
-/// with an unreadable header.
+/// Creates an editlog file that is at least `bytes` long, and holds its header followed by zeros. Reuses the file `spare`, if given. A
+/// crash can never leave the editlog with an unreadable header.
 pub(crate) fn create(
     files: &dyn Files,
     dir: &Path,
@@ -201,8 +203,8 @@ pub(crate) fn read_header(
     }
 }
 
-/// Reads a whole file, with zeros for unreadable pages. The record checks then find these zeros, and they are repaired like any other
-/// damage. Must not be used for the active editlog, where zeros would look like the end of the log.
+/// Reads a whole file, and returns zeros in place of unreadable pages. The records in those pages then fail their checks, and are repaired
+/// like any other damaged records. Don't use this function for the active editlog, where zeros would look like the end of the log.
 pub(crate) fn read_all_zeroing_unreadable(file: &dyn File, path: &Path) -> Result<Vec<u8>, OpenError> {
     match read_all(file, path) {
         Err(OpenError::Io { source, .. }) if is_unreadable(&source) => {}

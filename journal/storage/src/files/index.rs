@@ -1,6 +1,6 @@
 //! Tracks the position and term of every record in the log.
 //!
-//! The index decides which records survive a truncation, and at which byte a reader starts. It is pure. It is also sparse: it keeps one
+//! The index decides which records survive a truncation, and at which byte a reader starts. It does no I/O. It is sparse: it keeps one
 //! *place* (a position where a reader can start) per [`PLACE_EVERY_BYTES`], and one *run* of record ids per leader. So a log of terabytes
 //! has an index of megabytes. A record is *live* if it has been neither truncated nor trimmed.
 
@@ -29,7 +29,7 @@ impl Run {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogIds {
     pub(crate) runs: Vec<Run>,
-    /// The index after the last record. Without runs, it is the index that the first record will get.
+    /// The index after the last record. If `runs` is empty, this is the index that the first record will get.
     pub(crate) end: u64,
     /// The last trimmed record. The first live record follows it.
     pub(crate) before: Option<LogId>,
@@ -91,8 +91,8 @@ impl LogIds {
         Some(self.runs[next.checked_sub(1)?].id(index))
     }
 
-    /// Whether a record with this id may come next: it must have the next index, and at least the last term. An empty log accepts any id,
-    /// because it may continue a snapshot.
+    /// Whether a record with this id may come next. The record must have the next index, and its term must not be lower than the last
+    /// record's term. A log that is empty and was never trimmed accepts any id, because the log may start after a snapshot.
     pub(crate) fn accepts(&self, id: LogId) -> bool {
         self.last()
             .is_none_or(|last| id.index == last.index + 1 && id.term >= last.term)
@@ -128,8 +128,8 @@ impl LogIds {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) first_index: u64,
-    /// The record's position. No record is at byte 0, so offset 0 marks a placeholder: the editlog's places are in its stored summary, not
-    /// in memory.
+    /// The record's position. No record is at byte 0, so offset 0 marks a placeholder. A placeholder means that the editlog's places are
+    /// not in memory, and must be read from the editlog's stored summary.
     pub(crate) at: Position,
 }
 
@@ -148,7 +148,8 @@ impl Place {
     }
 }
 
-/// The places, in log order. The live records between two places are consecutive in the file, except for control records between them.
+/// The places, in log order. From one place to the next, the live records follow each other in the file. Only control records can lie
+/// between them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Places {
     pub(crate) list: Vec<Place>,
@@ -157,7 +158,7 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// Replaces the places of `editlog` with one placeholder. They must be last in the list.
+    /// Replaces the places of `editlog` with one placeholder. Those places must be the last ones in the list.
     pub(crate) fn replace_with_placeholder(&mut self, editlog: u32) {
         let last_of_other_editlog = self.list.iter().rposition(|p| p.at.editlog != editlog);
         let from = last_of_other_editlog.map_or(0, |last| last + 1);
@@ -214,16 +215,16 @@ impl Places {
     }
 }
 
-/// The changes that one editlog makes to the log of the editlogs before it.
+/// The changes that one editlog makes to the log: an optional truncation, and then appended records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EditlogChanges {
-    /// The index from which the editlog first truncates the log, if it does.
+    /// The first index that this editlog removes from the log, or `None` if it does not truncate the log.
     pub(crate) removes_from: Option<u64>,
-    /// The records that it then appends.
+    /// The records that the editlog appends after the truncation.
     pub(crate) ids: LogIds,
     /// The places of these records.
     pub(crate) places: Places,
-    /// The highest known committed end.
+    /// The index after the last record that is known to be committed.
     pub(crate) committed_end: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Tracks where each editlog is stored: in its own file, or as a part of a merged file.
 //!
-//! A merge may move an editlog while the log is in use, so readers look it up here every time. An open file stays readable after it is
-//! renamed or removed.
+//! A merge may move an editlog while the log is in use, so readers look up the editlog's location here every time. An open file stays
+//! readable after it is renamed or removed.
 
 use super::editlog;
 use super::merged::MergeTable;
@@ -34,7 +34,7 @@ impl Part {
 }
 
 impl EditlogLocation {
-    /// Returns the location of an editlog or patch in its own file.
+    /// Returns the location of an editlog or patch that has a file of its own.
     pub(crate) fn in_own_file(dir: &Path, number: u32) -> Self {
         EditlogLocation {
             path: editlog::path_of(dir, number).into(),
@@ -52,7 +52,7 @@ impl EditlogLocation {
     }
 }
 
-/// Returns the `part` of `file` as a file of its own.
+/// Returns a read-only view of `part` that reads like a whole file. If `part` is `None`, returns `file` itself.
 pub(crate) fn part_of(file: &Arc<dyn File>, part: Option<Part>) -> Arc<dyn File> {
     let file = file.clone();
     match part {
@@ -137,7 +137,7 @@ impl Layout {
         opened.any(|(editlog_number, file)| *editlog_number == number && file.strong_count() > 0)
     }
 
-    /// Records that the editlogs of `merged` are now in that file.
+    /// Records that the editlogs listed in `merged` are now in the merged file.
     pub(crate) fn record_merge(&mut self, dir: &Path, merged: &MergeTable) {
         let locations = merged
             .locations(dir)

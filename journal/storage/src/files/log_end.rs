@@ -1,8 +1,9 @@
-//! Keeps the file `end`, which records how far the log was durable and the header of the last editlog.
+//! Keeps the file `end`. The file records two things: the position up to which the log was durable, and the header of the last editlog.
 //!
-//! A shortened or lost editlog would look like the end of the log. The contents of this file, called the *witness*, reveal such damage. The
-//! node writes the file before the first record of a new editlog, and every second while the log grows. The file may lag behind the log,
-//! but is never ahead. It can reveal damage but never hide it, so a stale or lost file is safe.
+//! Without this file, a log with a shortened or lost editlog would look like a log that simply ends earlier. The contents of this file,
+//! called the *witness*, reveal such damage. The node writes the file before the first record of a new editlog, and every second while the
+//! log grows. The file may lag behind the log, but is never ahead. The file can reveal damage but never hide it, so a stale or lost file is
+//! safe.
 
 use super::slots::Slots;
 use crate::record::error::{Failure, OpenError, from_failure};
@@ -49,7 +50,8 @@ pub(crate) struct EndFile {
     saved: Witness,
 }
 
-/// Reads the file without changing it. Returns the witness, unless it is lost, and whether any copy is damaged or lost.
+/// Reads the file without changing it. Returns the witness, or `None` if it is lost. Also returns whether any copy of the witness in the
+/// file is damaged or lost.
 pub(crate) fn peek(files: &dyn Files, dir: &Path) -> Result<(Option<Witness>, bool), OpenError> {
     match Slots::peek(files, &dir.join(END), MAGIC) {
         Ok((payload, damaged)) => {

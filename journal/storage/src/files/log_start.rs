@@ -1,4 +1,4 @@
-//! Records where a trimmed log begins.
+//! Records where a trimmed log begins. The file that records this is called the beginning file.
 //!
 //! ```text
 //! beginning-NUMBER    two identical copies, each with its own checksum:
@@ -11,9 +11,12 @@
 //! ..  CRC-32 of all preceding bytes
 //! ```
 //!
-//! The node publishes this file before it removes anything, and the newest such file counts. A crash leaves either the old beginning with
-//! its whole log, or the new beginning with obsolete files that the next start removes. Without this file, trimmed editlogs would look like
-//! damage. No other file on the node has this state, so the file holds two copies, and is rewritten when one is damaged.
+//! Before a trim removes anything, the node publishes a new beginning file. Only the newest beginning file is valid. After a crash, the
+//! node therefore has either the old file and the whole untrimmed log, or the new file and some obsolete files. The next startup removes
+//! the obsolete files.
+//!
+//! Without a beginning file, the absence of the trimmed editlogs would look like damage. No other file on the node stores this state. So
+//! the file holds two copies, and the node rewrites the file when one copy is damaged.
 
 use super::editlog;
 use super::spares::Space;
@@ -44,7 +47,7 @@ pub(crate) struct Beginning {
     pub(crate) state: Vec<u8>,
 }
 
-/// Whether `name` belongs to a beginning file, finished or not.
+/// Whether `name` is the name of a beginning file, including an unfinished file with the suffix `.new`.
 pub(crate) fn is_beginning_file(name: &str) -> bool {
     editlog_number_of(name.strip_suffix(".new").unwrap_or(name)).is_some()
 }
@@ -88,8 +91,10 @@ impl Beginning {
         })
     }
 
-    /// Durably makes this the log's beginning. On a full disk it writes into a preallocated spare file: the spare that is reserved for the
-    /// beginning, or else an editlog's spare. The log can free space only after this write.
+    /// Durably writes this value as the log's beginning file.
+    ///
+    /// The log can free space only after this write. So on a full disk, this function writes into a preallocated spare file. It first tries
+    /// the spare that is reserved for the beginning file, and then a spare that was meant for an editlog.
     pub(crate) fn publish(&self, files: &dyn Files, dir: &Path, space: &Space) -> Result<(), Failure> {
         let mut published = self.publish_in(files, dir, None);
         let spares: [&dyn Fn() -> Option<PathBuf>; 2] = [&|| space.take_for_beginning(), &|| {
@@ -145,11 +150,11 @@ pub(crate) struct LogStartSources {
     pub(crate) leftovers: Vec<String>,
 }
 
-/// Finds the beginning among the `names` of `dir`. Changes nothing.
+/// Finds and reads the newest beginning file among `names`, which are the file names in `dir`. Changes nothing.
 ///
 /// # Errors
-/// When the newest file can't be read, or both of its copies are damaged. An older file is no substitute, because the editlogs that follow
-/// it may be gone.
+/// When the newest file can't be read, or both of its copies are damaged. An older file can't be used instead, because the editlogs that it
+/// refers to may already have been removed.
 pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<LogStartSources, OpenError> {
     let newest = names.iter().filter_map(|n| editlog_number_of(n)).max();
     let leftovers = names
@@ -187,7 +192,7 @@ pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<Lo
     })
 }
 
-/// Removes the beginning files of editlogs before `editlog`.
+/// Removes each beginning file whose number is lower than `editlog`.
 pub(crate) fn remove_earlier(files: &dyn Files, dir: &Path, editlog: u32) -> Result<(), Failure> {
     let names = match files.list(dir) {
         Ok(names) => names,

@@ -1,7 +1,8 @@
-//! Defines merged files, which hold adjacent sealed editlogs, unchanged byte for byte.
+//! Defines merged files. A merged file holds several consecutive sealed editlogs, and no byte of those editlogs is changed.
 //!
-//! A merged file begins with a table of its editlogs. A `contents-` file holds a copy of the table, so either copy may be corrupted or
-//! lost. Each editlog is read, checked and repaired as if it had its own file. Records keep their positions, so no checksum changes.
+//! A merged file begins with a table of its editlogs. A separate `contents-` file holds a second copy of the table, so the editlogs stay
+//! readable if one copy is corrupted or lost. Each editlog is read, checked and repaired as if it had its own file. Records keep their
+//! positions, so all checksums stay the same.
 
 use super::editlog::{self, CONTENTS_PREFIX, range_of};
 use super::layout::{EditlogLocation, Part};
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"RDBTMERG";
-/// The table and each editlog begin at a multiple of this.
+/// The table and each editlog begin at a file offset that is a multiple of this size.
 const ALIGN: u64 = EDITLOG_HEADER_BYTES as u64;
 const ENTRIES_AT: usize = 24;
 const ENTRY_BYTES: usize = 16 + HEADER_FIELDS_BYTES;
@@ -164,7 +165,8 @@ pub(crate) struct FoundMergedFile {
     contents_is_damaged: bool,
 }
 
-/// Reads the table at the start of `path`. Returns the table unless it is damaged or missing, and the file's length if the file exists.
+/// Reads the table at the start of `path`. Returns the table and the file's length. The table is `None` if it is damaged or missing. The
+/// length is `None` if the file does not exist.
 fn read(files: &dyn Files, path: &Path) -> Result<(Option<MergeTable>, Option<u64>), OpenError> {
     let io = |verb| OpenError::io(verb, path);
     let file = match files.open(path, Mode::Read) {
@@ -185,7 +187,7 @@ fn read(files: &dyn Files, path: &Path) -> Result<(Option<MergeTable>, Option<u6
         }
         Ok(front)
     };
-    // The first block gives the table's length. Read no further, so that damage after the table does not affect it.
+    // The first block gives the table's length. Read only that many bytes, so that damage later in the file can't make this read fail.
     let mut table = front(ALIGN as usize)?;
     let bytes = table_bytes(count(&table));
     if bytes > ALIGN as usize {
@@ -259,8 +261,8 @@ impl FoundMergedFile {
         self.front_is_damaged || self.contents_is_damaged
     }
 
-    /// Rewrites each damaged or missing copy of the table. The copy in the merged file is overwritten in place: a crash can only leave it
-    /// damaged, as it was before.
+    /// Rewrites each damaged or missing copy of the table. The copy in the merged file is overwritten in place. That is safe because the
+    /// copy is already damaged, so a crash can't make it worse.
     pub(crate) fn repair_tables(&self, files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
         if self.front_is_damaged {
             let path = path_of(dir, self.merged.range());

@@ -46,11 +46,11 @@ pub trait Metadata: Send + Sync {
     /// When the store can't be written.
     fn flush(&self) -> io::Result<()>;
 
-    /// Lets a store return to its disk. A store that has fallen back to memory SHOULD try its disk again here. This is called periodically,
-    /// on a thread that may block.
+    /// Gives a store that has fallen back to memory a chance to use its disk again. Such a store SHOULD try the disk here. This is called
+    /// periodically, on a thread that may block.
     fn revive(&self) {}
 
-    /// Whether [`Metadata::revive`] may have something to do. An idle log stops calling it once this is false.
+    /// Whether [`Metadata::revive`] may have something to do. An idle log stops calling `revive` once this returns false.
     fn needs_revival(&self) -> bool {
         true
     }
@@ -123,10 +123,11 @@ impl Metadata for MapMetadata {
 /// The size limit of sled's page cache, in bytes.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// A sled database in its own directory, which falls back to memory while sled is unusable.
+/// A sled database in its own directory. This store falls back to memory while sled is unusable.
 ///
-/// sled writes when it opens, and stops permanently after a failed write. So values go to memory if the disk is full or another process has
-/// the database open. They move to sled once it opens again ([`Metadata::revive`]). No error or panic in sled ends the log's threads.
+/// sled writes to the disk even when it only opens a database, and it stops permanently after a failed write. So this store keeps values in
+/// memory if the disk is full or another process has the database open. The values move to sled once the database opens again
+/// ([`Metadata::revive`]). No error or panic in sled ends the log's threads.
 #[derive(Debug)]
 pub struct SledMetadata {
     dir: PathBuf,
@@ -288,7 +289,8 @@ impl Metadata for SledMetadata {
         let mut db_slot = self.db.write().unwrap_or_else(PoisonError::into_inner);
         let in_memory = std::mem::take(&mut *self.memory.map());
         for (key, value) in in_memory {
-            // The store may lose values at any time, so it may lose them here too.
+            // The contract of `Metadata` allows a store to lose values at any time, so the remaining values may be dropped if this insert
+            // fails.
             if catch_sled_failure(|| db.insert(key, value)).is_err() {
                 return;
             }

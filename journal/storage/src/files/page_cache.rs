@@ -1,10 +1,10 @@
 //! Drops older parts of the log from the operating system's page cache.
 //!
 //! The log keeps its newest records in its own memory, so only readers that are far behind read the files. By default, the system would
-//! cache all written data until memory is full, and evict the pages of other programs, above all Redis. The log would also always write to
-//! fresh pages, which costs several times as much as reusing pages.
+//! cache all written data until memory is full. It would then evict the pages of other programs, above all those of Redis. The log would
+//! also always write to fresh pages, which costs several times as much as reusing pages.
 //!
-//! This module keeps no file open, because a trimmed file that is still open keeps its space.
+//! This module keeps no file open, because the disk space of a trimmed file is not freed while the file is open.
 
 use super::editlog;
 use redoubt_env::files::{Files, Mode};

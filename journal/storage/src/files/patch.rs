@@ -1,10 +1,11 @@
-//! Stores patches, which hold the records that a repair fetched to replace corrupt records.
+//! Stores patches. A patch holds the records that a repair fetched to replace corrupt records.
 //!
-//! No byte of an editlog is written twice, so a repaired range (a *gap*) stays damaged. A separate file, the patch, holds the gap's
-//! records, the position where reading stops, and the position where it resumes. A patch exists whole or not at all, and fits only one
-//! place in one editlog. It has the format of an editlog whose number has the highest bit set, so one reader handles both.
+//! No byte of an editlog is written twice, so a damaged range (a *gap*) stays damaged even after its repair. The patch is a separate file.
+//! It holds the gap's records, the position in the editlog where reading stops, and the position where reading resumes. A patch exists
+//! whole or not at all, and fits only one place in one editlog. A patch has the same format as an editlog, so one reader handles both. The
+//! number of a patch has its highest bit set.
 //!
-//! A damaged patch is ignored. Its gap is then open again, and a new patch closes it.
+//! A damaged patch is ignored. Its gap then needs a repair again, which writes a new patch.
 
 use super::editlog::{self, PATCH_BIT};
 use crate::record::error::{Failure, OpenError};
@@ -28,34 +29,37 @@ pub(crate) const MISSING_LEADER: u64 = u64::MAX - 1;
 /// An unreadable range of an editlog, with the facts that its repair needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The position where reading stopped, and the checksum that the record there had to link to.
+    /// The position where reading stopped. Each record stores a *link*, which is the checksum of the preceding record. `from_link` is the
+    /// link that the record at this position should have had.
     pub(crate) from: Position,
     pub(crate) from_link: u32,
     /// The position in the same editlog where reading resumes, and the link of the record there.
     pub(crate) resume: Cursor,
     /// The editlog's generation.
     pub(crate) generation: u64,
-    /// If the gap began with a truncation, the first index that it removed.
+    /// If the gap began with a truncation, the first index that the truncation removed.
     pub(crate) removes_from: Option<u64>,
     /// The id of the last record before the gap.
     pub(crate) last: Option<LogId>,
     /// The first missing index.
     pub(crate) first: u64,
-    /// The index after the last missing record. `None` if it is unknown, because only marks, which hold no log entry, follow the gap.
+    /// The index after the last missing record. It is `None` if only marks follow the gap. Marks hold no log entry, so they do not reveal
+    /// this index.
     pub(crate) end: Option<u64>,
     /// The committed end according to the records before the gap.
     pub(crate) committed_end: u64,
-    /// The term of the first record that was written after the gap, in any editlog, even if it was truncated later.
+    /// The term of the first record that was written after the gap. That record may be in any editlog, and a later truncation may have
+    /// removed it.
     pub(crate) next_term: Option<u64>,
     /// The lowest term of all records that were written after the gap.
     pub(crate) lowest_term: Option<u64>,
-    /// The index from which the log was truncated after the gap was written.
+    /// If the log was truncated after the gap's records were written, the first index that the truncation removed.
     pub(crate) removed_from: Option<u64>,
     /// The id of the record before [`Gap::first_wanted`].
     pub(crate) before: Option<LogId>,
     /// Whether the log has an earlier gap.
     pub(crate) has_earlier_gap: bool,
-    /// Whether the file may have been shortened here or is lost, so that the gap's length is unknown.
+    /// Whether the gap's length is unknown, because the file is lost or may have lost its end.
     pub(crate) cut_short: bool,
 }
 
@@ -76,8 +80,8 @@ impl Gap {
         self.removed_from.map_or(self.first, |r| r.min(self.first))
     }
 
-    /// Returns the index after the last record to fetch. If the number of missing records is unknown, it includes all records below the
-    /// current `committed_end` that could fit in the gap.
+    /// Returns the index after the last record to fetch. If the number of missing records is unknown, the fetch covers as many records as
+    /// could fit in the gap, but stops at the current `committed_end`.
     pub fn end_wanted(&self, committed_end: impl FnOnce() -> u64) -> u64 {
         let end = self.end.unwrap_or_else(|| {
             let capacity = match self.cut_short {
@@ -93,7 +97,8 @@ impl Gap {
             .max(self.first_wanted())
     }
 
-    /// Describes the damaged editlog and the missing records for a message. It names no file, because the editlog may be in a merged one.
+    /// Returns text for a message, which describes the damaged editlog and the missing records. The text names no file, because the editlog
+    /// may be part of a merged file.
     pub fn describe(&self) -> String {
         let records = match self.end {
             Some(end) if end == self.first => "no record, or a removal".to_owned(),
@@ -107,12 +112,13 @@ impl Gap {
         )
     }
 
-    /// Whether the gap runs to the end of a file that may have been shortened. Only the maximum file size then limits its length.
+    /// Whether the gap runs to the end of a file that may have been shortened. In that case, the only limit on the gap's length is the
+    /// maximum file size.
     pub fn is_cut_short(&self) -> bool {
         self.cut_short
     }
 
-    /// Whether only a quorum can determine how many records are missing.
+    /// Whether the number of missing records is unknown to this node. Only a quorum can then determine that number.
     pub fn is_open_ended(&self) -> bool {
         self.end.is_none()
     }
@@ -122,17 +128,17 @@ impl Gap {
         self.before
     }
 
-    /// Whether [`Gap::stepped_back`] is allowed. It is forbidden while an earlier gap is open. That gap may have contained the truncation
-    /// that explains why the records before this gap differ from the peer's.
+    /// Whether [`Gap::stepped_back`] is allowed. The call is forbidden while an earlier gap is not yet repaired. The earlier gap may have
+    /// contained a truncation. Such a truncation could explain why the records before this gap differ from the peer's records.
     pub fn may_step_back(&self) -> bool {
         !self.has_earlier_gap
     }
 
-    /// Returns this gap, extended back to `index`, where this node's record differs from the committed record. `term` is the committed
-    /// record's term, and `before` is the record before `index`.
+    /// Returns this gap, extended back to `index`. At that index, this node's record differs from the committed record. `term` is the
+    /// committed record's term, and `before` is the record before `index`.
     ///
-    /// If `term` is higher than a term after the gap, the whole range was truncated later. Otherwise the gap began with a truncation down
-    /// to `index`.
+    /// If any record after the gap has a lower term than `term`, the records from `index` on were truncated after the gap. Otherwise the
+    /// gap itself began with a truncation, which removed the records from `index` on.
     #[must_use]
     pub fn stepped_back(mut self, index: u64, term: u64, before: Option<LogId>) -> Gap {
         if self.is_later(term) {
@@ -144,35 +150,39 @@ impl Gap {
         self
     }
 
-    /// Whether a committed record of `term` proves that this node's log was later truncated from that record's index on. This is proven if
-    /// a record after the gap has a lower term. Terms never fall within a log, so that record can only have been written after a
-    /// truncation, whether its index is higher or the same.
+    /// Whether a committed record of `term` proves that this node truncated its log after the gap, from that record's index on.
+    ///
+    /// The proof needs a record that was written after the gap and has a lower term than `term`. That record has the same index as the
+    /// committed record, or a higher one. Terms never fall within a log, so the two records can only be in one log's history if a
+    /// truncation lies between them.
     pub fn is_later(&self, term: u64) -> bool {
         self.lowest_term.is_some_and(|lowest| term > lowest)
     }
 
-    /// Returns this gap, noting that the missing records from `index` on were truncated later.
+    /// Returns this gap, updated to say that a later truncation removed the missing records from `index` on.
     #[must_use]
     pub fn removed_from(mut self, index: u64) -> Gap {
         self.removed_from = self.removed_from.into_iter().chain([index]).min();
         self
     }
 
-    /// Returns this gap with the same later truncation as `other`.
+    /// Returns this gap with the `removed_from` of `other`, so that both gaps describe the same later truncation.
     #[must_use]
     pub fn removed_as(mut self, other: &Gap) -> Gap {
         self.removed_from = other.removed_from;
         self
     }
 
-    /// Whether the preceding record is missing too, so that another gap must be closed first.
+    /// Whether the record before this gap is missing too. In that case, another gap must be repaired first.
     pub fn waits(&self) -> bool {
         self.before.is_some_and(|id| id.leader == MISSING_LEADER)
     }
 
-    /// Returns the term of all missing records, if the records on both sides of the gap have the same term. Any node's record with that
-    /// term and index is then the missing record, committed or not. A log that has a later record of a term also has all earlier records of
-    /// that term, so the gap held no truncation and no other term.
+    /// If the records on both sides of the gap have the same term, returns that term. All missing records then have that term too.
+    ///
+    /// A log that has a later record of a term also has all earlier records of that term. So the gap held no truncation and no record of
+    /// another term. Any node can then supply a missing record: a record with the same term and index is the right one, even if it is not
+    /// committed.
     pub fn term(&self) -> Option<u64> {
         let before = self.before.map(|id| id.term);
         before.filter(|term| self.next_term == Some(*term) && self.removed_from.is_none())
@@ -190,14 +200,15 @@ pub(crate) struct Patch {
     pub(crate) resume: Cursor,
     /// The generation of the patched editlog.
     pub(crate) generation: u64,
-    /// The index from which the patch first truncates the log, if it does.
+    /// If the patch begins with a truncation, the first index that the truncation removes.
     pub(crate) removes_from: Option<u64>,
     /// The records, with their positions in the patch's file. A record that is still missing has no position.
     pub(crate) records: Vec<(LogId, Option<Position>)>,
 }
 
 impl Patch {
-    /// Returns a placeholder patch for the open `gap`. Its ids belong to no real record, but they let the records after the gap be read.
+    /// Returns a placeholder patch for `gap`, which is not yet repaired. The ids in the placeholder belong to no real record. They only
+    /// make it possible to read the records after the gap.
     pub(crate) fn placeholder_for(gap: &Gap) -> Patch {
         let term = gap.last.map_or(0, |id| id.term);
         let missing = gap.first..gap.end.unwrap_or(gap.first);
@@ -215,8 +226,8 @@ impl Patch {
     }
 }
 
-/// A set of patches, in which the newest patch for each place counts. They are indexed by place, because a failing disk may need many
-/// patches, and each is looked up often.
+/// A set of patches. If several patches fit the same place in an editlog, the newest one is used. The set is indexed by place, because a
+/// failing disk may need many patches, and each patch is looked up often.
 #[derive(Debug, Default)]
 pub(crate) struct Patches {
     list: Vec<Patch>,
@@ -283,7 +294,7 @@ pub(crate) fn write(
     let records_end = records.last().map_or(gap.first, |r| r.id.index + 1);
     let next_index = gap.end.unwrap_or(records_end).max(records_end);
     let last = LogId::new(gap.resume.link.into(), gap.generation, next_index);
-    // Records that were truncated later may exist on no node. Blanks fill their indexes.
+    // If a missing record was truncated later, perhaps no node has it any more. A blank record takes the index of each such record.
     let term = records.last().map(|r| r.id).or(gap.last).map_or(0, |id| id.term);
     let filler = (records_end..next_index).map(|index| {
         let id = LogId::new(term, FILLER_LEADER, index);

@@ -1,9 +1,9 @@
-//! Wraps the files for the log's essential writes. A call that finds no space is retried until it succeeds.
+//! Wraps the file system for the writes that the log can't do without. A call that fails for lack of space is retried until it succeeds.
 //!
-//! If the log stops admitting data in time, its preallocated spare files cover its own writes (`spares.rs`). This module handles the other
-//! cases: a directory needs another block for a new name, a record is longer than its editlog, or another program takes space that was just
-//! freed. The call first removes a spare. If that does not help, it waits for space. Meanwhile the node stays up, serves reads and reports
-//! that it is full.
+//! Normally the log stops admitting data before the disk is full, and its remaining writes fit into preallocated spare files (`spares.rs`).
+//! This module handles the other cases: a directory needs another block for a new name, a record is longer than its editlog, or another
+//! program takes space that was just freed. The failed call first removes a spare file to free space. If that does not help, the call waits
+//! for space. Meanwhile the node stays up, serves reads and reports that it is full.
 //!
 //! A sync is never retried, regardless of its error. After a failed sync, the state of the earlier writes is unknown.
 
@@ -24,7 +24,8 @@ struct RetryingFile {
     space: Arc<Space>,
 }
 
-/// Retries `call` until it finds space. The argument of `call` is true on a retry, because the failed attempt may have taken effect.
+/// Retries `call` until it no longer fails for lack of space. On a retry, `call` gets the argument `true`, so that it can handle a failed
+/// attempt that took effect anyway.
 fn retry_when_full<T>(space: &Space, mut call: impl FnMut(bool) -> io::Result<T>) -> io::Result<T> {
     let mut is_retry = false;
     loop {

@@ -51,15 +51,15 @@ pub(crate) struct Slots {
     file: Arc<dyn File>,
     magic: [u8; 8],
     sequence: u64,
-    /// The slot to write first. It is never the only good slot.
+    /// The slot to write first. If only one slot is intact, this field names the other slot.
     first_to_write: usize,
     /// The value that both slots hold.
     payload: Vec<u8>,
 }
 
 impl Slots {
-    /// Creates the file at `path` with `payload` in both slots. The file appears whole or not at all. Replaces the remains of a crashed
-    /// call. The caller syncs the directory.
+    /// Creates the file at `path` with `payload` in both slots. The file appears whole or not at all. If an earlier call crashed and left a
+    /// temporary file, this call replaces that file. The caller syncs the directory.
     pub(crate) fn create(
         files: &dyn Files,
         path: &Path,
@@ -90,8 +90,8 @@ impl Slots {
         })
     }
 
-    /// Opens the file and returns the newest value. The slots differ after a crash during a save, or if one is damaged. Both then get the
-    /// newest value before this returns, because the process will act on it.
+    /// Opens the file and returns the newest value. The slots differ after a crash during a save, or if one is damaged. In that case, this
+    /// function stores the newest value in both slots before it returns, because the process will act on that value.
     pub(crate) fn load(files: &dyn Files, path: &Path, magic: [u8; 8]) -> Result<(Self, Vec<u8>), OpenError> {
         let io = |verb| OpenError::io(verb, path);
         let file = files.open(path, Mode::Write).map_err(io("open"))?;
@@ -104,8 +104,8 @@ impl Slots {
             first_to_write: read.stale.unwrap_or(0),
             payload: read.payload,
         };
-        // A process that was killed during a save may have left the value only in the page cache. Sync it before writing the other slot, or
-        // a power cut could destroy both.
+        // A process that was killed during a save may have left the value only in the page cache. Sync that value before writing the other
+        // slot. Otherwise a power cut could destroy both slots.
         if read.stale.is_none() || !redoubt_env::planted::on("h05_vote_copied_before_it_is_durable") {
             slots.file.sync_data().map_err(io("sync"))?;
         }
@@ -117,8 +117,8 @@ impl Slots {
         Ok((slots, payload))
     }
 
-    /// Returns the newest value, and whether a slot is damaged. Changes nothing, so a caller that acts on the value MUST use
-    /// [`Slots::load`].
+    /// Returns the newest value, and whether a slot is damaged. This function neither syncs nor repairs the file, so a crash could still
+    /// undo the value. A caller that acts on the value MUST use [`Slots::load`].
     pub(crate) fn peek(files: &dyn Files, path: &Path, magic: [u8; 8]) -> Result<(Vec<u8>, bool), OpenError> {
         let file = editlog::open(files, path, Mode::Read)?;
         let read = read(&*file, path, magic)?;
@@ -193,7 +193,8 @@ fn read(file: &dyn File, path: &Path, magic: [u8; 8]) -> Result<SlotContents, Op
         block.and_then(|b| decode(&magic, b))
     };
     let (a, b) = (slot(0), slot(1));
-    // A slot of a newer format version must not count as damage, because the other slot may hold an older value.
+    // A slot of a newer format version must not count as damage. Otherwise this function would return the other slot's value, which may be
+    // outdated.
     for s in [&a, &b] {
         if let Err(HeaderError::Version(found)) = s {
             return Err(OpenError::version(path, *found));

@@ -1,21 +1,22 @@
-//! Reserves disk space (H4), so that a full disk stops new data long before it stops the log.
+//! Reserves disk space (H4). When the disk fills up, the node refuses new data long before the log becomes unable to write.
 //!
-//! Future editlogs are created in advance as *spares*: preallocated files of zeros. Writing to a spare needs no further space. A
-//! copy-on-write file system such as btrfs or ZFS can still run out of space there, which is an ordinary failed write. A spare becomes an
-//! editlog when it gets a header.
+//! Future editlogs are created in advance as *spares*: preallocated files of zeros. Writing to a spare needs no further space. On a
+//! copy-on-write file system such as btrfs or ZFS, such a write can still run out of space, and then counts as an ordinary failed write. A
+//! spare becomes an editlog when it gets a header.
 //!
-//! Space is *low* when spares can't be made, or not as fast as they are used. The node must then stop admitting data. The remaining spares
-//! (the *reserve*) are left for elections, leases and other entries that keep the log alive. Space is *none* when the reserve runs out too.
+//! Free space is `Low` when spares can't be made, or when they are used faster than they are made. The node must then stop admitting data.
+//! The remaining spares (the *reserve*) are left for *control entries*: elections, leases and other entries that keep the log working. Free
+//! space is `None` when the reserve runs out too.
 //!
-//! A file that the log no longer needs is zeroed and becomes a spare. A log that removes as much as it writes therefore neither allocates
-//! nor frees space.
+//! A file that the log no longer needs is zeroed and becomes a spare. So if the log removes as many bytes as it writes, it neither
+//! allocates nor frees space.
 //!
-//! Only a new base lets the node trim its log, and that base must be written first (H4). Spares therefore leave enough free space for the
-//! next base, if the disk has that much ([`NextBase`]).
+//! The node can trim its log only after it has written a new base (H4). This module therefore makes no spare from the space that the next
+//! base needs ([`NextBase`]). The exception is a disk that has too little free space for that base anyway.
 //!
-//! An essential call may still find no space (`retry_when_full.rs`). Spares are then removed for it, and no new spares are made until
-//! it succeeds. The log can be trimmed meanwhile, because the file that records the log's beginning has its own small spare,
-//! [`BEGINNING_SPARE`].
+//! An *essential call* is a file operation without which the log can't continue (`retry_when_full.rs`). Such a call may still find no
+//! space. Spares are then removed to free space, and no new spares are made until the call succeeds. The log can still be trimmed
+//! meanwhile, because the file that records the log's beginning has its own small spare, [`BEGINNING_SPARE`].
 
 mod allocate;
 
@@ -35,14 +36,15 @@ use tokio::sync::watch;
 
 const PREFIX: &str = "spare-";
 const USED_PREFIX: &str = "used-";
-/// The spare that holds the log's next beginning if the disk has no space for a new file.
+/// The name of the spare for the file that records where the log begins. A trim uses this spare if the disk has no space for a new file.
 const BEGINNING_SPARE: &str = "spare-beginning";
-/// The size of the beginning's spare, unless editlogs are smaller. The file holds the journal's state twice. A state with a thousand events
-/// and the data that identifies retried appends takes 100 KB.
+/// The size of `BEGINNING_SPARE`. If editlogs are smaller than this, the spare has the size of an editlog. The file holds two copies of the
+/// journal's state. A state takes 100 KB if it has a thousand events and the data that identifies retried appends.
 const BEGINNING_SPARE_BYTES: u64 = 512 * 1024;
 /// How long a call that found no space waits before its retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// The extra bytes that are preallocated for an editlog. Marks, truncations and a seal may follow its last record.
+/// The extra bytes that are preallocated for an editlog. They hold the marks, truncations and the seal that may follow the editlog's last
+/// entry.
 const MARKS_BYTES: u64 = 4096;
 /// The maximum number of spares, regardless of the sizes of editlogs and the reserve.
 const SPARES_MAX: u64 = 64;
@@ -69,7 +71,7 @@ pub struct NextBase {
 }
 
 impl NextBase {
-    /// Whether the log may take `bytes` of the `free` bytes.
+    /// Whether the log may take `bytes` more bytes of a disk that has `free` bytes left.
     const fn leaves_space_for(self, bytes: u64, free: u64) -> bool {
         free < self.at_least || free >= self.at_most.saturating_add(bytes)
     }
@@ -89,17 +91,17 @@ struct SpareState {
     spares: BTreeMap<u32, u64>,
     /// The number of a former editlog that is being recycled, and how many of its bytes are zeroed.
     recycling: Option<(u32, u64)>,
-    /// The next spare's number. No number is reused, because a spare that the writer has taken may still have its old name.
+    /// The next spare's number. No number is reused, because a file may still have its spare name after the writer has taken it.
     next: u32,
     /// Whether the last attempt to make a spare failed.
     refused: bool,
-    /// Whether the disk has refused a request since space was last plentiful.
+    /// Whether the disk has refused a request since the free space was last `Plenty`.
     was_full: bool,
     /// The free bytes in the active editlog.
     active_left: u64,
     has_large_batches: bool,
     next_base: NextBase,
-    /// Whether the spare for the next beginning exists.
+    /// Whether the file `BEGINNING_SPARE` exists.
     has_beginning_spare: bool,
     /// Whether an essential call has found no space. All space that is free or can be freed goes to that call.
     is_claimed: bool,
@@ -126,8 +128,8 @@ pub(crate) struct Space {
     reserve_bytes: u64,
     /// Whether a background thread makes spares.
     has_provider_thread: bool,
-    /// Held while a spare is filled or taken, so that no zeros are written to a spare that has become an editlog. It is locked before
-    /// `state`. `state` is never held during I/O, because the writer locks it for every batch.
+    /// This lock is held while a spare is filled or taken, so that no zeros are written to a spare that has become an editlog. Lock
+    /// `filling` before `state`. Never hold `state` during I/O, because the writer locks `state` for every batch.
     filling: Mutex<()>,
     state: Mutex<SpareState>,
     /// A call that found no space waits here.
@@ -181,7 +183,7 @@ impl Space {
             files.remove(&space.used_path(number))?;
         }
         if space.has_provider_thread {
-            // Make this spare before anything can need it.
+            // Make `BEGINNING_SPARE` now, before a trim can need it.
             space.provide_for_beginning();
         }
         {
@@ -213,8 +215,9 @@ impl Space {
         Some((number, self.used_path(number)))
     }
 
-    /// Starts recycling the file that was moved to the path for `number`. The rename MUST be durable and the file MUST have no reader. It
-    /// is overwritten from now on, and under its old name it would be mistaken for an editlog.
+    /// Starts recycling the file that was moved to the path for `number`. The rename MUST be durable, and the file MUST have no reader,
+    /// because the file is overwritten from now on. If a crash restored the old name, the overwritten file would be mistaken for an
+    /// editlog.
     pub(crate) fn reuse(&self, number: u32) {
         lock(&self.state).recycling = Some((number, 0));
         self.space_freed.notify_all();
@@ -267,7 +270,7 @@ impl Space {
     pub(crate) fn preallocate(&self, editlog: &dyn File) -> io::Result<()> {
         let all = self.editlog_bytes + MARKS_BYTES;
         match set_aside(&*self.files, &self.dir, editlog, all) {
-            // A file from an earlier version lacks the extra bytes, and is good enough.
+            // A file from an earlier version lacks the extra `MARKS_BYTES`, but can still be used.
             Err(e) if is_out_of_space(e.kind()) && editlog.taken()? >= self.editlog_bytes => Ok(()),
             done => done,
         }
@@ -278,21 +281,21 @@ impl Space {
         lock(&self.state).next_base = next_base;
     }
 
-    /// Takes the spare for the log's next beginning, if there is one.
+    /// Takes the file `BEGINNING_SPARE`, if it exists.
     pub(crate) fn take_for_beginning(&self) -> Option<PathBuf> {
         let had_spare = std::mem::take(&mut lock(&self.state).has_beginning_spare);
         self.provider.wake();
         had_spare.then(|| self.dir.join(BEGINNING_SPARE))
     }
 
-    /// Makes the spare for the next beginning, if there is space.
+    /// Makes the file `BEGINNING_SPARE`, if there is space.
     fn provide_for_beginning(&self) {
         let path = self.dir.join(BEGINNING_SPARE);
         let bytes = BEGINNING_SPARE_BYTES.min(self.editlog_bytes);
         let make = || {
             let file = match self.files.open(&path, Mode::Write) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                    // Check first. Otherwise every attempt on a full disk would create a name and remove it again.
+                    // Check the free space first. Otherwise every attempt on a full disk would create an empty file and remove it again.
                     if self.files.volume(&self.dir)?.free < 2 * bytes {
                         return Err(io::ErrorKind::StorageFull.into());
                     }
@@ -311,8 +314,9 @@ impl Space {
         }
     }
 
-    /// Whether the log has space for `bytes` of entries that free disk space, after it has stopped accepting all other entries. Such
-    /// entries may use half of the reserve that was left when the log stopped.
+    /// Whether the log has space for `bytes` more bytes of entries that free disk space, such as the entry that commits a new base. The log
+    /// accepts no other entries once less than half of the reserve is left. Entries that free space are accepted until a quarter of the
+    /// reserve is left.
     pub(crate) fn has_emergency_space(&self, bytes: u64) -> bool {
         let state = lock(&self.state);
         !state.is_starved && self.reserved_bytes(&state) >= self.reserve_bytes / 4 + bytes
@@ -333,7 +337,7 @@ impl Space {
         state.refused || state.is_starved
     }
 
-    /// Lets calls that find no space wait from now on. See [`Space::free_or_wait_for_space`].
+    /// From now on, a call that finds no space may wait for space. See [`Space::free_or_wait_for_space`].
     pub(crate) fn allow_waiting(&self) {
         lock(&self.state).may_wait = true;
     }
@@ -350,8 +354,8 @@ impl Space {
         lock(&self.state).is_shutting_down
     }
 
-    /// Removes a spare for a call that found no space. If there is no spare, waits a moment for space to become free. Returns `true` if the
-    /// call should retry, and `false` if it must fail.
+    /// Removes a spare, to free space for a call that found none. If there is no spare, waits a moment for space to become free. Returns
+    /// `true` if the call should retry, and `false` if it must fail.
     ///
     /// # Errors
     /// When the removal fails for a reason other than a lack of space.
@@ -438,7 +442,7 @@ impl Space {
         }
     }
 
-    /// Returns a receiver that follows how much space the log has.
+    /// Returns a receiver that reports each change of the log's free space.
     pub(crate) fn free_space(&self) -> watch::Receiver<FreeSpace> {
         self.free_space.subscribe()
     }

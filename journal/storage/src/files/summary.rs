@@ -1,6 +1,7 @@
-//! Encodes the summaries of sealed (finished) editlogs for the metadata store. A summary holds the result of scanning the file.
+//! Encodes the summaries of sealed (finished) editlogs for the metadata store. A summary holds the result of scanning the editlog's file.
 //!
-//! A summary is trusted only if its checksum is valid and it matches the file's generation and seal. Otherwise the file is scanned.
+//! A summary is trusted only if its checksum is valid, and if it records the same generation and the same seal as the file. Otherwise the
+//! file is scanned.
 
 use super::index::{EditlogChanges, LogIds, Place, Places, Run};
 use crate::record::format::{FORMAT_VERSION, Position, get_u64};

@@ -14,9 +14,9 @@ pub(crate) struct BackgroundJobs {
     pub(crate) remove: RecurringJob,
     /// Merges small editlogs. Due after the log opens, and after the writer starts a new editlog.
     pub(crate) merge: RecurringJob,
-    /// Rereads all files. This is the only timer that an idle log has.
+    /// Rereads all files to find damage. While the log is idle, no other job has a timer.
     pub(crate) scrub: RecurringJob,
-    /// Reopens the metadata store. Due while the store has fallen back to memory.
+    /// Reopens the metadata store. Due while the store has failed and keeps its data only in memory.
     pub(crate) reopen_metadata: RecurringJob,
 }
 

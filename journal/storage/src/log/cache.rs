@@ -5,7 +5,7 @@
 use crate::record::types::LogRecord;
 use std::collections::VecDeque;
 
-/// The newest records, consecutive up to the log's last record.
+/// The newest records of the log. They have no gaps, and they end with the log's last record.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     /// Each record with a sequence number. The log index can't serve as that number, because an index can occur again after a truncation.
@@ -36,7 +36,8 @@ impl Cache {
         }
     }
 
-    /// Notes that all records up to `number` are in their files. Evicts the oldest written records until at most `bytes_max` remain.
+    /// Notes that all records up to `number` are in their files. Evicts the oldest written records until the cache holds at most
+    /// `bytes_max` bytes of payload.
     pub(crate) fn written(&mut self, number: u64, bytes_max: u64) {
         self.written = self.written.max(number);
         while self.bytes > bytes_max && self.records.front().is_some_and(|(n, _)| *n <= self.written) {
@@ -60,8 +61,8 @@ impl Cache {
         self.records.front().map(|(_, r)| r.id.index)
     }
 
-    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Returns `None` if `start` is
-    /// not cached.
+    /// Returns the records from `start` up to `end`, excluding `end`. Their payloads total at most `bytes_max`, except that the first
+    /// record may be larger. Returns `None` if `start` is not cached.
     pub(crate) fn get(&self, start: u64, end: u64, bytes_max: u64) -> Option<Vec<LogRecord>> {
         let skip = start.checked_sub(self.first_index()?)? as usize;
         if skip >= self.records.len() {

@@ -9,7 +9,8 @@ pub struct DiskTally {
     pub rot_met: u64,
     /// How many ranges of the log were fetched from other nodes.
     pub ranges_repaired: u64,
-    /// How often a file that stores two copies of its value (the vote, the identity or `end`) was repaired.
+    /// How often one of the files that store their value twice was repaired. Those files are the vote file, the identity file and the file
+    /// `end`.
     pub copies_mended: u64,
     /// How often all files were reread.
     pub passes: u64,

@@ -26,8 +26,8 @@ pub(crate) fn open(
         let layout = &mut lock(shared).layout;
         let has_not_moved = layout.find(dir, number) == location;
         match opened {
-            // Use the file only if the editlog has not moved. If it has moved, the merge may have seen no reader, and may recycle the old
-            // file.
+            // Use the file only if the editlog has not moved. Otherwise the merge that moved the editlog may not know about this reader,
+            // and may recycle the old file.
             Ok(file) if has_not_moved => {
                 layout.opened.retain(|(_, file)| file.strong_count() > 0);
                 layout.opened.push((number, Arc::downgrade(&file)));

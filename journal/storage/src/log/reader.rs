@@ -1,6 +1,7 @@
 //! Reads records that are no longer in memory. Every read verifies the checksum of every byte that it returns.
 //!
-//! A *place* is an entry of the sparse index: the file position of one record. A read starts at a place and walks on from there.
+//! A *place* is the file position of one record, as stored in the sparse index. Only some records have a place. So a read starts at a place
+//! and goes forward record by record.
 
 use super::locate;
 use super::state::LogState;
@@ -20,7 +21,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 /// The maximum number of open files.
 const OPEN_FILES_MAX: usize = 64;
-/// The maximum number of sealed editlogs whose places are kept in memory. Each takes 16 KiB by default.
+/// The maximum number of sealed editlogs whose places are kept in memory. The places of one editlog take 16 KiB by default.
 const PLACES_MAX: usize = 32;
 /// The minimum size of a read: somewhat more than the distance between two places.
 const CHUNK_BYTES_MIN: u64 = 96 * 1024;
@@ -32,7 +33,8 @@ pub(crate) struct Reader {
     files: Arc<dyn Files>,
     dir: PathBuf,
     shared: Arc<Mutex<LogState>>,
-    /// Holds the summaries of sealed editlogs. The reference is weak, so that the store can be reopened once the storage is closed.
+    /// The metadata store, which holds the summaries of sealed editlogs. The reference is weak, so that the metadata store can be reopened
+    /// after the log's storage is closed.
     metadata: Option<Weak<dyn Metadata>>,
     open: BTreeMap<u32, Arc<dyn File>>,
     /// The value of [`Layout::change_count`](crate::files::layout::Layout::change_count) when the files in `open` were opened.
@@ -83,8 +85,8 @@ impl Reader {
         self.open.clear();
     }
 
-    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Stops early at a later record
-    /// that can't be read. The next call then returns the error.
+    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. If a record after the first
+    /// can't be read, the result ends before that record. A call that starts at that record then returns the error.
     pub(crate) fn read(&mut self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
         let read = self.read_files(start, end, bytes_max);
         // A truncation may have been submitted since the places were looked up. Ignore the records that are no longer in the log, and any
@@ -111,7 +113,8 @@ impl Reader {
             end,
             full: false,
         };
-        // One chunk serves many places. It must not be kept after this read, because the file may be written or corrupted afterwards.
+        // Consecutive places often lie in the same chunk, so the loop reuses the chunk. The chunk must not be kept after this read, because
+        // the file may be written or corrupted afterwards.
         let mut chunk = None;
         while out.next < out.end && !out.full {
             let index = out.next;
@@ -206,8 +209,8 @@ impl Reader {
         Some(Arc::new(summary.log.places))
     }
 
-    /// Scans the editlog for its places, up to the first damaged record. It checks only the headers, because each read verifies its own
-    /// payloads.
+    /// Scans the editlog for its places, up to the first damaged record. The scan checks only the record headers, because a payload is
+    /// verified whenever it is read.
     fn places_from_file(&mut self, editlog: u32, generation: u64) -> Result<Places, ReadStop> {
         let mut chunk = Chunk::new(self.file(editlog)?, CHUNK_BYTES_MAX);
         let mut places = Places::default();
@@ -307,7 +310,8 @@ impl Chunk {
         if !inside {
             let mut buf = vec![0; len.max(self.read_bytes as usize)];
             let read = match self.file.read_at(&mut buf, offset.into()) {
-                // The unreadable sector may be after the requested bytes.
+                // The buffer is larger than the request, so the unreadable sector may lie after the requested bytes. Try again with only
+                // those bytes.
                 Err(e) if is_unreadable(&e) && buf.len() > len => {
                     buf.truncate(len);
                     self.file.read_at(&mut buf, offset.into())?
@@ -315,7 +319,8 @@ impl Chunk {
                 read => read?,
             };
             buf.truncate(read);
-            // Each record keeps the whole allocation alive, and at the end of a file most of that is unused.
+            // Each record that is sliced from the buffer keeps the whole allocation alive. After a short read at the end of a file, most of
+            // the allocation is unused, so free the unused part.
             buf.shrink_to_fit();
             self.from = offset;
             self.bytes = buf.into();

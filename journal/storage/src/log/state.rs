@@ -1,4 +1,5 @@
-//! Holds the state that submitters, the writer and the reader share. One lock guards it, and is never held during I/O.
+//! Holds the state that is shared by the writer, the reader, and the callers that submit records. One lock guards this state. The lock is
+//! never held during I/O.
 
 use super::cache::Cache;
 use super::writer::Change;
@@ -17,7 +18,7 @@ pub(crate) struct LogState {
     /// The sparse index of the records' file positions. Updated when a record reaches its file. Until then the record is in `cache`.
     pub(crate) places: Places,
     pub(crate) cache: Cache,
-    /// The generation of each editlog.
+    /// The generation of each editlog. It seeds the checksums of the editlog's records, so that old records in a reused file are invalid.
     pub(crate) generations: BTreeMap<u32, u64>,
     /// The location of each editlog.
     pub(crate) layout: Layout,
@@ -71,10 +72,11 @@ impl LogState {
         self.cache.written(number, cache_bytes);
     }
 
-    /// Returns the first editlog and the first index of each file that has live records, in log order.
+    /// Returns one pair for each file that has live records, in log order: the number of the file's first editlog, and the file's first log
+    /// index.
     ///
-    /// It omits a file whose first indexed record follows a patch (records fetched in a repair). This function can't know whether the patch
-    /// belongs to that file.
+    /// A patch holds records that a repair fetched. If a patch comes directly before a file's first entry in `places`, the result omits
+    /// that file, because this function can't know whether the patch's records belong to it.
     pub(crate) fn file_starts(&self) -> Vec<(u32, u64)> {
         // The first log index of each editlog that appears in `places`.
         let mut first_indexes = BTreeMap::new();
@@ -116,12 +118,13 @@ impl LogState {
         start.map_or(1, |(editlog, _)| *editlog).max(self.first_editlog)
     }
 
-    /// Whether the log can begin after `before`. It can if `before` is a record of the log, or comes after all of the log's records.
+    /// Whether the log can be trimmed so that it begins after the record `before`. This is possible if the log contains that record, or if
+    /// that record comes after the whole log.
     pub(crate) fn can_begin_after(&self, before: LogId) -> bool {
         self.ids.clone().trim(before)
     }
 
-    /// Makes the log begin after `before`, in `editlog`.
+    /// Trims the log, so that it begins after the record `before`. `editlog` becomes the first editlog.
     pub(crate) fn trim(&mut self, editlog: u32, before: LogId) {
         if self.ids.trim(before) {
             self.places.trim(editlog);
@@ -129,13 +132,14 @@ impl LogState {
             self.generations.retain(|number, _| *number >= editlog);
             self.first_editlog = editlog;
             if self.ids.runs.is_empty() {
-                // Clear the cache, because the next record need not follow the cached ones.
+                // Clear the cache, because there may be a gap between the cached records and the next record.
                 self.cache.truncate(0);
             }
         }
     }
 
-    /// Returns three values: the place where a read of `index` starts, the first index beyond that place, and the editlog's generation.
+    /// Returns three values: the place where a read of `index` starts, the first log index that this place does not cover, and the
+    /// generation of the place's editlog.
     pub(crate) fn find(&self, index: u64) -> Option<(Place, u64, u64)> {
         let (place, end) = self.places.find(index)?;
         let Position { editlog, .. } = place.at;

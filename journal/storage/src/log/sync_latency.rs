@@ -3,7 +3,8 @@
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// A sync that takes longer than this is slow. The limit is a hundred times what a healthy disk needs, and below the election timeout.
+/// A sync that takes longer than this is slow. The limit is a hundred times as long as a sync on a healthy disk, and shorter than the
+/// election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// The disk counts as slow after this long without a fast sync. A single long sync is not enough.
 const SLOW_FOR: Duration = Duration::from_secs(3);

@@ -59,7 +59,7 @@ pub(crate) enum Op {
     Committed {
         end: u64,
     },
-    /// Stores a rebuildable value in the metadata.
+    /// Stores a value in the metadata. The value must be one that can be rebuilt if it is lost.
     PutMetadata {
         key: Vec<u8>,
         value: Vec<u8>,
@@ -71,7 +71,7 @@ pub(crate) enum Op {
         from: Vec<u8>,
         to: Vec<u8>,
     },
-    /// Checks the files that store two copies of their value. The callback gets the names of the repaired files.
+    /// Checks the files that store their value twice, such as the vote file. The callback gets the names of the repaired files.
     CheckSlots(Box<dyn FnOnce(Vec<&'static str>) + Send>),
     Close(Done),
 }
@@ -96,9 +96,9 @@ pub(crate) struct WriterState {
 /// The queue, the writing thread's state, and the log's state for readers.
 pub(crate) struct WriteQueue {
     queue: Mutex<Queue>,
-    /// A busy log's thread waits here for the next operation.
+    /// While the log is busy, the writing thread waits here for the next operation.
     wake: Condvar,
-    /// Background work waits here during a pause, so that the end of the storage can wake it.
+    /// Background jobs wait on this condition variable when they pause, so that they wake at once when the storage ends.
     ended: Condvar,
     pub(crate) jobs: BackgroundJobs,
     io: Mutex<Option<WriterState>>,
@@ -121,7 +121,7 @@ pub(crate) struct WriteQueue {
     pub(crate) damage_counters: Mutex<DiskTally>,
     pub(crate) options: Options,
     pub(crate) dir: PathBuf,
-    /// The reference is weak, so that the store can be reopened once the storage is closed.
+    /// The metadata store. The reference is weak, so that the store can be reopened once the storage is closed.
     metadata: Weak<dyn Metadata>,
 }
 
@@ -164,7 +164,8 @@ impl WriteQueue {
         }
     }
 
-    /// Returns the last metadata key from `from` to `to` with its value, or `None` if there is none or the store can't be read.
+    /// Returns the last metadata entry whose key lies between `from` and `to`. Returns `None` if there is no such entry, or if the store
+    /// can't be read.
     pub(crate) fn last_metadata(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {
         let last_metadata = self.metadata.upgrade()?.last_between(from, to);
         last_metadata.unwrap_or_else(|error| {
@@ -180,14 +181,14 @@ impl WriteQueue {
         }
     }
 
-    /// Whether the store is open and [`Metadata::needs_revival`] holds.
+    /// Whether the store is open and [`Metadata::needs_revival`] returns `true`.
     pub(crate) fn metadata_needs_revival(&self) -> bool {
         self.metadata
             .upgrade()
             .is_some_and(|metadata| metadata.needs_revival())
     }
 
-    /// Locates the damage that a read of `index` found.
+    /// Returns the location of the damage, after a read of the record at `index` has found damage.
     pub(crate) fn rot_at(&self, index: u64) -> Option<Rot> {
         let (place, ..) = lock(&self.shared).find(index)?;
         let location = locate::find(&self.shared, &self.dir, place.at.editlog);
@@ -218,23 +219,26 @@ impl WriteQueue {
         self.fail_if_closed();
     }
 
-    /// Queues the end of the committed records without waking the writer. The value reaches the disk only with the next batch or mark.
+    /// Queues the index at which the committed records end, and does not wake the writer at once. The index reaches the disk only with the
+    /// next batch or the next mark (see `write_mark`).
     pub(crate) fn submit_committed(&self, end: u64) {
         lock(&self.queue).ops.push_back(Op::Committed { end });
         self.jobs.write.wake_lazily(self.options.idle_after);
         self.fail_if_closed();
     }
 
-    /// Fails the operations that arrive after the storage has closed. Closing sets the flag first, and then drains the queue for the last
-    /// time. If an operation comes too late for that drain, its submitter therefore sees the flag.
+    /// Fails the operations that arrive after the storage has closed.
+    ///
+    /// When the storage closes, it first sets the flag `closed`, and then drains the queue for the last time. So if an operation comes too
+    /// late for that drain, the thread that submits it sees the flag here.
     fn fail_if_closed(&self) {
         if self.is_closed() {
             while self.process_batch() > 0 {}
         }
     }
 
-    /// Lets `make` change the log, and submits the operation that it returns. Operations are thus queued in the order in which they changed
-    /// the log.
+    /// Calls `make`, which changes the log's state and returns an operation, and submits that operation. The queue stays locked during both
+    /// steps, so operations are queued in the order in which they changed the log.
     pub(crate) fn submit_with(&self, make: impl FnOnce(&mut LogState) -> Op) {
         let mut queue = lock(&self.queue);
         let op = make(&mut lock(&self.shared));
@@ -262,13 +266,14 @@ impl WriteQueue {
         self.is_closed() || lock(&self.queue).abandoned
     }
 
-    /// Wakes at most one thread. The writer either has a thread that waits on `wake`, or has no thread and needs a worker.
+    /// Wakes the writer. If the writer has a thread, that thread waits on `wake`. Otherwise the writer needs a worker thread. This function
+    /// handles both cases, so it wakes at most one thread.
     fn wake_writer(&self) {
         self.jobs.write.wake();
         self.wake.notify_one();
     }
 
-    /// Shows readers the changes that `writer` has made durable, up to the record with `number`.
+    /// Makes the durable changes of `writer` visible to readers, up to the record with `number`.
     fn publish_written(&self, writer: &mut Writer, number: u64) {
         let changes = writer.take_changes();
         let has_rolled = changes.iter().any(|c| matches!(c, Change::Opened { .. }));
@@ -297,15 +302,16 @@ impl WriteQueue {
         count
     }
 
-    /// Writes a mark, which is a record that states that the log is durable up to its end. Does nothing if the log already ends with one.
+    /// Writes a mark, unless the log already ends with a mark. A mark is a record that says that the log before it is durable.
     pub(crate) fn write_mark(&self) {
         self.unless_failed(|io| io.writer.write_mark());
     }
 
-    /// Updates the file `end` if it is behind the log and was last saved at least `min_age` ago.
+    /// Updates the file `end`, which records where the log ends. Does nothing if the file is up to date, or was saved less than `min_age`
+    /// ago.
     ///
-    /// This also runs under load, and when lease renewals keep the log busy. The reason is that recovery could not detect the loss of
-    /// records newer than `end` if an editlog were shortened.
+    /// This also runs under load, and when lease renewals keep the log busy. If damage shortens an editlog, recovery can detect the loss
+    /// only of the records that the file `end` covers.
     pub(crate) fn update_end_file(&self, min_age: Duration) {
         self.unless_failed(|io| {
             match io.writer.is_end_file_behind() && io.writer.end_file_due_in(min_age).is_zero() {
@@ -356,11 +362,11 @@ impl WriteQueue {
         keep_first(&self.failed, failure);
     }
 
-    /// Makes the log begin after `trimmed`. It begins in the editlog `new_editlog` if that is given, or else in the file of the next
-    /// record.
+    /// Makes the log begin after the record `trimmed`. The log's first editlog is then `new_editlog`. If that is `None`, the log begins in
+    /// the file that holds the record after `trimmed`.
     fn trim_log(&self, new_editlog: Option<u32>, trimmed: LogId, state: &[u8]) -> Result<(), Failure> {
-        // Do all this under one lock, so that no merged file can span the new beginning.
-        // `Merge::write_and_publish` checks whether the log was trimmed.
+        // Do all this under one lock. Otherwise a concurrent merge could create a file that holds editlogs from both before and after the
+        // log's new beginning. `Merge::write_and_publish` checks whether the log was trimmed.
         let result = self.dir_lock.run_if_locked(|| {
             let editlog =
                 new_editlog.unwrap_or_else(|| lock(&self.shared).file_start_before(trimmed.index + 1));
@@ -386,7 +392,8 @@ impl WriteQueue {
     /// Runs a queued trim while the writer waits for space. Without this, the writer could wait for space that only the trim can free,
     /// while the trim waits for the writer.
     ///
-    /// The trim overtakes the queue, so the record after `trimmed` must already be durable. All queued records come after that record.
+    /// The trim runs before the operations that were queued earlier. So it may run only if the record after `trimmed` is already durable.
+    /// All queued records then come after that record.
     pub(crate) fn trim_while_starved(&self) {
         if !self.space.is_starved() {
             return;
@@ -394,7 +401,8 @@ impl WriteQueue {
         let op = {
             let mut queue = lock(&self.queue);
             let shared = lock(&self.shared);
-            // The index of places lists only written records. If it has this record or a later one, this record is in its file.
+            // `find` searches an index of file positions, which lists only written records. So the record at `index` has been written if
+            // that record or a later record is listed.
             let is_durable = |index| {
                 let found = shared.find(index);
                 found.is_some_and(|(place, end, _)| end != u64::MAX || place.first_index == index)

@@ -1,7 +1,8 @@
-//! Writes the end of the log: encodes records, writes them in batches, and *rolls*, which means that it continues in a new editlog.
+//! Appends to the log. The writer encodes records and writes them in batches. When an editlog is full, the writer *rolls*: it continues in
+//! a new editlog.
 //!
-//! No byte is written twice, and no batch begins before the previous one is synced. Each header states up to where the log is durable, and
-//! that statement depends on these two rules.
+//! No byte is written twice, and no batch begins before the previous one is synced. Each header states the position up to which the log is
+//! durable. That position is correct only if the writer keeps these two rules.
 
 use super::sync_latency::SyncTimes;
 use crate::files::editlog;
@@ -116,10 +117,10 @@ pub(crate) struct Writer {
     committed_end: u64,
     /// The end of the committed records, as written in the newest record's header.
     committed_stated: u64,
-    /// Whether the log's last record is a mark.
+    /// Whether the log's last record is a mark (a record that only states how far the log is durable and committed).
     marked: bool,
     batches_since_mark: u64,
-    /// A moving average over about eight batches.
+    /// The moving average of the batch size, over about eight batches.
     usual_batch_bytes: u64,
 }
 
@@ -139,7 +140,8 @@ impl Writer {
     ) -> Result<Self, OpenError> {
         let header = active.header;
         let durable = Position::new(header.editlog, active.end.offset);
-        // Update `end` first: its copy of the last editlog's header must be correct before the first record is written.
+        // Update the file `end` first. It holds a copy of the last editlog's header, and that copy must be correct before the first record
+        // is written.
         let end_file = EndFile::open(&**env.files(), dir, Witness { durable, header })?;
         let mut writer = Writer {
             env: env.clone(),
@@ -168,7 +170,7 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Preallocates the active editlog. If that fails, the writer uses the editlog for as long as writes succeed.
+    /// Preallocates the active editlog. If preallocation fails, the writer still uses the editlog until a write fails.
     fn preallocate(&mut self) {
         self.is_preallocated = self.options.execution == Execution::Threads
             && match self.space.preallocate(&*self.active.file) {
@@ -198,8 +200,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds a record that truncates the log from `first_removed` on. The truncated records stay in the file. They can't come back, because
-    /// recovery reads this record after them.
+    /// Adds a truncation record, which removes the records from index `first_removed` on. The removed records stay in the file. Recovery
+    /// does not bring them back, because it reads the truncation record after them.
     pub(crate) fn truncate(&mut self, first_removed: u64) {
         self.stage(Kind::Truncate, LogId::new(0, 0, first_removed), &Bytes::new());
         self.active.log.truncate(first_removed);
@@ -229,7 +231,8 @@ impl Writer {
         self.batch.bytes()
     }
 
-    /// Whether a mark is needed. That is the case if the log does not end with a mark, or if no record carries the current committed end.
+    /// Whether a mark is needed. A mark is needed if the log does not end with a mark, or if no record's header holds the current
+    /// `committed_end` yet.
     pub(crate) fn wants_mark(&self) -> bool {
         !self.marked || self.committed_stated < self.committed_end.min(self.next_index)
     }
@@ -255,8 +258,8 @@ impl Writer {
         self.batch
             .write_to(&*self.active.file, at)
             .map_err(Failure::new("write", &self.path))?;
-        // Zeros ahead of the end save the sync of a new file length. Large batches skip them: their data costs more to sync than the
-        // length, so zeros would only double the bytes written.
+        // The writer fills the file with zeros beyond the last record, so that later syncs don't have to store a new file length. For large
+        // batches it writes no zeros. Syncing their data costs more than syncing the length, so zeros would only double the bytes written.
         let large = u64::from(self.options.zero_ahead_bytes / LARGE_BATCH_DIVISOR);
         self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes) / 8;
         self.space.set_large_batches(self.usual_batch_bytes >= large);
@@ -286,8 +289,8 @@ impl Writer {
             .set_active_free_bytes(if self.is_preallocated { left.into() } else { 0 });
     }
 
-    /// Writes and syncs a mark: a record that states that the log is durable up to its end. Does nothing if no mark is needed. The log is
-    /// idle at this time, so the call also writes more zeros ahead of the end.
+    /// Writes and syncs a mark, which is a record that states that all earlier records are durable. Does nothing if no mark is needed. The
+    /// log is idle at this time, so the call also writes more zeros beyond the last record.
     pub(crate) fn write_mark(&mut self) -> Result<(), Failure> {
         if !self.wants_mark() {
             return Ok(());
@@ -328,7 +331,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the time until the file `end` is older than `every`.
+    /// Returns the time until the next save of the file `end` is due. A save is due when the duration `every` has passed since the last
+    /// save.
     pub(crate) fn end_file_due_in(&self, every: Duration) -> Duration {
         every.saturating_sub(self.env.now().since(self.end_file_saved_at))
     }
@@ -338,7 +342,7 @@ impl Writer {
         self.end_file.repair()
     }
 
-    /// Returns the record of this writer's sync durations.
+    /// Returns the measurements of how long this writer's syncs take.
     pub(crate) fn sync_times(&self) -> Arc<Mutex<SyncTimes>> {
         self.sync_times.clone()
     }
@@ -356,7 +360,7 @@ impl Writer {
     /// Writes up to `zero_ahead_bytes` of zeros, starting at `from`. Does not sync.
     fn write_zeros_ahead(&mut self, from: u32) -> Result<(), Failure> {
         if self.options.execution == Execution::Threads && !self.is_preallocated {
-            // Space is short, so leave it for records.
+            // Preallocation failed, so the disk is short of space. Keep the remaining space for records, and write no zeros.
             self.active.file_bytes = from;
             return Ok(());
         }
@@ -396,9 +400,10 @@ impl Writer {
 
     /// Seals the editlog and continues in a new one. The order of the steps matters:
     ///
-    /// 1. The next editlog is durable before the seal names it. If a seal names a missing file, that file was lost, and no crash explains
-    ///    it.
-    /// 2. The seal is durable before the next editlog gets a record. A record there proves that all of this editlog was durable.
+    /// 1. The next editlog is made durable before the seal record names it. So a crash can't leave a seal that names a missing file. If
+    ///    recovery finds such a seal, the file was lost.
+    /// 2. The seal is made durable before the next editlog gets a record. So a record in the next editlog proves that the whole sealed
+    ///    editlog was durable.
     fn roll(&mut self) -> Result<(), Failure> {
         self.flush()?;
         let number = self.active.header.editlog + 1;
@@ -422,7 +427,8 @@ impl Writer {
         let file_bytes = initial_file_bytes(&self.options);
         let spare = self.space.take();
         let created = editlog::create(&**self.env.files(), &self.dir, &header, file_bytes, spare)?;
-        // Save `end` before the seal, and so before the new editlog's first record. From then on, recovery notices if that file is lost.
+        // Save the file `end` before writing the seal, and therefore before the new editlog's first record. From then on, recovery notices
+        // if the new editlog's file is lost.
         let durable = self.durable;
         self.end_file.save(Witness { durable, header })?;
         self.stage(Kind::Seal, seal, &Bytes::new());
@@ -461,7 +467,8 @@ impl Writer {
         }
     }
 
-    /// Stores the sealed editlog's summary. Returns whether its record positions can leave memory, because readers can load them again.
+    /// Stores the sealed editlog's summary. Returns `true` if readers can load the editlog's record positions from disk again, so that the
+    /// positions need not stay in memory.
     fn store_summary(&self, sealed: ActiveEditlog) -> bool {
         let next = Sealed {
             next_editlog: self.active.header.editlog.into(),
@@ -476,8 +483,8 @@ impl Writer {
             log: sealed.log,
         };
         match self.metadata.put(&key, &summary.encode()) {
-            // If the summary is lost, a reader scans the file and stops at the damage. The record positions of a patched editlog must
-            // therefore stay in memory.
+            // A patched editlog has damaged parts. If its summary is lost, a reader scans the file and stops at the first damaged part. The
+            // record positions of a patched editlog must therefore stay in memory.
             Ok(()) => !sealed.is_patched,
             Err(error) => {
                 tracing::warn!(%error, "could not keep a segment's summary: the next start scans the segment");

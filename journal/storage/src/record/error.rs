@@ -5,7 +5,7 @@ use redoubt_env::files::is_out_of_space;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The verb of a failed sync in a [`Failure`].
+/// The value of `verb` in a [`Failure`] if the failed operation was a sync.
 pub(crate) const SYNC: &str = "sync";
 
 /// The reason why a data directory could not be opened. A retry does not help, except after a lack of space.
@@ -109,13 +109,13 @@ impl OpenError {
         matches!(self, OpenError::Io { verb, source, .. } if is_out_of_space(source.kind()) && *verb != SYNC)
     }
 
-    /// Returns a function that wraps the I/O error of an attempt to `verb` the file `path`.
+    /// Returns a function that wraps an I/O error. `verb` names the failed operation, and `path` names the file.
     pub fn io(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError + use<> {
         let path = path.to_owned();
         move |source| OpenError::Io { verb, path, source }
     }
 
-    /// Reports corruption at the start of a file, where the lost records are unknown.
+    /// Reports a corrupt file header. In this case it is not known which records are lost.
     pub(crate) const fn bad_header(path: PathBuf, editlog: u32) -> OpenError {
         OpenError::Rot {
             path,

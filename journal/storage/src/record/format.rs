@@ -43,10 +43,11 @@ impl Position {
 pub(crate) enum Follows {
     /// This is the log's first editlog.
     Nothing,
-    /// The previous editlog was full, and ends with a seal record that names this editlog. This header is written before the seal.
+    /// The previous editlog was full, and ends with a seal record that names this editlog. This editlog's header is written before that
+    /// seal record.
     Seal,
-    /// The previous editlog ended with an interrupted write. The log leaves that editlog at `previous_end`, and the bytes after that
-    /// position are ignored forever. This header is written after everything before that position is synced.
+    /// The previous editlog ended with an interrupted write. Its valid part ends at `previous_end`, and the bytes after that position are
+    /// ignored forever. This editlog's header is written only after everything before that position is synced.
     Cut,
     /// This file is a patch. It replaces an unreadable range of an editlog, and that editlog resumes after the range.
     Gap,
@@ -67,7 +68,7 @@ pub(crate) struct EditlogHeader {
     pub(crate) previous_link: u32,
     /// Everything before this position was durable when this header was written.
     pub(crate) durable: Position,
-    /// The index of the next record at the time of writing.
+    /// The index that the log's next record was to get when this header was written.
     pub(crate) next_index: u64,
     /// A copy of the previous editlog's header, for the case that the original block is lost.
     pub(crate) before: Option<HeaderCopy>,
@@ -82,7 +83,7 @@ pub(crate) struct HeaderCopy {
     pub(crate) previous_link: u32,
     pub(crate) durable: Position,
     pub(crate) next_index: u64,
-    /// The checksum of the header block. The editlog's first record stores it as its link.
+    /// The checksum of the header block. The editlog's first record stores this checksum in its field `link`.
     pub(crate) crc: u32,
 }
 
@@ -120,7 +121,7 @@ pub(crate) enum HeaderError {
 }
 
 impl EditlogHeader {
-    /// Returns the block and its checksum. The first record stores that checksum as its link.
+    /// Returns the block and its checksum. The editlog's first record stores that checksum in its field `link`.
     pub(crate) fn encode(&self) -> (Vec<u8>, u32) {
         let mut b = vec![0; EDITLOG_HEADER_BYTES as usize];
         let fields = self.encode_fields();
@@ -244,8 +245,9 @@ pub(crate) fn seal_block(b: &mut [u8]) -> u32 {
     crc
 }
 
-/// Checks a block's length, magic, checksum and version, in this order, and returns the checksum. Magic and checksum are at the same place
-/// in every version, so a corrupt version field can't be mistaken for a newer version.
+/// Checks a block's length, magic, checksum and version, in this order, and returns the checksum. The magic and the checksum are at the
+/// same place in every version, so they can be checked before the version. A corrupt version field then fails the checksum, and can't be
+/// mistaken for a newer version.
 pub(crate) fn check_block(b: &[u8], bytes: usize, magic: &[u8; 8]) -> Result<u32, HeaderError> {
     if b.len() != bytes || b[..8] != *magic {
         return Err(HeaderError::Damaged);
@@ -260,12 +262,12 @@ pub(crate) fn check_block(b: &[u8], bytes: usize, magic: &[u8; 8]) -> Result<u32
     }
 }
 
-/// The kind of a record. Only the storage itself sees the control records.
+/// The kind of a record. `Truncate`, `Mark` and `Seal` are control records, which only the storage itself sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A record of the log.
     Log(RecordKind),
-    /// Removes every log record from `index` on. The following records replace them.
+    /// Removes every log record from `index` on. The records after this one replace the removed records.
     Truncate,
     /// Has no payload. It only records two fields that every header has: the durable position and the committed end.
     Mark,
@@ -309,7 +311,8 @@ pub(crate) struct RecordHeader {
     pub(crate) index: u64,
     /// Everything before this position was durable when this record's batch was written.
     pub(crate) durable: Position,
-    /// Every record below this index was known to be committed when this record was written. 0 means that none was.
+    /// Every record below this index was known to be committed when this record was written. 0 means that no record was known to be
+    /// committed.
     pub(crate) committed_end: u64,
     /// The checksum of the previous header.
     pub(crate) link: u32,

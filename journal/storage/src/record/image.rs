@@ -11,12 +11,13 @@ pub(crate) struct EditlogImage<'a> {
     pub(crate) bytes: &'a [u8],
     /// Whether the file is lost, or ends within the header block.
     pub(crate) is_lost: bool,
-    /// Everything before this position was durable, according to the file `end`.
+    /// All records before this position are known to have been durable. The position comes from the file named `end`, which stores how far
+    /// the log is durable.
     pub(crate) known_durable: Position,
 }
 
 impl<'a> EditlogImage<'a> {
-    /// Wraps a file that exists, without any evidence from the file `end`.
+    /// Wraps an editlog file that exists. `known_durable` gets its default value, so no record is known to have been durable.
     pub(crate) fn new(header: &'a EditlogHeader, header_crc: u32, bytes: &'a [u8]) -> Self {
         EditlogImage {
             header,
@@ -28,7 +29,7 @@ impl<'a> EditlogImage<'a> {
     }
 }
 
-/// The offset of the next record, and the checksum of the previous header, which that record must store as its link.
+/// The position of the next record: its offset, and the link that it must store. A record's link is the checksum of the previous header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) offset: u32,

@@ -1,4 +1,4 @@
-//! Defines the data that a journal node stores. It uses plain numbers and does not know the consensus library.
+//! Defines the data that a journal node stores. These types use plain numbers and do not depend on the consensus library.
 
 use bytes::Bytes;
 use redoubt_types::{ClusterId, NodeId, ReplId};
@@ -44,10 +44,10 @@ pub struct LogRecord {
 }
 
 /// The maximum size of a record's payload. It is four times the largest message that a node decodes, so only a bug can exceed it. It also
-/// bounds how much a reader allocates for a damaged length.
+/// limits how much memory a reader allocates when a record's length field is damaged.
 pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// A vote, or a term that was seen.
+/// This node's vote in a term. If the node has seen the term but has not voted in it, only the term is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Vote {
     /// The term.
@@ -80,8 +80,8 @@ pub struct ClusterMembershipSeed {
     pub members: Vec<SeedMember>,
 }
 
-/// The identity of a data directory. Formatting creates a new identity. A node that lost its disk has forgotten its votes and
-/// acknowledgements, so it must not act as the same member again (H6).
+/// The identity of a data directory. Formatting the directory creates a new identity. The reason is that a node that lost its disk has
+/// forgotten its votes and acknowledgements, so it must not act as the same member again (H6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The node's id.
@@ -98,7 +98,8 @@ pub enum Execution {
     /// On the [workers](crate::workers). One worker at a time writes votes and the log. Other workers serve the reads that miss the cache,
     /// and do background work.
     Threads,
-    /// Within the submitting call, for simulations. [`crate::Storage::idle`] writes the marks.
+    /// The work runs within the call that submits it. Simulations use this mode. In it, [`crate::Storage::idle`] writes the marks, which
+    /// are the records that state that the log is durable up to its end.
     Immediate,
     /// Only in [`crate::Storage::turn`], for tests that control which operations share a batch.
     Manual,
@@ -109,11 +110,12 @@ pub enum Execution {
 pub struct Options {
     /// The length at which an editlog is sealed. A record that exceeds this length gets a longer editlog of its own.
     pub segment_bytes: u32,
-    /// How many bytes of the newest payloads stay in memory, for at most 20 seconds. Unwritten records stay even beyond this limit.
+    /// How many bytes of the newest payloads stay in memory. A payload stays for at most 20 seconds. Records that are not yet written stay
+    /// in memory even if they exceed the limit.
     pub cache_bytes: u64,
-    /// How many bytes of zeros are written ahead of an editlog's end, so that most syncs change no file metadata. The batch that goes
-    /// beyond the zeros must write the next zeros, and so takes longer. With 4 MiB, the 99th percentile of small appends was two to three
-    /// times as high as with 1 MiB, at the same median.
+    /// How many bytes of zeros are written ahead of an editlog's end, so that most syncs change no file metadata. When a batch passes the
+    /// end of the zeros, it must also write the next zeros, and so it takes longer. With 4 MiB, the 99th percentile latency of small
+    /// appends was two to three times as high as with 1 MiB. The median was the same.
     pub zero_ahead_bytes: u32,
     /// How many bytes are reserved in addition to the next editlog, so that elections and leases continue on a full disk (H4). Applies only
     /// with [`Execution::Threads`].
@@ -126,11 +128,13 @@ pub struct Options {
     pub scrub_every: Duration,
     /// The maximum speed of a scrub.
     pub scrub_bytes_per_second: u64,
-    /// The maximum size of a merged file. A file with more than half of this size is not merged.
+    /// The maximum size of a file that a merge produces. A file that is larger than half of this size is not merged.
     pub merge_bytes: u64,
-    /// The number of small files that starts a merge. Fewer files are enough if they total half of [`Options::merge_bytes`].
+    /// A merge starts when there are this many small files. Fewer files are enough if their total size is at least half of
+    /// [`Options::merge_bytes`].
     pub merge_at_files: usize,
-    /// The delay from a new editlog or a merge to the next check for editlogs to merge. Applies only with [`Execution::Threads`].
+    /// After a new editlog or a merge, the storage waits this long before it checks for editlogs to merge. Applies only with
+    /// [`Execution::Threads`].
     pub merge_every: Duration,
     /// The maximum speed at which a merge reads and writes.
     pub merge_bytes_per_second: u64,
@@ -193,6 +197,6 @@ pub struct Recovered {
     pub committed: Option<LogId>,
     /// How many bytes of an interrupted write were cut off. They were never acknowledged.
     pub truncated_bytes: u64,
-    /// The state machine at the last trimmed record, or `None` if nothing was trimmed.
+    /// The encoded state of the state machine as of the last record that was trimmed from the log, or `None` if nothing was trimmed.
     pub beginning: Option<Vec<u8>>,
 }

@@ -1,4 +1,5 @@
-//! Finds where reading can resume after damage, and which records are missing in that *gap*. Like [`super::recover`], it does no I/O.
+//! Finds where reading can resume after damage in an editlog, and which records are missing. The part that reading skips is called a *gap*.
+//! Like [`super::recover`], this module does no I/O.
 
 use super::recover::{TermsAfterGaps, ValidRecords};
 use crate::files::index::LogIndex;
@@ -22,7 +23,7 @@ pub(crate) fn describe_gap(
     let later_term = later_terms.get(&from).copied();
     let gap = |resume: Cursor, end: Option<u64>, term_after: Option<u64>| {
         // If the log resumes at a lower index or in an earlier term, the gap contained a truncation. The term can be earlier because a
-        // leader's records may be older than those that they replace.
+        // leader may replace this node's records with records from an older term.
         let term_after = term_after.into_iter().chain(later_term).min();
         let mut first = end.map_or(next_index, |end| end.min(next_index));
         while let Some(last) = first.checked_sub(1).and_then(id_at)
@@ -50,7 +51,8 @@ pub(crate) fn describe_gap(
             cut_short: false,
         }
     };
-    // Reject a record that implies more missing records than fit in the gap, even if its checksum is valid.
+    // The first record after the gap implies how many records are missing. If that many records can't fit in the gap, reject the record,
+    // even if its checksum is valid.
     let plausible_gap = |resume: Cursor, end: u64, term: Option<u64>| {
         let gap = gap(resume, Some(end), term);
         (end.saturating_sub(next_index) <= gap.record_capacity()).then_some(gap)
@@ -84,8 +86,8 @@ pub(crate) fn describe_gap(
         let resume = Cursor::new(next.previous_end.offset, next.previous_link);
         return plausible_gap(resume, next.next_index, None);
     }
-    // The damage is followed only by marks, by headers without payloads, or by nothing. The number of missing records is unknown, because
-    // the file `end` may be older than the last records.
+    // The damage is followed only by marks (records that have no log index), by headers without payloads, or by nothing. The number of
+    // missing records is unknown. The file named `end` can't give that number, because it may have been written before the last records.
     if let Some(marks) = marks {
         return Some(gap(marks, None, None));
     }
@@ -113,11 +115,11 @@ pub(crate) fn describe_gap(
 enum ResumeEvidence {
     /// A record with this index and term follows.
     Record(u64, u64),
-    /// A record follows that truncates the log from this index on, regardless of the records before it.
+    /// A truncation record follows. It truncates the log from this index on, regardless of the records before it.
     Truncation(u64),
     /// The editlog ends at this index.
     Seal(u64),
-    /// The intact records end at this offset without giving an index.
+    /// The intact records end at this offset, and none of them has a log index.
     NoIndex(u32),
 }
 

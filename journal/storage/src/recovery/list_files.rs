@@ -49,7 +49,8 @@ impl FoundEditlog {
 
     /// Restores a damaged or lost header block, byte for byte.
     ///
-    /// An existing block is overwritten in place: a crash can only leave it damaged, as it was before.
+    /// An existing block is overwritten in place. That is safe, because the block is damaged already, so a crash during the write cannot
+    /// make it worse.
     pub(crate) fn restore_header(&self, files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
         let (block, _) = self.header.encode();
         let write = |file: &dyn File, at| {
@@ -110,10 +111,10 @@ struct MergedFiles {
 }
 
 impl MergedFiles {
-    /// Finds the merged files among `names`. `standalone` holds the editlogs that have their own files.
+    /// Finds the merged files among `names`. `standalone` holds the numbers of the editlogs that have their own files.
     ///
-    /// It ignores a merged file whose editlogs all exist in other files too. No data depends on such a file, because a merge removes the
-    /// originals only after it has finished.
+    /// The search ignores a merged file if all of its editlogs also exist in other files. No data depends on such a merged file, because a
+    /// merge removes the original files only after the merge has finished.
     fn find(
         files: &dyn Files,
         dir: &Path,
@@ -211,7 +212,7 @@ pub(crate) fn find(
         locations.push(if block.is_lost { standalone } else { location });
         read.push(block);
     }
-    // Go backwards, because each header holds a copy of the previous one.
+    // Go from the last editlog to the first, because each header holds a copy of the previous editlog's header.
     for at in (0..read.len()).rev() {
         let number = first + at as u32;
         if read[at].header.is_some() {
@@ -224,7 +225,8 @@ pub(crate) fn find(
         };
         let from_end_file = witness.map(|w| w.header).filter(|h| h.editlog == number);
         let from_table = merged_locations.get(&number).map(|(_, header)| *header);
-        // Use the copy only if the rebuilt block has the original checksum, because the first record stores that checksum.
+        // Use the header from the merged file's table only if the rebuilt block has the original checksum. The editlog's first record
+        // stores that checksum, so the checksum must not change.
         let from_table = from_table.filter(|(header, crc)| header.encode().1 == *crc);
         read[at].header = from_table.or_else(|| from_next_header().or(from_end_file).map(with_crc));
     }

@@ -63,7 +63,7 @@ pub(crate) fn open(
     }
     let space = Space::open(env, dir, &options).map_err(OpenError::io("take over the spares in", dir))?;
     let space = Arc::new(space);
-    // From here on, a write waits if the disk is full. Only the writes that the log does not depend on bypass this.
+    // From here on, a write waits if the disk is full. A write may skip this wait only if the log does not depend on that write.
     let retrying = RetryingFiles::new(env.files().clone(), space.clone());
     let retrying = env.clone().with_files(Arc::new(retrying));
     let (identity_slots, identity) = load_identity(&**retrying.files(), dir, name)?;
@@ -166,7 +166,7 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
     files.sync_dir(dir).map_err(OpenError::io("sync", dir))
 }
 
-/// Creates a new node id. Votes and acknowledgements that were given from this directory earlier do not apply to the new id (H6).
+/// Creates a new node id. If an earlier node used this directory, its votes and acknowledgements do not count for the new id (H6).
 fn new_node_id(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
     let random = if redoubt_env::planted::on("h06_identity_by_name") {
         u64::from(crc32fast::hash(name.as_bytes()))
@@ -283,7 +283,7 @@ impl RecoveredLog {
         for damaged in &scan.damaged_headers {
             damaged.restore_header(files, dir)?;
         }
-        // Remove the unused files only now that the log has been read without them.
+        // Remove the unused files only now, because the scan has shown that the log can be read without them.
         list_files::remove(files, dir, &scan.leftovers).map_err(from_failure)?;
         if let Some(beginning) = scan.beginning.as_ref().filter(|_| scan.is_beginning_damaged) {
             beginning.publish(files, dir, space).map_err(from_failure)?;
@@ -308,7 +308,8 @@ impl RecoveredLog {
         let mut generations = scan.generations;
         generations.insert(active.header.editlog, active.header.generation);
         let mut layout = scan.layout;
-        // A crash can leave a later editlog that was created before this one got its seal. Ignore the end that the later header states.
+        // A crash can leave a later editlog that was created before the active editlog was sealed. The header of the later editlog states
+        // where the active editlog ends. Ignore that end.
         layout.ends.retain(|number, _| *number < active.header.editlog);
         let first_editlog = scan.beginning.as_ref().map_or(0, |b| b.editlog);
         if active.header.follows != Follows::Nothing {
@@ -329,8 +330,9 @@ impl RecoveredLog {
     }
 }
 
-/// Permanently cuts off the bytes of an interrupted write. The log continues in a new editlog, whose header says where the old one ends.
-/// The torn bytes are not overwritten. They can never be read as a record again, even when later marks state a higher durable position.
+/// Permanently cuts off the bytes of an interrupted write. The log continues in a new editlog, whose header says where the old editlog
+/// ends. The torn bytes are not overwritten. But they lie beyond that end, so they can never be read as a record again, even if the log
+/// later records a higher durable position.
 fn cut_torn_end(
     env: &Env,
     dir: &Path,

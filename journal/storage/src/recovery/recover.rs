@@ -3,10 +3,12 @@
 //! Recovery classifies all damage (H7). A *torn* write was never acknowledged, and is cut off. *Corruption* affects data that was durable,
 //! and is never cut off. A *patch* holds records from other nodes that replace corrupt ones. The module takes bytes and returns decisions.
 //!
-//! Every header states up to where the log was durable when the header was written. That statement is true even if the rest of that write
-//! was lost. The highest such position in any valid header therefore shows how much must be readable, and damage below it is corruption. A
-//! valid header after the damage is not accepted as a record. It counts only as evidence of that position. This is safe, because the
-//! checksum binds a header to this file and position.
+//! Every header contains a *durable position*: the log was durable up to that position when the header was written. This stays true even if
+//! the rest of that write was lost. So everything below the highest durable position in any valid header must be readable, and damage there
+//! is corruption.
+//!
+//! If a valid header lies after the damage, recovery does not accept its record, and uses only its durable position. This is safe, because
+//! a header's checksum is valid only in the file and at the position where the header was written.
 
 use super::gap;
 use crate::files::index::{EditlogChanges, LogIndex};
@@ -23,7 +25,7 @@ pub(crate) struct ValidRecords {
     pub(crate) sealed: Option<Sealed>,
     /// The offset where reading resumed after the last patch.
     pub(crate) patched_to: Option<u32>,
-    /// The truncations that were read: the offset of each, and the first index that it removed.
+    /// The truncation records that were read. Each pair holds the offset of the record and the first index that the truncation removed.
     pub(crate) truncations: Vec<(u32, u64)>,
     /// The offset and term of each record that was read. Filled only if there are patches.
     pub(crate) terms: Vec<(u32, u64)>,
@@ -39,8 +41,9 @@ pub(crate) enum RecoveryError {
         index: u64,
         gap: Option<Gap>,
     },
-    /// The checksums are valid, but a record does not continue the log. The cause is a bug, files of two histories in one directory, or a
-    /// truncation hidden in an earlier gap. `term` is the term of that record.
+    /// The checksums are valid, but a record does not continue the log. There are three possible causes: a bug, a directory that mixes the
+    /// files of two histories, or a truncation record that was lost in an earlier gap. `term` is the term of the record that does not
+    /// continue the log.
     Contradiction {
         editlog: u32,
         description: String,
@@ -61,11 +64,11 @@ pub(crate) enum TailState {
     Rot,
 }
 
-/// Reads records while their checksums and links are valid, up to `stop` if given. At an invalid record, it continues in the newest of the
-/// `patches` for that position.
+/// Reads records as long as their checksums and links are valid, up to `stop` if given. At an invalid record, reading continues in the
+/// newest of the `patches` for that position. `before` holds the log of the earlier editlogs.
 ///
 /// # Errors
-/// A contradiction, when a record has valid checksums but does not continue the log. `before` holds the log of the earlier editlogs.
+/// A contradiction, when a record has valid checksums but does not continue the log.
 pub(crate) fn walk(
     image: &EditlogImage<'_>,
     before: &LogIndex,
@@ -99,7 +102,8 @@ pub(crate) fn walk(
                     None => log.record_missing(*id),
                 }
             }
-            // The next record needs its own index entry, because no reader can read across the gap, even if the gap held only marks.
+            // The next record needs its own index entry, because no reader can read across the gap. This applies even if the gap held only
+            // `Kind::Mark` records.
             log.places.record_missing();
             end = patch.resume;
             patched_to = Some(end.offset);
@@ -162,8 +166,8 @@ pub(crate) fn classify_tail(image: &EditlogImage<'_>, end: u32) -> TailState {
     }
 }
 
-/// Returns the highest durable position that any valid header at or after `from` states. The payload need not be valid, because the
-/// statement was true when the header was written.
+/// Returns the highest durable position among the valid headers at or after `from`. A header counts even if its payload is invalid, because
+/// the log was already durable up to that position when the header was written.
 pub(crate) fn highest_durable(image: &EditlogImage<'_>, from: u32) -> Option<Position> {
     let editlog = image.header.editlog;
     (from as usize..image.bytes.len())
@@ -181,7 +185,7 @@ pub(crate) fn highest_durable(image: &EditlogImage<'_>, from: u32) -> Option<Pos
 pub(crate) enum EditlogEnd {
     /// The next editlog continues from the position that its header gives.
     Continued,
-    /// The log ends at the cursor. Writing continues in this file, unless `cut` is set.
+    /// The log ends at the cursor. If `cut` is set, writing continues in a new editlog. Otherwise it continues in this file.
     Last { end: Cursor, torn_bytes: u64, cut: bool },
 }
 
@@ -206,8 +210,8 @@ impl RecoveredEditlog {
     }
 }
 
-/// For each gap, the term of a later record that could not follow the records before the gap. The gap must then have contained a truncation
-/// of all earlier records with a higher term.
+/// Maps the position of a gap to the term of a later record that contradicts the records before the gap. Such a contradiction shows that a
+/// truncation was lost in the gap. That truncation removed all earlier records whose term is higher than this term.
 pub(crate) type TermsAfterGaps = BTreeMap<Position, u64>;
 
 /// Reads one editlog and decides how it ends. `next` is the following editlog, if there is one.
@@ -237,8 +241,8 @@ pub(crate) fn editlog(
             gap: gap::describe_gap(image, next.map(|n| n.header), walked, before, later_terms),
         }
     };
-    // Ends the log here and classifies the remaining bytes. A torn end always needs a new editlog. A clean end needs one only in some
-    // cases.
+    // Ends the log here and classifies the remaining bytes. After a torn write, the log must always continue in a new editlog. After a
+    // clean end, a new editlog is needed only if `cut_if_clean` is set or a patch reaches the end.
     let end_log_here = |walked: ValidRecords, cut_if_clean| {
         // If a patch reaches the end, it replaces records that were lost there. The log must then continue in a new editlog, so that no new
         // record is written at a lost record's position.
@@ -269,14 +273,14 @@ pub(crate) fn editlog(
     if position == next.header.previous_end && walked.end.link == next.header.previous_link {
         let named = walked.sealed.map(|s| (s.next_editlog, s.next_generation));
         let wanted = Some((next.header.editlog.into(), next.header.generation));
-        // A patch that ends exactly here replaces the seal too.
+        // If a patch ends exactly here, the seal (the record that closes the editlog) was lost too, and the patch replaces it.
         let patched = walked.patched_to == Some(position.offset);
         if next.header.follows == Follows::Cut || named == wanted || patched {
             return Ok(RecoveredEditlog::new(walked, EditlogEnd::Continued));
         }
     }
-    // The seal is missing. The process may have crashed after it created the next editlog and before it synced the seal. In that case the
-    // next editlog holds only its header. Any other state is corruption.
+    // The seal, the record that closes this editlog, is missing. The process may have crashed after it created the next editlog and before
+    // it synced the seal. In that case the next editlog holds only its header. Any other state is corruption.
     let is_next_unused = next.header.follows == Follows::Seal
         && next_is_last
         && next.header.durable <= position

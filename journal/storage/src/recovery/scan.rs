@@ -1,4 +1,5 @@
-//! Reads a whole data directory. Finds which records its editlogs and patches hold, and which ranges (*gaps*) are missing.
+//! Reads a whole data directory. Finds which records its editlogs and patches hold, and which ranges (*gaps*) are missing. A *patch* is a
+//! file that replaces a damaged range of an editlog.
 //!
 //! A scan changes nothing. [`recover`] decides whether a missing range comes from an interrupted write or from corruption.
 
@@ -26,10 +27,10 @@ use std::path::Path;
 pub(crate) struct Scan {
     /// Where the log begins, if it was ever trimmed.
     pub(crate) beginning: Option<Beginning>,
-    /// Whether one of the beginning's two copies is damaged.
+    /// Whether one of the two stored copies of `beginning` is damaged.
     pub(crate) is_beginning_damaged: bool,
     pub(crate) index: LogIndex,
-    /// The generations of the patches, and of the editlogs up to the last used one.
+    /// The generation of each patch, and of each editlog up to `last`. A generation is the random number that seeds a file's checksums.
     pub(crate) generations: BTreeMap<u32, u64>,
     /// The ranges that were durable and can't be read, in log order.
     pub(crate) gaps: Vec<Gap>,
@@ -47,11 +48,12 @@ pub(crate) struct Scan {
     pub(crate) patches: Patches,
     /// The highest number of a patch.
     pub(crate) patch_number: u32,
-    /// The editlog in which the log ends. A later editlog exists only if a crash came between its creation and the seal of this one.
+    /// The editlog in which the log ends. A later editlog exists only if the node crashed after it created the later editlog, and before it
+    /// sealed this one.
     pub(crate) last: FoundEditlog,
     /// The log's end within that editlog.
     pub(crate) end: Cursor,
-    /// Whether the log must continue in a new editlog, because of the bytes after its end in this one.
+    /// Whether the log must continue in a new editlog, because the bytes after the log's end make the rest of `last` unusable.
     pub(crate) cut: bool,
     pub(crate) torn_bytes: u64,
     /// The length of the last editlog's file.
@@ -63,9 +65,9 @@ pub(crate) struct Scan {
 impl Scan {
     /// Reads all editlogs except those with a valid summary in `metadata`. Calls `progress` with the size of each file.
     ///
-    /// A record after a gap may have an older term than the records before the gap. The gap then contained a truncation of those records.
-    /// If only a later file reveals this, the scan notes the term and starts again. Each restart lowers a noted term, so the scan
-    /// terminates.
+    /// A record after a gap may have an older term than the records before the gap. The gap then contained a truncation, which removed the
+    /// records with the newer term. If the scan finds the older term only in a later file, it notes that term for the gap and starts again.
+    /// Each restart notes a gap's first term or lowers its noted term, so the scan terminates.
     pub(crate) fn read_directory(
         env: &Env,
         dir: &Path,
@@ -127,7 +129,8 @@ impl Scan {
                 .map_err(OpenError::io("sync", &s.location.path))?;
         }
         let mut index = LogIndex {
-            // Accept any first record in the first file. The earlier log is unknown, and that record may have been truncated later.
+            // Accept any first record in the first file. The log before that file is unknown, and a later truncation may have removed the
+            // record.
             ids: LogIds {
                 end: editlogs.first().map_or(0, |s| s.header.next_index),
                 ..LogIds::default()
@@ -239,7 +242,7 @@ impl Scan {
                 }
                 .into());
             }
-            // Every trimmed record was committed, even if the headers that stated the commit are trimmed too.
+            // Every trimmed record was committed. This holds even if the trim also removed the record headers that stated the commit.
             let trimmed = log_start.beginning.as_ref().map_or(0, |b| b.trimmed.index + 1);
             index.committed_end = index.committed_end.max(trimmed);
             let merged = directory.merged.into_iter();
@@ -286,7 +289,8 @@ impl From<OpenError> for ScanError {
 }
 
 impl ScanError {
-    /// Blames the last of `gaps` for a record of `term` that does not continue the log, unless an earlier scan has already tried that.
+    /// Creates the error for a record of `term` that does not continue the log. Names the last of `gaps` as the possible cause, unless an
+    /// earlier scan has already tried that gap with the same or a lower term.
     fn with_suspect_gap(
         error: OpenError,
         gaps: &[Gap],
@@ -351,7 +355,7 @@ fn trusted_summary(
     let file = found.file(files).ok()?;
     file.read_at(&mut seal, at.offset.into()).ok()?;
     let (seal, crc) = RecordHeader::decode(&seal, found.header.generation, at)?;
-    // The places are loaded on demand, when a reader needs them.
+    // The places (the positions of records in the file) are loaded only when a reader needs them.
     summary.log.places.replace_with_placeholder(found.header.editlog);
     (seal.kind == Kind::Seal && crc == summary.end.link).then_some(summary)
 }

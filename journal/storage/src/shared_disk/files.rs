@@ -1,8 +1,8 @@
 //! Implements the file system of the named journals.
 //!
-//! A file that is opened for reading is not wrapped, because its user closes it soon. A journal keeps its writable files for as long as it
-//! runs, so each of those gets a handle that can close and reopen the file. A caller MUST NOT open a file for writing while another thread
-//! renames or removes it.
+//! A journal keeps its writable files for as long as it runs. So each writable file is wrapped in a handle that can close and reopen the
+//! file. A file that is opened for reading is not wrapped, because the caller closes it soon. A caller MUST NOT open a file for writing
+//! while another thread renames or removes that file.
 
 use super::handles::Handles;
 use crate::mutex::lock;

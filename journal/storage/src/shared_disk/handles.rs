@@ -1,7 +1,8 @@
-//! Provides handles of writable files that close while they are unused, and reopen on demand.
+//! Provides handles for writable files. A handle closes its file while the file is unused, and reopens it on demand.
 //!
 //! - A file closes only when all its writes are synced, because the kernel may forget a write error of a file that nobody has open.
-//! - A handle whose name is removed or replaced is *detached*. It stays open, and never opens a later file of that name.
+//! - When a file's name is removed or replaced, its handle becomes *detached*. A detached handle keeps its file open, and never opens a
+//!   newer file that has the same name.
 //! - Reopening never creates a file. If another program removed the file, the call fails.
 
 use crate::mutex::lock;
@@ -17,7 +18,7 @@ use std::time::Duration;
 /// The error numbers for "no file descriptor is left": in the whole system, and in this process.
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
-/// How long an open waits for a file descriptor. It is long enough for the other journals to close theirs.
+/// How long `open_with_retry` waits for a free file descriptor. This is long enough for the other journals to close their unused files.
 const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(30);
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -71,7 +72,7 @@ impl Handles {
                 path: None,
                 file: Some(file),
                 was_used: true,
-                // A killed process may have left writes in the page cache.
+                // The file may have unsynced writes, which a killed process left in the page cache.
                 is_synced: false,
                 sync_failed: false,
             }),
@@ -127,8 +128,8 @@ impl Handles {
         Ok(descriptor.file.insert(file).clone())
     }
 
-    /// Opens a file, and waits if no file descriptor is free. Returning that error would count as a failed write, and close the journal
-    /// here.
+    /// Opens a file. If no file descriptor is free, it waits and retries. An error would count as a failed write, which closes the journal
+    /// on this node.
     pub(super) fn open_with_retry(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
         let until = self.env.now().plus(DESCRIPTOR_TIMEOUT);
         loop {

@@ -1,4 +1,4 @@
-//! Tests when shared files close and reopen, and that journals stay separate.
+//! Tests the rules for closing and reopening shared files. Also tests that the journals on one disk stay separate.
 
 use super::*;
 use redoubt_env::files::{File, Mode, read_small};

@@ -322,7 +322,7 @@ fn opening_detects_a_lost_file_and_refuses_an_unknown_file() {
         let name = path.file_name().unwrap().to_string_lossy();
         let is_expected = match &*name {
             "identity" | "vote" => matches!(error, Some(OpenError::Missing { .. })),
-            // This file holds only evidence of the log's end, so the start recreates it.
+            // This file only records where the log ends, so opening the storage recreates it.
             "end" => error.is_none(),
             // A lost editlog counts as corruption, which a repair from the peers can fix.
             _ => matches!(error, Some(OpenError::Rot { .. })),

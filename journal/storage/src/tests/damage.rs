@@ -1,5 +1,5 @@
-//! Flips any bit of any file, shortens any file, or removes it. No wrong data may ever be read. The node must either repair itself from its
-//! peers, or refuse to continue as the same voter.
+//! Tests a node whose files are damaged: a bit is flipped, or a file is shortened or removed. No wrong data may ever be read. The node must
+//! either repair itself from its peers, or refuse to continue as the same voter.
 
 use super::repair::{patched_node, try_heal};
 use super::*;
@@ -100,7 +100,7 @@ fn assert_reads_are_correct(storage: &Storage, log: &[LogRecord]) {
         let index = want.id.index;
         match ready(storage.read(index, index + 1, u64::MAX)) {
             Ok(read) => assert!(read == [want.clone()], "record {index} is another one"),
-            // This includes a missing file, whose records peers have.
+            // A missing file also gives this error, because peers can supply that file's records.
             Err(ReadError::Damaged { .. }) => {}
             Err(e) => panic!("{e}"),
         }
@@ -115,7 +115,8 @@ fn is_damage_found(node: &Node) -> bool {
     }
 }
 
-/// Opens and scrubs the node until it is intact, at most `starts_max` times. Fills its gaps from `log`, which plays the role of a peer.
+/// Opens and scrubs the node until it is intact, at most `starts_max` times. Takes the records that the node has lost from `log`, which
+/// plays the role of a peer.
 pub(super) fn open_after_repairs(
     node: &Node,
     log: &[LogRecord],
@@ -125,7 +126,7 @@ pub(super) fn open_after_repairs(
     for _ in 0..starts_max {
         match node.open() {
             Ok((storage, recovered)) => {
-                // A start trusts the summaries of sealed editlogs, so only a scrub finds their corruption.
+                // At startup, the node trusts the summaries of sealed editlogs. So only a scrub finds corruption in those editlogs.
                 if storage.check(&mut |_| true).rot.is_empty() {
                     return Ok((storage, recovered, closed_gaps));
                 }
@@ -164,7 +165,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
                 .for_each(|(k, v)| node.metadata.put(k, v).unwrap());
         }
         let (path, _) = &files[random.below(files.len() as u64) as usize];
-        // In half of the cases the node runs during the damage, with few records in its cache.
+        // In half of the cases, the node is running when the file is damaged. Its cache then holds only a few records.
         let running = (random.below(2) == 0).then(|| node.start());
         let harm = harm(&node, path, &mut random);
         if let Some(storage) = running {
@@ -197,7 +198,8 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
                 }
             }
             Err(e) => {
-                // One copy can be restored from the other. Without both, the node does not know its identity or its vote.
+                // The files `vote` and `identity` each store their value twice, and one copy can be restored from the other. If both copies
+                // are lost, the node does not know its vote or its identity.
                 let is_vote_or_identity = name == "vote" || name == "identity";
                 assert!(
                     is_vote_or_identity && harm != Damage::BitFlipped,
@@ -220,8 +222,8 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
     for ((kind, harm), outcomes) in &table {
         println!("  {kind}, {harm:?}: {outcomes:?}");
     }
-    // The only unused bytes are the zeros after the records, and those that pad a record to a multiple of eight bytes. A file with
-    // redundant copies has no unused bytes, because its checksums cover all of it.
+    // Damage is harmless only if it hits unused bytes. These are the zeros after the records, and the zeros that pad a record to a multiple
+    // of eight bytes. A file that stores its value twice has no unused bytes, because its checksums cover the whole file.
     let lost_nothing = table
         .iter()
         .filter(|(_, o)| o.contains_key(&Outcome::NothingLost));

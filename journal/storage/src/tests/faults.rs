@@ -1,5 +1,5 @@
-//! Makes each file system call of a storage's whole history fail once. Acknowledged data must survive, the vote must never revert, failed
-//! operations must report an error, and nothing may panic.
+//! Runs a fixed sequence of storage actions, called the *history*, many times. In each run, one file system call fails. Acknowledged data
+//! must survive, the vote must never revert, failed operations must report an error, and nothing may panic.
 
 use super::history::Action;
 use super::world::Simulation;
@@ -7,8 +7,9 @@ use super::*;
 use redoubt_env::sim_files::{Call, Fault};
 use std::collections::BTreeMap;
 
-/// Returns a history with every kind of event: a first start, a bootstrap, votes, appends, rolls, truncations, marks, a clean close, starts
-/// with and without a torn end, corruption, its repair, a start with the patch, and merges before and after.
+/// Returns a history with every kind of event: a first start, a bootstrap, votes, appends, new editlogs, truncations, marks, a clean close,
+/// and starts with and without a torn end. The history also corrupts a record, repairs it, and starts with the patch from that repair.
+/// Merges run before and after the repair.
 fn history() -> Vec<Action> {
     use Action::{Close, Identity, Idle, Kill, Merge, ProcessBatch, Read, Vote};
     let grow = |times: usize| {
@@ -57,7 +58,7 @@ fn run_history(seed: u64, fail: Option<(u64, Fault, bool)>) -> Simulation {
     world
 }
 
-/// In two histories, makes each call fail with `fault`: once with a power cut, and once with a killed process.
+/// Makes each call of the history fail with `fault`: once with a power cut, and once with a killed process. Does this for two seeds.
 fn each_call_fails(fault: Fault) {
     let mut failed: BTreeMap<Call, u32> = BTreeMap::new();
     // Use seeds for which the interrupted write leaves a torn end.

@@ -1,5 +1,6 @@
-//! Tests H4 on a disk that behaves as badly as ext4, while other programs fill it and free space. Any call may find no space. A log with
-//! its own workers must still stay up, serve reads, restart and trim. It must accept records as soon as there is space.
+//! Tests hazard H4 (a full disk) on a simulated disk that behaves as badly as ext4. Other programs repeatedly fill the disk and free the
+//! space again, so any file operation may fail for lack of space. The log runs with its worker threads, and must still stay up, serve
+//! reads, restart and trim. It must accept records as soon as there is space.
 
 use super::*;
 use redoubt_env::files::{Files, Mode};
@@ -8,7 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 const EDITLOG: u64 = 16 * 1024;
-/// Longer than the log's pause between two checks for space.
+/// How long a test waits for the log to notice free space. This is longer than the log's pause between two checks for space.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
 const OTHER_PROGRAM_FILE: &str = "/others/file";
 
@@ -74,7 +75,8 @@ impl LogUnderTest {
         format!("{} free, {space:?}: {file_sizes:#?}", files.free_space())
     }
 
-    /// Submits an operation, which must not fail. Frees the other program's space if the operation does not finish without it.
+    /// Submits an operation, which must not fail. If the operation has not finished after a second, this function removes the other
+    /// program's file to free space.
     fn submit_and_wait(&self, submit: impl FnOnce(&Storage, Done)) {
         let (tx, rx) = mpsc::channel();
         submit(self.storage(), Box::new(move |result| drop(tx.send(result))));
@@ -117,7 +119,7 @@ impl LogUnderTest {
         self.storage = None;
         self.node.files.kill();
         self.node.options.execution = Execution::Threads;
-        // A start may need to create a file name, and the directory may have no space for it. Retry, as the node does.
+        // Opening the storage may create a file, and the directory may have no space for the new name. Retry, as the node does.
         for _ in 0..100 {
             match self.node.open() {
                 Ok((storage, _)) => {
@@ -192,7 +194,7 @@ fn h04_a_trim_frees_space_for_a_waiting_record() {
     subject.node.options.merge_every = Duration::from_secs(3600);
     subject.restart(true);
     while subject.node.files.free_space() > 8 * EDITLOG {
-        // The log may use its spare files faster than they are made, so append only while there is plenty of space.
+        // The log may use up its preallocated spare files faster than it creates new ones, so append only while there is plenty of space.
         if *subject.storage().space().borrow() == FreeSpace::Plenty {
             subject.append(1000);
         }
@@ -228,7 +230,7 @@ fn h04_a_log_survives_a_disk_that_other_programs_fill() {
                 subject.set_disk_full(false);
                 let runtime = runtime();
                 let mut space = subject.storage().space();
-                // The log itself may fill more than half of the disk.
+                // The log itself may fill more than half of the disk. So expect `FreeSpace::Plenty` only if enough space is really free.
                 if subject.node.files.free_space() > 8 * EDITLOG {
                     let plenty = space.wait_for(|r| *r == FreeSpace::Plenty);
                     let plenty = async { Env::real().timeout(SPACE_TIMEOUT, plenty).await.is_ok() };

@@ -138,7 +138,7 @@ fn the_encoding_matches_the_golden_file() {
 
 #[test]
 fn an_editlog_whose_header_has_no_copies_is_read() {
-    // Older files have zeros in place of the copies. The block's checksum covers those zeros.
+    // A newer header block also holds copies of header fields. Older files have zeros there, and the block's checksum covers those zeros.
     let node = Node::new(1);
     let storage = node.start();
     drop(storage);
@@ -159,7 +159,8 @@ fn an_editlog_whose_header_has_no_copies_is_read() {
     let (storage, recovered) = node.open().unwrap();
     assert_eq!(recovered.truncated_bytes, 0);
     assert!(read_all(&storage).unwrap() == want);
-    // After a merge, the table holds the header's fields, but they can't rebuild this older block.
+    // After a merge, the merged file's table holds the header's fields. But a header block in the older format can't be rebuilt from those
+    // fields, so damage to that block is an error.
     assert!(merge_all(&storage) > 0);
     drop(storage);
     let location = node.location(1);

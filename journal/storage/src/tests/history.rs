@@ -1,4 +1,4 @@
-//! Defines the actions of a test history, and the model's record of their effects.
+//! Defines the actions that a test applies to the storage, and the types in which the test's model records their effects.
 
 use super::*;
 use redoubt_env::sim_files::Fault;
@@ -28,8 +28,8 @@ pub(super) enum Action {
     PowerCut {
         seed: u64,
     },
-    /// Cuts the power after `calls` more modifying calls, which may be during a start. With `kill`, only the process dies, and its unsynced
-    /// writes stay readable.
+    /// Cuts the power after `calls` more file system calls that modify the disk. The cut may happen while the storage starts. With `kill`,
+    /// only the process dies, and its unsynced writes stay readable.
     PowerOffAfter {
         calls: u64,
         kill: bool,
@@ -40,12 +40,12 @@ pub(super) enum Action {
         fault: Fault,
         kill: bool,
     },
-    /// Limits the disk to `free` more bytes, until a start fails for lack of space.
+    /// Leaves only `free` bytes free on the disk. The limit stays until the storage fails to start for lack of space.
     Full {
         free: u64,
     },
     Close,
-    /// Stops the node and flips a bit of any record except the last. Its peers still have the lost data.
+    /// Stops the node and flips a bit in one record, which is never the last record. The node's peers still have the lost data.
     Rot {
         record: usize,
         byte: u64,
@@ -58,7 +58,7 @@ pub(super) enum Action {
     },
     /// Removes the files of trimmed editlogs.
     RemoveTrimmed,
-    /// Does one step of making the next spare.
+    /// Does one step of preparing the spare file for the next editlog.
     MakeSpare,
 }
 
@@ -116,6 +116,7 @@ pub(super) struct Pending {
     pub(super) vote: usize,
     pub(super) identity: usize,
     pub(super) trim: usize,
-    /// The committed end at the time of submission, if this operation writes it.
+    /// The index after the last committed record, at the time when this operation was submitted. It is 0 if the operation need not write
+    /// that index to the disk.
     pub(super) committed_end: u64,
 }

@@ -1,4 +1,4 @@
-//! Tests that an idle log needs no thread, polling or cache, and that events wake all of its work.
+//! Tests that an idle log needs no thread, polling or cache, and that an event wakes each background job when the job has work.
 
 use super::*;
 use std::sync::mpsc;
@@ -74,7 +74,8 @@ fn h08_a_commit_that_no_append_follows_reaches_the_disk() {
         copy.open().ok()?.1.committed
     };
     (0..3).for_each(|index| append_all(&storage, index..index + 1));
-    // At the first commit the writer is waiting for the next append. At the second it has no thread.
+    // At the first commit, the writer's thread is still waiting for the next append. At the second commit, the writer no longer has a
+    // thread.
     for index in [1, 2] {
         let id = storage.log_id_at(index).unwrap();
         storage.save_committed(id);

@@ -1,4 +1,5 @@
-//! Tests that merges are invisible to the log's users: no read changes, even if a merge fails at any point.
+//! Tests that merges are invisible to the log's users. Every read returns the same data as before the merge, even if the merge fails at any
+//! point.
 
 use super::repair::{flip_bit_in_editlog, heal, patched_node};
 use super::*;
@@ -60,7 +61,7 @@ fn a_merge_preserves_every_byte_of_every_editlog() {
 #[test]
 fn merged_files_are_merged_again() {
     let mut node = Node::new(1);
-    // Each restart ends an editlog, as a torn end does.
+    // Each restart ends the current editlog, in the same way as a torn write at the end of the log does.
     node.options.merge_at_files = 2;
     let mut largest = 0;
     for round in 0..24 {
@@ -83,7 +84,7 @@ fn an_open_file_stays_readable_after_its_merge() {
         .open(&node.files, redoubt_env::files::Mode::Read)
         .unwrap();
     let before = editlog::read_all(&*old, Path::new("old")).unwrap();
-    // This reads from the files, and so keeps them open.
+    // This call reads from the files, so the storage keeps the files open afterwards.
     assert!(read_all(&storage).unwrap() == log);
     assert!(merge_once(&storage));
     assert!(node.files.contents(&node.editlog(2)).is_none());
@@ -319,7 +320,7 @@ fn a_log_that_ends_in_a_merged_file_accepts_appends() {
         let storage = node.start();
         fill(&storage, 1, 10 * round, 10 * round + 10, 100);
         drop(storage);
-        // Tear the end, so that the next start cuts it off.
+        // Damage the end of the editlog as a torn write would, so that the next start cuts off the damaged part.
         let path = node.editlog(round as u32 + 1);
         let mut bytes = node.bytes(&path);
         let len = bytes.len();
@@ -340,7 +341,7 @@ fn a_log_that_ends_in_a_merged_file_accepts_appends() {
     assert!(read_all(&node.start()).unwrap() == more);
 }
 
-/// Makes spares until there is nothing to do.
+/// Prepares spare files for future editlogs, until the storage needs no more of them.
 fn make_all_spares(storage: &Storage) {
     while storage.make_spare_step().unwrap() {}
 }
@@ -357,7 +358,7 @@ fn an_obsolete_file_is_recycled_as_an_editlog() {
     assert_eq!(used.len(), 1, "{used:?}");
     assert!(node.bytes(&used[0]).iter().any(|b| *b != 0));
     make_all_spares(&storage);
-    // The zeroed file becomes a spare only when a spare is missing.
+    // The file is now zeroed. It becomes a spare file only when the storage needs another spare file.
     assert!(node.bytes(&used[0]).iter().all(|b| *b == 0));
     assert_eq!(node.paths("spare-").len(), 1);
     fill(&storage, 1, 60, 72, 900);
@@ -399,7 +400,7 @@ fn recycling_a_file_survives_a_power_cut_at_any_call() {
         let (storage, log) = log_with_sealed_editlogs(&node);
         storage.idle();
         drop(storage);
-        // After the restart, no file is open and no spare is missing.
+        // After the restart, no file is open and the storage has all the spare files that it needs.
         let storage = node.start();
         make_all_spares(&storage);
         if let Some(calls) = calls {

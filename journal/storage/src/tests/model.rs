@@ -62,8 +62,8 @@ fn the_model_detects_a_sync_that_does_nothing() {
     assert!(noticed > 50, "only {noticed} of 200 histories noticed");
 }
 
-/// During a start, the disk refuses space for a spare, and then fails the call that frees the partial allocation. The start discards the
-/// spare.
+/// A spare is a file that is prepared to become the next editlog. While the storage starts, the disk refuses space for a spare. Then the
+/// disk also fails the call that frees the partial allocation. The storage discards the spare and continues to start.
 #[test]
 fn a_start_goes_on_without_a_spare_that_fails_twice() {
     let fail = Action::Fail {
@@ -104,8 +104,8 @@ fn a_log_closes_on_a_disk_that_has_no_space_for_its_last_mark() {
     assert_eq!(Simulation::new(SimFiles::new(seed), seed).run(&acts), Ok(()));
 }
 
-/// The disk fails twice as in `a_start_goes_on_without_a_spare_that_fails_twice`, but the spare is nearly complete. The start would keep
-/// such a spare if the only problem were a lack of space.
+/// The disk fails twice as in `a_start_goes_on_without_a_spare_that_fails_twice`, but the spare is nearly complete. If the only problem
+/// were a lack of space, the storage would keep such a spare when it starts.
 #[test]
 fn a_start_discards_a_usable_spare_that_the_disk_can_not_change() {
     let fail = |nth, fault| Action::Fail {

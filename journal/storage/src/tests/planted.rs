@@ -1,4 +1,4 @@
-//! Proves that each hazard's test fails when a planted bug removes the code that it checks.
+//! Proves that each hazard's test can fail. A planted bug disables the code that the test checks, and the test must then fail.
 
 use redoubt_env::planted::assert_catches;
 

@@ -1,4 +1,4 @@
-//! Tests H7: corrupt records are replaced by the records of other nodes, and by nothing else.
+//! Tests H7: a repair replaces corrupt records only with the records of other nodes.
 
 use super::*;
 use format::{EDITLOG_HEADER_BYTES, EditlogHeader, Kind, Position, RecordHeader};
@@ -189,7 +189,7 @@ fn a_damaged_or_lost_editlog_header_is_rebuilt_from_copies() {
     }
 }
 
-/// Returns a node with the long log, in which a patch has replaced one corrupt record.
+/// Returns a node with the log of `long_log`, in which a patch has replaced one corrupt record.
 pub(super) fn patched_node() -> (Node, Vec<LogRecord>) {
     let mut node = Node::new(1);
     let want = long_log(&node);
@@ -211,7 +211,7 @@ fn an_editlog_that_was_patched_before_it_was_sealed_is_read_without_its_summary(
     let (editlog, offset, _) = record_positions(&node)[2];
     flip_bit_in_editlog(&node, editlog, offset + 20);
     assert_eq!(heal(&node, &want), 1);
-    // Records in the editlog itself now replace those of the patch.
+    // Write new records to the editlog itself. They replace the records in the patch.
     let storage = node.start();
     storage.truncate_after(None, ignore_result());
     fill(&storage, 2, 0, 40, 900);
@@ -312,7 +312,7 @@ fn rot_that_is_found_by_a_reader_is_repaired_at_the_next_start() {
     let want = long_log(&node);
     let (editlog, offset, header) = record_positions(&node)[4];
     flip_bit_in_editlog(&node, editlog, offset + 70);
-    // The start skips the scan, because the editlog has a summary.
+    // The node does not scan this editlog at startup, because the editlog has a summary. So only the read finds the damage.
     let storage = node.start();
     let read = ready(storage.read(header.index, header.index + 1, 1));
     assert_eq!(read, Err(ReadError::Damaged { index: header.index }));
@@ -321,8 +321,8 @@ fn rot_that_is_found_by_a_reader_is_repaired_at_the_next_start() {
     assert_same(&read_all(&node.start()).unwrap(), &want, "healed");
 }
 
-/// Returns the logs that leaders could have had, one per term. Each is a prefix of an earlier log, followed by its own records. For each
-/// log, `shape` gives the earlier log, the length of the prefix, and the number of its own records.
+/// Returns the logs that leaders could have had, one per term. Each log is a prefix of an earlier log, followed by new records of its own
+/// term. For each log, `shape` gives the earlier log, the length of the prefix, and the number of new records.
 fn histories(shape: &[(prop::sample::Index, prop::sample::Index, u64)]) -> Vec<Vec<u64>> {
     let mut logs: Vec<Vec<u64>> = vec![vec![]];
     for (term, (parent, kept, own)) in (1..).zip(shape) {

@@ -21,7 +21,7 @@ fn check(storage: &Storage) -> Checked {
 fn the_scrub_finds_no_damage_after_cuts_and_repairs() {
     let mut node = Node::new(1);
     let want = long_log(&node);
-    // Create a torn end, which the next start cuts off.
+    // Cut the power during a write, so that the log ends in a torn record. The next start truncates that record.
     let storage = node.start();
     node.files.power_off_after(1);
     storage.append(
@@ -50,7 +50,7 @@ fn the_scrub_finds_no_damage_after_cuts_and_repairs() {
         clean.bytes
     );
     drop(storage);
-    // Add a patch for a record, a patch for a seal, and a damaged header that must be rebuilt.
+    // Damage a record and a seal, and repair each with a patch. Then damage an editlog's header, which the next start must rebuild.
     node.metadata = Arc::default();
     let all = record_positions(&node);
     let record = all.iter().find(|(.., h)| h.payload_bytes > 0).unwrap();
@@ -81,7 +81,7 @@ fn any_corrupt_record_is_found_and_repaired_at_the_next_start() {
         };
         assert_eq!(check(&storage).rot, std::slice::from_ref(&rot), "{header:?}");
         assert_eq!(*storage.rot().borrow(), Some(rot), "{header:?}");
-        // A clean close marks the end. Otherwise damage there would look like a torn write.
+        // A clean close marks the end of the log. Without that mark, damage in the last records would look like a torn write.
         storage.close(ignore_result());
         drop(storage);
         heal(&node, &want);
@@ -144,8 +144,8 @@ fn unreadable_sectors_are_repaired_like_corrupt_bytes() {
     let mut node = Node::new(1);
     let want = long_log(&node);
     node.metadata = Arc::default();
-    // Try each position among a start's reads for two faults: one hits the read of a whole sealed editlog, and the other hits one of the
-    // page reads that follow.
+    // Make two reads fail while the node starts, and move both faults one read later in each round. In some round, the first fault hits the
+    // read of a whole sealed editlog. The second fault then hits one of the page reads that follow.
     let mut repaired = 0;
     for nth in 1..20 {
         node.files.fail_nth(Call::Read, nth, Fault::Io);

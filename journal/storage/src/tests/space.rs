@@ -84,8 +84,9 @@ fn the_next_spare_is_zeroed_shortly_before_it_is_needed() {
     assert_eq!(space.take().unwrap().filled, EDITLOG);
 }
 
-/// Appends until the disk is full and the log's space has dropped to `until`. Returns the next index. On a busy machine, the log may use
-/// spares faster than they are made. This function then waits, as a real node's admission does.
+/// Appends until the disk is full and the log's free space has dropped to the level `until`. Returns the next index. On a busy machine, the
+/// log may use spare editlogs faster than they are made, and so reach that level before the disk is full. This function then waits for more
+/// spares, as a real node does before it admits more data.
 fn fill_up(node: &Node, storage: &Storage, from: u64, until: FreeSpace) -> u64 {
     let is_full = || node.files.free_space() < EDITLOG + 8192;
     let mut next = from;
@@ -124,7 +125,7 @@ fn h04_no_write_fails_on_a_full_disk_and_appends_resume_later() {
     );
     assert!(storage.failed().borrow().is_none());
     close(storage);
-    // The storage starts, serves reads and votes on a full disk.
+    // On a full disk, the storage still starts, serves reads, and saves a vote.
     let storage = node.start();
     let runtime = runtime();
     let mut level = storage.space();

@@ -57,8 +57,8 @@ fn h07_torn_tail_is_cut() {
             "the sector of {lost} is lost, {kept} were kept"
         );
         assert!(recovered.truncated_bytes > 600);
-        // The cut is permanent. The same indexes are written again, and the records after the hole stay gone, even when a mark says that
-        // everything before it is durable.
+        // The cut is permanent. The test writes the same indexes again, and the old records after the lost sector must not come back. That
+        // holds even after a mark record declares all earlier bytes durable.
         fill(&storage, 2, kept, 20, 100);
         storage.idle();
         let want = read_all(&storage).unwrap();
@@ -84,7 +84,8 @@ fn h07_rot_below_the_mark_is_not_cut() {
         let before = node.files.clone();
         let offset = offset_of(&node, 1, 4);
         node.flip_bit(1, offset + 70, 2);
-        // Even without the idle mark, the batch of record 5 states that record 4 was durable.
+        // An idle storage writes a mark record, which states that the earlier records are durable. Even without that mark, the batch of
+        // record 5 states that record 4 was durable.
         let Err(OpenError::Rot {
             segment: editlog,
             position,
@@ -114,7 +115,8 @@ fn h07_the_mark_distinguishes_a_corrupt_last_record_from_a_torn_write() {
     let earlier = node.bytes(&end_file);
     storage.idle();
     drop(storage);
-    // Restore the older file `end`, so that only the mark is evidence. This can occur, because the mark is written first.
+    // Restore the older version of the file `end`, so that only the mark record shows that record 5 was durable. This state can really
+    // occur, because the storage writes the mark before it updates `end`.
     node.files.put(&end_file, &earlier);
     node.flip_bit(1, offset_of(&node, 1, 5) + 70, 2);
     assert!(matches!(node.open(), Err(OpenError::Rot { index: 5, .. })));
@@ -145,8 +147,8 @@ fn h07_a_corrupt_last_batch_and_mark_look_torn_without_the_end_file() {
 
 #[test]
 fn h07_an_unused_editlogs_header_proves_earlier_records_durable() {
-    // The process crashes after it creates the next editlog and before the seal. Then the last record is corrupted. Nothing in its own file
-    // shows that it was durable, but the unused editlog's header does.
+    // The process crashes after it has created the next editlog, but before it has sealed the current editlog. Then the last record is
+    // corrupted. Nothing in the current editlog shows that this record was durable, but the header of the unused next editlog does.
     let node = Node::new(1);
     let storage = node.start();
     fill(&storage, 1, 0, 7, 1600);
@@ -226,7 +228,7 @@ fn a_damaged_record_is_never_handed_out() {
     let (editlog, index) = (2, headers(&node, 2)[3].1.index);
     let payload_at = offset_of(&node, editlog, index) + RECORD_HEADER_BYTES;
     node.flip_bit(editlog, payload_at + 700, 5);
-    // The start skips the sealed editlog because of its summary, so only a read finds the corruption.
+    // The sealed editlog has a summary, so the storage does not scan that editlog when it starts. Only a read finds the corruption.
     let storage = node.start();
     let before = ready(storage.read(0, 40, u64::MAX)).unwrap();
     assert_eq!(
@@ -288,7 +290,8 @@ fn a_crash_anywhere_in_a_roll_loses_nothing() {
             let acked = completion.is_ok();
             drop(storage);
             if seed % 2 == 0 {
-                // The process dies first. The next process finds its writes in the page cache and continues, and then the power fails.
+                // The process dies first. The next process finds the dead process's writes in the page cache and continues. Then the power
+                // fails.
                 node.files.kill();
                 let (storage, recovered) = node.open().unwrap();
                 let next = last_index(&recovered).unwrap() + 1;

@@ -6,7 +6,7 @@ use super::*;
 use redoubt_env::sim_files::Fault;
 use std::ops::Range;
 
-/// Writes a log of `editlogs` editlogs.
+/// Writes records until the log has the number of files given in `editlogs`.
 fn log(node: &Node, editlogs: u32) -> (Storage, Vec<LogRecord>) {
     let storage = node.start();
     let mut index = 0;
@@ -163,7 +163,8 @@ fn a_trimmed_log_is_repaired_without_its_trimmed_records() {
     assert!(trim(&storage, all[first as usize - 1].id, b"state").is_ok());
     storage.remove_trimmed();
     drop(storage);
-    // Drop the summaries. Otherwise the start would trust them and skip the files.
+    // Drop the stored summaries of the editlogs. Otherwise the node would trust the summaries at start-up, and would not read the damaged
+    // files.
     node.metadata = Arc::default();
     for (editlog, offset, _) in repair::record_positions(&node).into_iter().step_by(7) {
         repair::flip_bit_in_editlog(&node, editlog, offset + 70);
@@ -214,7 +215,8 @@ fn a_trim_survives_a_power_cut_at_any_call() {
     assert!((4..160).contains(&trimmed), "{trimmed} of 160");
 }
 
-/// Returns a history with several trims: at the start of a file and within one, with and without merged files, and of the whole log.
+/// Returns a history with several trims. They trim to the start of a file, trim to the middle of a file, and trim the whole log. Some trims
+/// happen while merged files exist.
 fn history() -> Vec<Action> {
     let grow = Action::append(&[700, 3000, 2000, 3000], false);
     let trim = |upto, at_a_file| {

@@ -35,7 +35,8 @@ fn h05_rot_of_the_newer_slot() {
                 Some(vote(term)),
                 "slot {slot} rotten"
             );
-            // The start has restored the damaged copy before the node could act on the vote.
+            // Opening the storage has repaired the damaged slot before the node could act on the vote. So the vote now survives damage to
+            // the other slot.
             node.files.flip_bit(&path(), (1 - slot) * 4096 + 30, 3);
             assert_eq!(
                 node.open().unwrap().1.vote,

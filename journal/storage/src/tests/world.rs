@@ -34,7 +34,8 @@ pub(super) struct Simulation {
     committed_floor: u64,
     term: u64,
     seed: u64,
-    /// For a power failure and for a failed call: whether the event only kills the process, so that the page cache survives.
+    /// These two flags apply to a simulated power failure and to a failed call, respectively. If a flag is set, that event only kills the
+    /// process, so the page cache survives.
     kill_when_off: bool,
     kill_when_failed: bool,
     full: bool,
@@ -42,7 +43,7 @@ pub(super) struct Simulation {
     faults_seen: usize,
     /// The file that was corrupted since the last start, with its earlier contents.
     corrupted_file: Option<(PathBuf, Vec<u8>)>,
-    /// The number of starts that cut off a torn end.
+    /// The number of starts that removed a partly written end of the log.
     pub(super) cuts: usize,
     /// The number of merges.
     pub(super) merges: usize,
@@ -50,7 +51,7 @@ pub(super) struct Simulation {
     pub(super) merged_again: usize,
     /// The number of files that trims removed.
     pub(super) removed: usize,
-    /// The number of closed gaps, and the number of corruptions that could not be repaired.
+    /// `healed` counts the repaired gaps, and `refused` counts the corruptions that could not be repaired.
     pub(super) healed: usize,
     pub(super) refused: usize,
 }
@@ -98,7 +99,8 @@ impl Simulation {
         }
     }
 
-    /// Starts the node and performs all `acts`. Restarts the node whenever it must end, and finally cuts the power.
+    /// Starts the node and performs all `acts`. Restarts the node whenever the power or the storage has failed. Finally cuts the power, and
+    /// checks the recovery.
     pub(super) fn run(&mut self, acts: &[Action]) -> Check {
         self.reopen()?;
         for act in acts {
@@ -110,7 +112,7 @@ impl Simulation {
         self.crash()
     }
 
-    /// Makes the `nth` call from now fail.
+    /// Makes the `nth` file system call fail, counted from now.
     pub(super) fn fail(&mut self, nth: u64, fault: Fault, kill: bool) {
         self.kill_when_failed = kill;
         self.node.files.fail_nth_of_all(nth, fault);
@@ -149,7 +151,7 @@ impl Simulation {
         !self.node.files.is_off() && self.storage().failed().borrow().is_none()
     }
 
-    /// Returns the injected faults since the last call.
+    /// Returns the faults that were injected since this method was last called.
     fn new_faults(&mut self) -> Vec<(Call, Fault)> {
         let failed = self.node.files.failures().split_off(self.faults_seen);
         self.faults_seen += failed.len();
@@ -218,8 +220,9 @@ impl Simulation {
         self.crash()
     }
 
-    /// Checks that the storage was allowed to continue after `faults`. It may skip or retry reads and preallocations. It may also retry any
-    /// call except a sync that found no space, because it may have removed a spare to free space.
+    /// Checks that the storage was allowed to continue after `faults`. The storage may skip or retry reads and preallocations. It may also
+    /// retry a call that failed for lack of space, because it may have freed space by removing a spare (a preallocated file). It must never
+    /// retry a sync.
     fn check_faults_are_harmless(&self, faults: &[(Call, Fault)]) -> Check {
         let reads = [Call::Open, Call::Read, Call::List, Call::Allocate];
         let syncs = [Call::Sync, Call::SyncDir];
@@ -254,7 +257,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Cuts the power, or only kills the process. Also drops metadata at random, because that store guarantees nothing.
+    /// Cuts the power, or only kills the process. Also drops metadata at random, because the metadata store does not guarantee durability.
     fn restart_disk(&mut self, kill: bool) -> Check {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(99);
         if kill {
@@ -285,8 +288,8 @@ impl Simulation {
             let opened = self.node.open();
             if opened.is_ok() {
                 let mut faults = self.new_faults();
-                // After a failed allocation, the start frees the spare's partial space with a write. If that write fails too, it discards
-                // the spare, which holds no data.
+                // If the allocation of a spare fails during the start, the storage uses a write to free the space that was already
+                // allocated. If that write fails too, the storage discards the spare, which holds no data.
                 for _ in 0..self.spares_gone_since(&before) {
                     let is_freeing =
                         |pair: &[_]| matches!(pair, [(Call::Allocate, _), (Call::Write, Fault::Io)]);

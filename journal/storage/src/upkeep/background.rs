@@ -1,7 +1,7 @@
 //! Runs the background work of an open log. It rereads files (scrubs), preallocates files (spares), merges editlogs and removes trimmed
 //! files.
 //!
-//! Each job runs when an event makes it due. It polls only while the disk refuses its requests.
+//! Each job runs when an event makes it due. A job polls only while its disk operations fail.
 
 use super::merge::{Merge, MergeError, Merging};
 use super::scrub::{Checked, Scrub};
@@ -30,7 +30,8 @@ pub(crate) fn start(core: &Arc<WriteQueue>, env: &Env) -> io::Result<()> {
     Ok(())
 }
 
-/// Assigns a step that runs only until the storage ends, and does not keep the storage alive.
+/// Assigns `step` to `job`. The job runs the step only until the storage ends. The job holds a weak reference, so it does not keep the
+/// storage alive.
 fn assign(
     core: &Arc<WriteQueue>,
     job: &RecurringJob,
@@ -40,7 +41,8 @@ fn assign(
     job.assign(move || step(&*core.upgrade().filter(|core| !core.has_ended())?))
 }
 
-/// Returns a random time in the second half of the period. A node opens all its journals at once, and they should not all scrub together.
+/// Returns a random delay between half of `every` and `every`. A node opens all its journals at once, and they should not all scrub at the
+/// same time.
 fn first_scrub_after(every: Duration, random: [u8; 2]) -> Duration {
     every - every / (2 << u16::BITS) * u32::from(u16::from_le_bytes(random))
 }
@@ -60,7 +62,8 @@ fn throttle(core: &WriteQueue, bytes_per_second: u64) -> impl FnMut(u64) -> bool
     move |bytes| core.pause(Duration::from_secs_f64(bytes as f64 / per_second))
 }
 
-/// Implements [`Storage::check`](crate::Storage::check). `work` must cause the queue to be processed.
+/// Implements [`Storage::check`](crate::Storage::check). This function submits an operation to the write queue, calls `work`, and waits for
+/// the result. So `work` must process the queue, unless another thread does.
 pub(crate) fn check(
     core: &WriteQueue,
     throttle: &mut dyn FnMut(u64) -> bool,
@@ -68,7 +71,8 @@ pub(crate) fn check(
 ) -> Checked {
     let mut checked = Checked::default();
     scrub(core).run(&mut checked, &mut |bytes| !core.is_closed() && throttle(bytes));
-    // The writing thread checks the files with two copies. On any other thread, a copy that is being written would look damaged.
+    // The vote and the identity are each stored as two copies, and the writing thread checks them. On any other thread, a copy that is
+    // being written would look damaged.
     let (sender, receiver) = mpsc::channel();
     core.submit(Op::CheckSlots(Box::new(move |mended| drop(sender.send(mended)))));
     work();
@@ -92,7 +96,7 @@ pub(crate) fn check(
     checked
 }
 
-/// The interval between attempts to make a spare while the disk refuses.
+/// The interval between attempts to make a spare file while the attempts fail.
 const SPARE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause between two steps of zeroing a spare. It keeps the disk free for the log's syncs most of the time.
 const FILL_EVERY: Duration = Duration::from_millis(20);
@@ -151,7 +155,7 @@ pub(crate) fn merge(core: &WriteQueue, throttle: &mut dyn FnMut(u64) -> bool) ->
     }
 }
 
-/// The factor by which the pause is longer after a failed attempt.
+/// After a failed merge, the pause before the next attempt is multiplied by this factor.
 const MERGE_BACKOFF_FACTOR: u32 = 6;
 
 /// Returns a step function that merges one series of adjacent small editlogs each time it runs.
@@ -179,7 +183,7 @@ fn merge_steps(env: Env) -> impl FnMut(&WriteQueue) -> Option<Duration> {
     }
 }
 
-/// The interval between attempts to remove trimmed files while the disk refuses.
+/// The interval between attempts to remove trimmed files while the attempts fail.
 const REMOVE_EVERY: Duration = Duration::from_millis(500);
 /// The pause between two removals, because the log's syncs wait while a file's blocks are freed.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(20);

@@ -44,10 +44,12 @@ impl SealedFile {
     }
 }
 
-/// Chooses adjacent `sealed_files` to merge into one file. They are given in log order. Returns the first and the last editlog.
+/// Chooses adjacent files to merge into one file. `sealed_files` must be in log order. Returns the numbers of the first and the last
+/// editlog to merge.
 ///
-/// A merged file waits for neighbours of similar size: the largest input may be at most two thirds of the total. A byte is therefore copied
-/// again only when its file grows by half, as in a size-tiered log-structured merge tree.
+/// The largest input may be at most two thirds of the total size. So a merged file is merged again only when its neighbours add at least
+/// half of its size. For example, a file of 20 MiB needs 10 MiB of neighbours. This limits how often a byte is copied, as in a size-tiered
+/// log-structured merge tree.
 pub(crate) fn plan(sealed_files: &[SealedFile], options: &Options) -> Option<(u32, u32)> {
     let bytes_max = options.merge_bytes;
     (0..sealed_files.len()).find_map(|from| {
@@ -120,7 +122,7 @@ pub(crate) struct Merge<'a> {
     pub(crate) core: &'a WriteQueue,
     /// Locates and checks the files.
     pub(crate) scrub: Scrub,
-    /// Gets the size of each read and write, and returns whether to continue.
+    /// Is called with the size of each read and write. It returns whether the merge may continue.
     pub(crate) on_progress: &'a mut dyn FnMut(u64) -> bool,
 }
 
@@ -237,7 +239,8 @@ impl Merge<'_> {
         let (files, dir) = (self.scrub.files.clone(), self.scrub.dir.clone());
         // These errors are not fatal, because nothing depends on the file yet.
         let refused = |e: io::Error| MergeError::NotNow(format!("{} can't be made: {e}", path.display()));
-        // Like every change of the directory, this needs the lock, because the directory may have another owner by now.
+        // Creating the file needs the directory's lock, because the directory may have another owner by now. The same is true of every
+        // change to the directory.
         let new = self.with_dir_lock(|| {
             editlog::remove(&*files, temp_path)?;
             files.open(temp_path, Mode::CreateNew).map_err(refused)
@@ -266,7 +269,8 @@ impl Merge<'_> {
         })
     }
 
-    /// Copies one editlog, with zeros for unreadable bytes. The later check finds out whether a repair has already replaced those bytes.
+    /// Copies one editlog, and writes zeros in place of unreadable bytes. The later check of the copy fails unless a repair has already
+    /// replaced those bytes with a patch.
     fn copy(
         &mut self,
         member: &Member,
@@ -331,8 +335,9 @@ impl Merge<'_> {
 
     /// Publishes the merged file and removes the originals.
     ///
-    /// The order matters. The `contents-` file exists before any original is removed, so a lost table can be restored from its copy. The
-    /// layout changes before the originals are removed, so a reader that misses a file finds the new one when it looks again.
+    /// The order of the steps matters. The `contents-` file holds a copy of the merged file's table. It is written before any original is
+    /// removed, so a lost table can always be restored. The layout also changes before the originals are removed. So a reader that no
+    /// longer finds an original can look up the editlog again, and then finds the merged file.
     fn publish(
         &self,
         merged: &MergeTable,
@@ -348,7 +353,8 @@ impl Merge<'_> {
             .and_then(|()| sync())
             .and_then(|()| merged.write_contents_file(&**files, dir));
         if let Err(failure) = named {
-            // On a full disk, remove the new files again. Keep them if the merged file replaced an input of the same name.
+            // If the disk is full, remove the new files. But keep them if the rename overwrote an input that had the same name as the
+            // merged file.
             if failure.is_out_of_space() && sources.iter().all(|location| *location.path != *path) {
                 merged::remove(&**files, dir, merged.range())?;
                 let contents = merged::contents_path(dir, merged.range());
@@ -371,16 +377,16 @@ impl Merge<'_> {
         if !redoubt_env::planted::on("reused_before_its_name_is_gone") {
             sync()?;
         }
-        // Recycle the file only after the sync. Until then a power cut could restore its old name, and its contents would count as an
-        // editlog.
+        // Recycle the file only after the sync. Before the sync, a power cut could restore the file's old name. The next start would then
+        // mistake the new contents for the old editlog.
         if let Some(number) = recycled {
             self.core.space.reuse(number);
         }
         Ok(())
     }
 
-    /// Removes the files of the editlogs before `first`, oldest first, and the earlier beginning files. Returns the number of editlog
-    /// files, or `None` if it was stopped.
+    /// Removes the files of the editlogs before `first`, oldest first. Also removes the outdated `beginning-` files, which record where the
+    /// log began after earlier trims. Returns the number of editlog files, or `None` if the removal was stopped.
     pub(crate) fn remove_before(&mut self, first: u32) -> Result<Option<usize>, Failure> {
         let (files, dir) = (self.scrub.files.clone(), self.scrub.dir.clone());
         let names = files.list(&dir).map_err(Failure::new("list", &dir))?;
@@ -421,8 +427,10 @@ impl Merge<'_> {
         Ok(Some(old.len()))
     }
 
-    /// Removes the file that held editlog `number`, and perhaps other editlogs. If `may_recycle` is set, it may rename the file for
-    /// recycling instead. It then returns the file's number as a spare.
+    /// Removes the file `old`, which held editlog `number`. If `old` is a merged file, it held other editlogs too.
+    ///
+    /// If `may_recycle` is set, this function may rename the file for use as a spare instead of removing it. In that case it returns the
+    /// number of the spare.
     fn remove_or_recycle(&self, old: &Path, number: u32, may_recycle: bool) -> Result<Option<u32>, Failure> {
         let (shared, dir, files) = (&self.scrub.shared, &self.scrub.dir, &self.scrub.files);
         if let Some(range) = merged::range_of_path(old) {
@@ -454,7 +462,8 @@ fn merge_blocker(core: &WriteQueue) -> Option<String> {
     if core.rot.borrow().is_some() {
         return Some("what rotted is to be repaired first".to_owned());
     }
-    // Without threads no spares are made, so space never counts as plentiful.
+    // Only background threads make spare files. Without those threads, the free space is never reported as `Plenty`, so that report must
+    // not block a merge.
     let has_spares = core.options.execution == Execution::Threads;
     let is_low = has_spares && *core.space.free_space().borrow() != FreeSpace::Plenty;
     is_low.then(|| "the disk has no room for it".to_owned())

@@ -1,7 +1,8 @@
-//! Reads the intact records of a directory that is too corrupt to open, and closes its gaps. A gap is a range of unreadable records.
+//! Reads the intact records of a directory that is too corrupt to open, and fills the gaps in its log. A gap is a range of unreadable
+//! records.
 //!
-//! Only [`Salvage::close_gap`] changes the directory, and it only adds a file. The caller must prove that the records that it supplies are
-//! the missing ones. This module checks only that their indexes fit.
+//! Only [`Salvage::close_gap`] changes the directory, and it only adds a file. The caller supplies the records for a gap, and must prove
+//! that they are the missing records. This module checks only that their indexes match the gap.
 
 use crate::files::index::LogIds;
 use crate::files::log_end::END;
@@ -50,7 +51,7 @@ impl Salvage {
     /// Reads all editlogs in `dir` except those with a valid summary in `metadata`. Calls `progress` with the size of each file. Blocks.
     ///
     /// # Errors
-    /// When the directory can't be read, or when the data around some damage does not determine what is missing.
+    /// When the directory can't be read. Also when the intact data around a damaged part does not show which records are missing.
     pub fn open(
         env: &Env,
         dir: &Path,
@@ -68,7 +69,8 @@ impl Salvage {
         spoilt_copies.extend(scan.is_beginning_damaged.then(|| BEGINNING.to_owned()));
         spoilt_copies.extend(scan.is_end_file_damaged.then(|| END.to_owned()));
         spoilt_copies.extend(scan.damaged_tables.iter().map(merged::FoundMergedFile::name));
-        // Use only commit information from before the first gap. Later information may refer to records that replaced the earlier ones.
+        // Use only commit information from before the first gap. Information from after the gap may refer to newer records, which replaced
+        // the records before the gap.
         let first_gap = scan
             .gaps
             .first()
@@ -108,13 +110,15 @@ impl Salvage {
         &self.identity
     }
 
-    /// Returns the files in which one of two copies is damaged: the vote, the identity, `end`, the beginning, and the tables of merged
-    /// files. The next start restores the damaged copy from the intact one.
+    /// Returns the files that store their contents twice and have one damaged copy. Such files are the vote, the identity, `end`, the
+    /// `beginning` file, and merged files (which store their table twice). The node's next start restores the damaged copy from the intact
+    /// one.
     pub fn spoilt_copies(&self) -> &[String] {
         &self.spoilt_copies
     }
 
-    /// Returns the editlogs whose header block is damaged or lost. The next start rebuilds it from its copies.
+    /// Returns the editlogs whose header block is damaged or lost. The node's next start rebuilds each header from the copies of that
+    /// header.
     pub fn spoilt_headers(&self) -> &[u32] {
         &self.spoilt_headers
     }
@@ -154,14 +158,14 @@ impl Salvage {
         lock(&self.reader).read(start, end, bytes_max)
     }
 
-    /// Durably fills `gap` with `records`. They are part of the log from the next start on. They MUST be the wanted records
-    /// ([`Gap::first_wanted`], [`Gap::end_wanted`]).
+    /// Durably fills `gap` with `records`. The records become part of the log at the node's next start. They MUST be exactly the records
+    /// that the gap needs, from [`Gap::first_wanted`] up to [`Gap::end_wanted`].
     ///
     /// # Errors
     /// When a write fails. The gap then stays open.
     ///
     /// # Panics
-    /// When the records do not fit, which is a bug in the caller.
+    /// When the indexes of the records do not match the gap, which is a bug in the caller.
     pub fn close_gap(&mut self, gap: &Gap, records: &[LogRecord]) -> Result<(), Failure> {
         let indexes = records.iter().map(|r| r.id.index);
         let first = gap.first_wanted();

@@ -33,7 +33,7 @@ pub struct Checked {
     pub bytes: u64,
     /// The first corruption in each damaged file.
     pub rot: Vec<Rot>,
-    /// The files with two copies of their value in which a damaged copy was restored.
+    /// Some files hold two copies of one value. This lists those in which a damaged copy was restored from the other copy.
     pub mended: Vec<&'static str>,
     /// The reasons why files could not be checked. Empty if all were checked.
     pub unchecked: Vec<String>,
@@ -105,7 +105,7 @@ impl Scrub {
         self.check_tables(checked);
     }
 
-    /// Whether the log now begins after editlog `number`. An error in reading that editlog then does not count as corruption.
+    /// Whether a trim has removed editlog `number` from the log. If so, a failed read of that editlog does not count as corruption.
     pub(crate) fn is_trimmed(&self, number: u32) -> bool {
         number < lock(&self.shared).first_editlog
     }
@@ -150,8 +150,15 @@ impl Scrub {
         locate::open(&*self.files, &self.shared, &self.dir, number)
     }
 
-    /// Checks the records of one file. It stops at `end`, at the seal that names `next`, or where the header of `next` says that the file
-    /// was cut. For a patch (a file of records from a repair), `end` and `next` are `None`, and the check stops at the patch's seal.
+    /// Checks the records of one editlog or patch. A patch is a file with records that a repair fetched.
+    ///
+    /// `next` is the number and generation of the following editlog. The check stops at the first of these points:
+    ///
+    /// - The offset `end`.
+    /// - The seal (the record that ends the file), which must name `next`.
+    /// - The offset at which this editlog was cut, according to the header of `next`.
+    ///
+    /// For a patch, `end` and `next` are `None`, and the check stops at the patch's seal.
     pub(crate) fn check_file(
         &self,
         opened: Arc<dyn File>,
@@ -233,7 +240,8 @@ impl Scrub {
     }
 }
 
-/// Returns the header and checksum of the record at `at`, if the record is valid and links to `link`.
+/// Returns the header and checksum of the record at `at`. The record must be valid, and its header must contain `link`, the checksum of the
+/// preceding record or header block.
 fn record(
     chunk: &mut Chunk,
     generation: u64,

@@ -12,7 +12,8 @@ pub(super) static POOL: Pool = Pool::new(Duration::from_secs(3));
 type Job = Box<dyn FnOnce() + Send>;
 
 pub(super) struct Pool {
-    /// The thread that became idle last gets the next job, so that the surplus threads stay idle and end.
+    /// The inboxes of the idle threads. The thread that became idle most recently gets the next job. Surplus threads therefore get no jobs,
+    /// and exit after `idle_timeout`.
     idle: Mutex<Vec<Arc<Inbox>>>,
     idle_timeout: Duration,
 }
@@ -57,7 +58,7 @@ impl Pool {
             if let Some(job) = waited.unwrap_or_else(PoisonError::into_inner).0.take() {
                 return Some(job);
             }
-            // If the inbox is no longer listed, `start` has just taken it, and a job is about to come.
+            // If the inbox is no longer in the `idle` list, `start` has just taken the inbox and is about to put a job into it.
             let mut idle = lock(&self.idle);
             if let Some(at) = idle.iter().position(|listed| Arc::ptr_eq(listed, inbox)) {
                 idle.remove(at);

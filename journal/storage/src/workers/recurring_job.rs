@@ -1,4 +1,4 @@
-//! Runs recurring blocking work, which has a thread only while it runs.
+//! Runs recurring jobs that block. A job occupies a thread only while it runs.
 
 use super::pool::POOL;
 use super::timer::{self, Alarm};
@@ -18,7 +18,8 @@ type Step = Box<dyn FnMut() -> Option<Duration> + Send>;
 ///
 /// - Two runs never overlap.
 /// - A run begins after every [`RecurringJob::wake`]. Several wake-ups may share one run.
-/// - A job has one alarm, which keeps the earliest requested time. So the step may run early, and MUST always return when it is due next.
+/// - A job has only one alarm, which keeps the earliest requested time and forgets later times. So the step may run early, and every run
+///   MUST return the delay until the step is due again.
 /// - A step that panics is dropped, and never runs again.
 #[derive(Clone)]
 pub struct RecurringJob(Arc<Runner>);

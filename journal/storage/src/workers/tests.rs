@@ -93,7 +93,8 @@ fn a_recurring_job_keeps_the_order_and_misses_no_wake_up() {
             );
         }
     };
-    // Submit from a single thread first. With several threads, one thread's wake-up would hide that another thread's wake-up was lost.
+    // Submit from a single thread first. With several threads, a lost wake-up could go unnoticed, because another thread would wake the job
+    // anyway.
     submit();
     thread::scope(|scope| drop([(); 3].map(|()| scope.spawn(submit))));
     wait_until("it sleeps", || job.is_asleep());

@@ -1,4 +1,4 @@
-//! Wakes recurring jobs when they are due. A single thread does this, and it runs none of them itself.
+//! Wakes recurring jobs when they are due. A single timer thread wakes all jobs, and other threads run them.
 
 use super::recurring_job::Runner;
 use crate::mutex::lock;

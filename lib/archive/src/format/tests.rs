@@ -87,7 +87,7 @@ fn the_encoding_matches_the_documentation() {
     assert_eq!(object, expected);
 }
 
-/// Existing archives hold objects that the first version wrote.
+/// Existing archives hold objects in the first version of the format, so that version must stay readable.
 #[test]
 fn objects_of_the_first_version_are_readable() {
     let golden = |name: &str| -> Bytes {

@@ -1,7 +1,7 @@
 //! Downloads objects from the store in the background.
 //!
-//! A reader that waits too long for an object reconnects, as it does when a node is silent. The download continues meanwhile, so a slow
-//! connection only delays the reader. Readers at almost the same offset share downloads.
+//! If a reader waits too long for an object, the reader assumes that the node is silent, and reconnects. The download continues meanwhile,
+//! so a slow connection to the store only delays the reader. Readers at almost the same offset share downloads.
 
 use crate::format::StreamChunk;
 use crate::limits::RECENT_OBJECTS;
@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// A download that yields an object, or `None` if its task panicked.
 pub(super) type Download = Shared<BoxFuture<'static, Option<Result<Arc<StreamChunk>, ArchiveError>>>>;
 
-/// An object's name and the wanted offset in it. If the object is split into pieces, the offset selects the piece.
+/// The offset that names an object, and the offset that the reader wants from that object. If the object is split into pieces, the second
+/// offset selects the piece.
 pub(super) type ChunkAddress = (Offset, Offset);
 
 /// Starts downloads and caches the most recent ones.

@@ -7,7 +7,7 @@ use crate::limits::OPEN_OBJECTS;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// The open objects, with the one that was read last at the back.
+/// The objects that are in memory. The most recently read object is at the back of the queue.
 pub(super) struct OpenObjects<T>(Mutex<VecDeque<Arc<T>>>);
 
 impl<T> OpenObjects<T> {
@@ -15,7 +15,8 @@ impl<T> OpenObjects<T> {
         OpenObjects(Mutex::default())
     }
 
-    /// Keeps `object` in memory. It is dropped when no reader refers to it any more, or when enough other objects have been read after it.
+    /// Keeps `object` in memory. The object is dropped when no reader refers to it any more, or when it is no longer among the
+    /// `OPEN_OBJECTS` most recently read objects.
     pub(super) fn keep(&self, object: &Arc<T>) -> Weak<T> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|kept| Arc::weak_count(kept) > 0 && !Arc::ptr_eq(kept, object));

@@ -87,7 +87,7 @@ impl ArchiveService {
     }
 }
 
-/// Reads a base's RDB from a given byte, in chunks of the size that nodes send.
+/// Reads a base's RDB, starting at a given offset. The chunks have the same size as the chunks that journal nodes send.
 struct RdbChunker {
     chunks: BoxStream<'static, Result<Bytes, ArchiveError>>,
     buffer: BytesMut,

@@ -67,11 +67,11 @@ pub(super) fn tail(view: Arc<ArchiveView>, from: Offset, follow: bool) -> TailSt
 struct Cursor {
     view: Arc<ArchiveView>,
     at: Offset,
-    /// The number of lineage steps that the reader has received.
+    /// The number of lineage steps (entries in the history of replication ids) that the reader has received.
     steps_sent: usize,
     /// The offset at which the stream ends, if the reader does not follow.
     until: Option<Offset>,
-    /// The object that is being read, and the index of its next entry.
+    /// The archive object that is being read, and the index of its next entry.
     open: Option<(Weak<StreamChunk>, usize)>,
     pending_download: Option<(ChunkAddress, Download)>,
     /// The offset of the last mark. A mark is the event that tells the reader that it has reached the end.
@@ -109,7 +109,8 @@ impl Cursor {
                 })));
             }
             if !self.fetch().await? {
-                // Repeat the first lineage step as a heartbeat. The reader already has it, so it changes nothing.
+                // The download is still running, so send a heartbeat. The first lineage step serves as the heartbeat: the reader already
+                // has that step, so receiving it again changes nothing.
                 let first = contents.last.lineage.steps().next().map(lineage_step);
                 return Ok(first.map(Event::Lineage));
             }
@@ -164,7 +165,7 @@ impl Cursor {
             let why = format!("the archive lacks the object that goes on from {at}");
             return Err(missing(why));
         }
-        // Prefetch the next piece or object.
+        // Prefetch the next piece of this object. If this piece was the last one, prefetch the next object.
         if end < chunk.span.end.at {
             drop(self.view.fetcher.fetch((wanted.0, end)));
         } else if contents.spans.contains(&end) {
@@ -175,7 +176,8 @@ impl Cursor {
     }
 }
 
-/// Converts a read error to a refusal. Damage is permanent, but a store that fails may answer later.
+/// Converts a read error to a refusal. Damage is permanent, so it becomes `Damaged`. Any other error becomes `NotReady`, because the object
+/// store may answer later.
 pub(super) fn read_error_refusal(e: &ArchiveError) -> v1::Refusal {
     match e.is_damage() {
         true => refusal(Reason::Damaged, e.to_string()),

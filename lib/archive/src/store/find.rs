@@ -1,4 +1,4 @@
-//! Finds one journal's archive among all that share a URL.
+//! Finds one journal's archive among all the archives that are stored under the same URL.
 
 use super::{Archive, ArchiveError, JournalArchive, list_error};
 use futures_util::StreamExt;
@@ -6,7 +6,7 @@ use object_store::path::Path;
 use redoubt_types::{ClusterId, JournalName};
 use std::collections::BTreeSet;
 
-/// The most listings that run at the same time.
+/// The maximum number of list requests that are sent to the store at the same time.
 const LISTINGS_MAX: usize = 16;
 
 impl Archive {

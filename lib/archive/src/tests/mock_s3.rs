@@ -44,11 +44,11 @@ const CHUNK: usize = 64 * 1024;
 
 type Objects = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// Starts a mock store and returns an archive in it. The client times out after `timeout` of silence, and expects the given
-/// minimum rate.
+/// Starts a mock store and returns an archive in it. The client times out if the store is silent for `timeout`. It expects a rate of at
+/// least `bytes_per_second_min`.
 async fn store(behaviour: StoreBehaviour, timeout: Duration, bytes_per_second_min: usize) -> JournalArchive {
     let socket = TcpSocket::new_v4().unwrap();
-    // A small buffer keeps the operating system from accepting bytes ahead of the store.
+    // With a large receive buffer, the operating system would accept many bytes before the store reads them.
     socket.set_recv_buffer_size(CHUNK as u32).unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(16).unwrap();
@@ -145,7 +145,7 @@ async fn serve(conn: TcpStream, objects: Objects, behaviour: StoreBehaviour) -> 
     }
 }
 
-/// Creates the first object. Returns `false` if it exists.
+/// Creates the archive's first object. Returns `false` if that object already exists.
 async fn create(archive: &JournalArchive, object: &[Bytes]) -> Result<bool, ArchiveError> {
     archive
         .put_span(Offset::ZERO, object, PutPolicy::CreateOnly)

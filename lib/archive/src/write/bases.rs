@@ -35,7 +35,8 @@ struct BaseArchiver {
     removed_to: Offset,
 }
 
-/// Archives each base that the journal's nodes hold, and removes the objects that `keep` no longer needs. Runs for ever.
+/// Archives each base that the journal's nodes hold. Also removes the objects that are not needed for a restore within the retention period
+/// `keep`. Runs for ever.
 pub(super) async fn archive_bases(
     env: Env,
     client: Client,
@@ -124,7 +125,8 @@ impl BaseArchiver {
         for name in names.filter(|name| name.at < from) {
             self.archive.remove_base(name).await?;
         }
-        // Each object ends at the next object's name. Remove the oldest first, so that a crash leaves a contiguous stream.
+        // Each object is named after its start offset, so an object ends where the next object begins. Remove the oldest object first, so
+        // that a crash leaves a contiguous stream.
         let spans: Vec<_> = self.archive.spans(None).await?.into_iter().collect();
         let old = spans.windows(2).filter(|pair| pair[1] <= from);
         let mut removed = 0;
@@ -132,7 +134,8 @@ impl BaseArchiver {
             self.archive.remove_span(pair[0]).await?;
             removed += 1;
         }
-        // Remove the pieces of the removed spans only. The first remaining span still needs its pieces.
+        // A large span of the stream is stored in several objects, called pieces. Remove only the pieces of the spans that were just
+        // removed. The first remaining span still needs its pieces.
         let first_kept = spans.windows(2).find(|pair| pair[1] > from).map(|pair| pair[0]);
         let Some(first) = first_kept.or(spans.last().copied()) else {
             return Ok(());

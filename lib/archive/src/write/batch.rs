@@ -1,10 +1,10 @@
 //! Gathers entries from the journal into the archive's next object.
 //!
-//! It computes each entry's txid, database and transaction count from the bytes, starting at a known position. It can't use the journal's
-//! values, because they describe whole entries, and the first entry may lack its beginning (a base can lie inside an entry). The computed
-//! chain must equal the journal's.
+//! This module computes each entry's txid, database and transaction count from the bytes, starting at a known position. It can't use the
+//! journal's values, because those values describe whole entries. The first entry may not be whole: archiving can start at a base, and the
+//! offset of a base can lie inside an entry. The computed chain must equal the journal's chain.
 //!
-//! This module is pure.
+//! This module does no I/O.
 
 use crate::format;
 use crate::span::Place;
@@ -91,8 +91,8 @@ impl SpanBuilder {
         self.bytes > 0 && self.scanner.at_boundary()
     }
 
-    /// Whether the held entries have reached `bytes_max` in the middle of a transaction. The caller must then write them as a *piece*, a
-    /// separate object.
+    /// Whether the held entries have reached `bytes_max` in the middle of a transaction. The caller must then write these entries to a
+    /// separate object, which is called a *piece*.
     pub(crate) fn overflows(&self, bytes_max: usize) -> bool {
         self.entries.len() >= bytes_max && !self.scanner.at_boundary()
     }
@@ -154,7 +154,7 @@ impl SpanBuilder {
         Ok(())
     }
 
-    /// Finishes the object, which must end at a transaction boundary. The result omits the entries that were already taken.
+    /// Finishes the object, which must end at a transaction boundary. The result omits the entries that `take_piece` has already removed.
     pub(crate) fn finish(self) -> FinishedSpan {
         debug_assert!(self.ends_at_boundary(), "an object ends between two groups");
         FinishedSpan {

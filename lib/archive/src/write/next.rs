@@ -4,7 +4,7 @@ use crate::span::{Gap, Place, Span};
 use redoubt_client::Session;
 use redoubt_types::{Base, Offset, WallTime};
 
-/// The values of the next object that are known before it has any entries.
+/// Describes the archive's next object, as far as it is known before any entries are added to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NextSpan {
     /// The object's name, which is the current end of the archive.
@@ -36,9 +36,9 @@ impl NextSpan {
         if next.start.at >= beginning {
             return Some(next);
         }
-        // Save as much as possible: start at the oldest usable base.
+        // The journal was trimmed past the archive's end. Start at the oldest usable base, so that as much as possible is archived.
         let base = bases.iter().find(|base| base.at() >= beginning)?;
-        // An empty archive that starts late has no gap.
+        // Record a gap only after an existing object. An empty archive simply begins at the base.
         if last.is_some() {
             next.gaps.push(Gap {
                 from: next.start.at,
@@ -86,7 +86,8 @@ mod tests {
         let last = span(0, 100);
         let bases = [base(90), base(150), base(200)];
         let next = NextSpan::choose(Some(&last), Offset::new(120), &bases).unwrap();
-        // The object's name does not depend on its content, so two writers that find different bases can't both write their object.
+        // The object's name does not depend on its content. Two writers that find different bases therefore choose the same name, and only
+        // one of them can write the object.
         assert_eq!((next.name, next.start), (last.end.at, Place::at_base(&bases[1])));
         let gap = Gap {
             from: Offset::new(100),

@@ -31,9 +31,9 @@ enum StreamEnd {
     Fault(NodeFault),
     /// The node refused. All unanswered entries must be sent again.
     Resend(Refusal),
-    /// The node refused an entry, and the refusal may be permanent. Only the quorum's position can show whether it is.
+    /// The node refused an entry, and the refusal may be permanent. To find out, the task must ask a quorum for the journal's position.
     CheckQuorum(Refusal),
-    /// The append stream ends for good.
+    /// The append stream ends permanently.
     Final(AppendError),
     /// The writer has dropped its appender.
     Dropped,
@@ -176,7 +176,7 @@ impl AppendTask {
         }
         self.cluster_id = inner.cluster_id();
         let mut journal = inner.nodes.journal(node)?;
-        // The channel is as long as the window, so it never fills.
+        // The channel has space for as many entries as the window can hold, so a send never finds the channel full.
         let (requests, request_receiver) = mpsc::channel(APPEND_WINDOW_ENTRIES);
         self.window.on_stream_opened();
         // Queue entries before awaiting the call: a node may not respond at all until it has the first entry.
@@ -253,7 +253,7 @@ impl AppendTask {
         }
     }
 
-    /// Handles one response, and notifies the writer if it commits an entry.
+    /// Handles one response. If the response says that an entry is committed, notifies the writer.
     async fn handle_response(
         &mut self,
         response: Result<Option<v1::AppendResponse>, Status>,

@@ -1,10 +1,10 @@
 //! Tracks the *window*: the unanswered entries of an append stream. Decides what to send next and what a response means.
 //!
 //! Every pushed byte is admitted exactly once and in order, however often streams break. This holds because a resent entry is the *same*
-//! entry, with the same epoch, offset, chain and boundaries. Only an `Admitted` response advances `committed`. A refusal also names a tail,
-//! but another writer may have written that tail (H2).
+//! entry, with the same epoch, offset, chain and boundaries. Only an `Admitted` response advances `committed`. A refusal also reports the
+//! journal's tail. That tail must not advance `committed`, because another writer may have written the bytes before it (H2).
 //!
-//! This module is pure: it knows no stream, clock or node.
+//! This module is pure: it does no I/O and reads no clock.
 
 use crate::error::AppendError;
 use crate::reason::Reason;
@@ -37,7 +37,7 @@ pub struct Appended {
     pub tail: Offset,
     /// Whether the entry had been admitted before. Its bytes are then committed, but this response does not renew the lease.
     pub duplicate: bool,
-    /// When the attempt that got this response was sent. The time may be too early, but never too late.
+    /// The time at which the client sent the attempt that got this response. The value may be earlier than the real time, but never later.
     pub sent_at: BootTime,
 }
 
@@ -82,9 +82,10 @@ pub(crate) enum ResponseOutcome {
     Appended(Appended),
     /// Nothing is lost. All unanswered entries must be sent again on a new stream.
     Resend(Refusal),
-    /// Like `Resend`, but the quorum's position may show that resending is useless: see [`Window::is_retry_useless`].
+    /// Like `Resend`, but the caller should first ask the quorum for the journal's position. That position may show that resending is
+    /// useless: see [`Window::is_retry_useless`].
     CheckQuorum(Refusal),
-    /// The append stream ends for good.
+    /// The append stream ends permanently.
     Final(AppendError),
     /// The node broke the protocol, so its stream can't be trusted any more.
     ProtocolViolation(String),
@@ -123,7 +124,7 @@ impl Window {
         }
     }
 
-    /// Adds the next bytes of the stream as one entry. Its boundaries never change.
+    /// Adds the next bytes of the stream as one entry. The entry is never split or joined with another, even when it is resent.
     pub(crate) fn push(&mut self, payload: Bytes, captured: WallTime) {
         let (start, chain) = (self.end, self.end_chain);
         self.end = start.advance(payload.len() as u64);
@@ -151,8 +152,8 @@ impl Window {
         self.sent = 0;
     }
 
-    /// Returns the next entry to send, if any. The caller MUST read `now` before it sends the entry. The writer uses this time to decide
-    /// whether it may release replies (H14), so an earlier time is safe and a later time is not.
+    /// Returns the next entry to send, if any. The caller MUST read `now` from the clock before it sends the entry. The writer uses this
+    /// time to decide whether it may release replies (H14). A time before the real send is safe, but a time after it is not.
     pub(crate) fn next_to_send(&mut self, now: BootTime) -> Option<OutgoingEntry> {
         if self.probing && self.sent > 0 {
             return None;

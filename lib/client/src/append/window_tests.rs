@@ -1,5 +1,5 @@
-//! Tests the window against a model of the journal's admission. The model has lost requests and responses, leader changes, late requests
-//! from broken streams, deposed leaders and a takeover by another writer.
+//! Tests the append window against a model of the journal's admission. The model simulates lost requests and responses, leader changes,
+//! late requests from broken streams, deposed leaders and a takeover by another writer.
 
 use super::window::ResponseOutcome::{Appended, CheckQuorum, Final, ProtocolViolation, Resend};
 use super::window::{AppendResponse, OutgoingEntry, Window};
@@ -25,7 +25,7 @@ fn refused(id: u64, reason: Reason, position: Option<Position>) -> AppendRespons
     AppendResponse::Refused { id, refused }
 }
 
-/// Admission in log order, as the journal's state machine decides it.
+/// Admits or refuses entries in log order, as the journal's state machine does.
 #[derive(Default)]
 struct Model {
     fenced: bool,
@@ -213,7 +213,8 @@ impl Simulation {
             21 => self.deliver(self.stream.saturating_sub(1 + u64::from(n % 3)), None),
             22 => self.deliver(self.stream, Some((NotReady, None))),
             23 => self.deliver(self.stream, Some((NotLeader, None))),
-            // A deposed leader that has not noticed yet is behind the quorum.
+            // A leader has not yet noticed that it was deposed. It refuses the request, and reports a position that is behind the quorum's
+            // position.
             24 => {
                 let stale = Position {
                     tail: Offset::ZERO,

@@ -22,7 +22,7 @@ const UPLOADS_MAX: u32 = 3;
 /// The pause between two attempts.
 const UPLOAD_PAUSE: Duration = Duration::from_secs(1);
 
-/// Too few nodes accepted a base for it to be committed.
+/// The error when too few nodes accepted a base. Such a base can't be committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{holders} of {nodes} nodes took the base, which is no majority: {why}")]
 pub struct NoMajority {
@@ -39,7 +39,7 @@ impl Client {
     /// with [`Client::commit_base`].
     ///
     /// # Errors
-    /// When no majority accepts the base. Another call resumes each node's upload.
+    /// When no majority accepts the base. If the caller tries again, each node's upload resumes where it stopped.
     pub async fn upload_base(
         &self,
         base: &Base,

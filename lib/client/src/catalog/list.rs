@@ -1,6 +1,7 @@
-//! Merges the nodes' lists of journals into one. This module is pure.
+//! Each node reports a list of journals, and this module merges these lists into one. It does no I/O.
 //!
-//! One node's list decides which journals exist, and a confirmed list is preferred. Every node adds the state of its own copies.
+//! The list of a single node decides which journals exist. A list that a quorum has confirmed is preferred for this. The lists of all nodes
+//! then supply the state of each node's copies.
 
 use crate::convert;
 use crate::printable::printable;
@@ -11,7 +12,7 @@ use redoubt_types::{ClusterId, JournalName, Offset, Quota};
 /// The journals of a set of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalList {
-    /// Whether a quorum confirmed that these are exactly the journals that the caller may read.
+    /// Whether a quorum confirmed that the list is up to date. If so, the list has exactly the journals that the caller may read.
     pub confirmed: bool,
     /// The journals in order of creation, beginning with `default`.
     pub journals: Vec<ListedJournal>,
@@ -41,7 +42,7 @@ pub struct ListedJournal {
     pub troubles: Vec<(String, String)>,
     /// Whether this journal has the same voters as `default`. `None` if the leader of `default` did not report it.
     pub members_done: Option<bool>,
-    /// The step that this journal's membership change is taking or waiting for.
+    /// Describes the step that this journal's membership change is taking, or what the change is waiting for.
     pub members_note: String,
 }
 
@@ -182,8 +183,8 @@ fn copy(node: &str, copy: &v1::JournalCopy) -> Result<JournalCopy, InvalidField>
     })
 }
 
-/// Chooses the list that decides which journals exist. Among equal lists it prefers the list from the leader of `default`, which alone
-/// reports `members_done`.
+/// Chooses the list that decides which journals exist. If several lists are otherwise equally good, the list from the leader of `default`
+/// wins, because only that leader reports `members_done`.
 fn best(lists: &[NodeList]) -> Option<&NodeList> {
     lists.iter().max_by_key(|list| {
         let leads = list.journals.iter().any(|journal| journal.members_done.is_some());
@@ -200,7 +201,7 @@ fn members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
         .flat_map(|copy| &copy.members)
 }
 
-/// Returns each member that has no list in `lists`, once.
+/// Returns the members that have no list in `lists`. Each member appears only once.
 pub(super) fn missing_members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
     let mut seen: std::collections::BTreeSet<_> = lists.iter().map(|list| &list.node).collect();
     members(lists).filter(move |member| seen.insert(&member.name))
@@ -280,7 +281,7 @@ mod tests {
         let lists = [
             list(1, true, 2, 3, Some(false)),
             list(2, true, 2, 4, None),
-            // This node still has the deleted journal of the same name.
+            // This node still has an earlier journal of the same name, which has since been deleted.
             list(3, false, 1, 9, Some(true)),
             // This node was removed.
             list(5, false, 2, 9, None),

@@ -1,5 +1,5 @@
-//! Runs a tail: opens a stream to a node and verifies every message. It switches to another node when the node can't be trusted or does not
-//! respond.
+//! Runs a tail: opens a stream to a node and verifies every message. The tail switches to another node when the current node can't be
+//! trusted or does not respond.
 
 use super::stall_check::{StallAction, StallCheck};
 use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
@@ -23,7 +23,7 @@ use tonic::Status;
 /// A message from the task to the consumer.
 #[derive(Debug)]
 pub(super) enum TailItem {
-    /// The lineage at the wanted offset.
+    /// The lineage at the offset from which the consumer asked to read.
     Began(Lineage),
     Event(TailEvent),
     /// The final error.
@@ -72,7 +72,7 @@ enum NodeProblem {
     Damaged(String),
     /// The node belongs to another cluster, or lacks the journal.
     Foreign,
-    /// The node's log begins at this later offset.
+    /// The node has trimmed the current position from its log, which now begins at this offset.
     Trimmed(Offset),
     /// The node did not respond. This may be temporary.
     Silent,
@@ -85,7 +85,8 @@ pub(super) struct TailTask {
     verifier: Verifier,
     items: mpsc::Sender<TailItem>,
     prefetch_space: Arc<Semaphore>,
-    /// This task keeps its own record of the nodes' health, because a node with a damaged copy may still be a good leader for the client.
+    /// This task records the nodes' health separately from the client. A node with a damaged copy is useless for this tail, but may still
+    /// be a good leader for the client's other requests.
     health: Health,
     search: NodeSearch,
     problems: Vec<Option<NodeProblem>>,
@@ -256,8 +257,8 @@ impl TailTask {
         self.trimmed_error()
     }
 
-    /// Returns an error if no node can serve the position because it was trimmed. Each node trims independently, so every node must have
-    /// been asked. The tail does not wait for a silent minority when the other nodes have trimmed the position.
+    /// Returns an error if the position was trimmed and no node can serve it. Each node trims independently, so the tail first tries every
+    /// node. If only a minority of the nodes is silent, the tail does not wait for them.
     fn trimmed_error(&self) -> Option<TailError> {
         let (mut earliest, mut silent) = (None::<Offset>, 0);
         for problem in &self.problems {
@@ -273,7 +274,7 @@ impl TailTask {
         Some(TailError::BeforeBeginning { beginning })
     }
 
-    /// Handles a node that refused the position as out of range, without saying which range it holds.
+    /// Handles a refusal which says that the position is out of range, but does not say which range the node holds.
     async fn on_out_of_range(&mut self, node: usize, why: &str) -> Option<TailError> {
         let position = self.verifier.position();
         match self.client.describe_at(node, true, RPC_DEADLINE).await {
@@ -358,7 +359,8 @@ impl TailTask {
         }
     }
 
-    /// Verifies one message, and returns whether it was useful to the tail.
+    /// Verifies one message, and returns whether it was useful. Every valid message is useful, except a mark that shows that the node is
+    /// behind this tail.
     async fn verify_message(
         &mut self,
         node: usize,

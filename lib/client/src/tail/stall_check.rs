@@ -1,32 +1,33 @@
 //! Detects a node that is alive but cut off from the quorum.
 //!
 //! A follower that has lost its leader keeps sending marks, the messages that say "there are no more bytes for now". Only the other nodes
-//! know that more has been committed. A reader that makes no progress for a while therefore asks a quorum for the journal's end. If the
-//! reader's node does not catch up with that end, the reader switches to another node.
+//! know that more has been committed. So if a reader makes no progress for a while, it asks a quorum for the journal's end. If the reader's
+//! node does not catch up with that end, the reader switches to another node.
 //!
-//! This module is pure: it knows no stream or clock.
+//! This module is pure: it does no I/O and reads no clock.
 
 use redoubt_types::limits::{TAIL_SILENCE_MAX, TAIL_STALL_CHECK_AFTER};
 use redoubt_types::{BootTime, Offset};
 
-/// The action for a tail that may be stalled.
+/// The action for a reader that may be stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StallAction {
     /// Do nothing.
     Nothing,
-    /// Ask a quorum where the tail is.
+    /// Ask a quorum for the journal's tail, which is the offset at which the journal ends.
     AskQuorum,
-    /// The node is cut off: a quorum has confirmed this tail, and the node has sent nothing new since.
+    /// The node is cut off. A quorum has confirmed that the journal reaches this offset, but the node has sent nothing new since then.
     CutOff(Offset),
 }
 
-/// Tracks how long a tail has made no progress.
+/// Tracks how long a reader has made no progress.
 #[derive(Debug)]
 pub(super) struct StallCheck {
     /// The reader's last known position.
     at: Offset,
     since: BootTime,
-    /// A confirmed tail beyond `at`, and when it was received.
+    /// The journal's tail as a quorum confirmed it, and the time at which the confirmation arrived. It is set only if that tail is beyond
+    /// `at`.
     confirmed_tail: Option<(Offset, BootTime)>,
 }
 
@@ -39,7 +40,7 @@ impl StallCheck {
         }
     }
 
-    /// Returns the action for a tail that is now at `position`.
+    /// Returns the action for a reader that is now at `position`.
     pub(super) fn check(&mut self, position: Offset, now: BootTime) -> StallAction {
         if position != self.at {
             *self = StallCheck::new(position, now);

@@ -1,10 +1,11 @@
-//! Decides what a tail, the stream that reads the journal from an offset, may deliver.
+//! Decides what a tail may deliver. Here, *a tail* is a stream that reads the journal from an offset. *The journal's tail* is the offset
+//! where the journal ends.
 //!
-//! It delivers nothing whose checksum, offset or chain is wrong. It delivers each lineage change once, and before the bytes that follow the
+//! A tail delivers nothing whose checksum, offset or chain is wrong. It delivers each lineage change once, before the bytes that follow the
 //! change. The verifier keeps its position when the reader switches nodes. The new node's stream must exactly continue the delivered bytes.
 //! Otherwise that node has another history, which is called a *fork*.
 //!
-//! This module is pure: it knows no stream, clock or node.
+//! This module is pure: it does no I/O and reads no clock.
 
 use bytes::Bytes;
 use redoubt_env::planted;
@@ -29,7 +30,8 @@ pub enum TailEvent {
     End,
 }
 
-/// Verified bytes: whole transactions, or a fragment of a large one. The *untrimmed* entry is the whole entry as the journal stores it.
+/// Verified bytes: whole transactions, or a fragment of a large one. If a stored entry begins before the wanted offset, its first bytes are
+/// cut off. Some fields describe the *untrimmed* entry, which is the whole entry as the journal stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailedEntry {
     /// Offset of the first byte of `bytes`.
@@ -91,7 +93,8 @@ pub(crate) enum Rejected {
     Forked(String),
 }
 
-/// Whether a mark (a node's message that it has no more bytes for now) shows that the node has all delivered bytes.
+/// Whether a node has all the bytes that were already delivered, according to its mark. A *mark* is the node's message that it has no more
+/// bytes for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MarkOutcome {
     /// The node has them.
@@ -112,9 +115,9 @@ pub(crate) struct Verifier {
     /// The known lineage steps after `position`.
     future_steps: VecDeque<LineageStep>,
     out: VecDeque<Verified>,
-    /// The tail that the current stream's start message named, once that message has arrived.
+    /// The journal's tail according to the current stream's start message. It is `None` until that message arrives.
     tail_at_start: Option<Offset>,
-    /// Whether the current stream has not yet passed its first comparison with `chain`.
+    /// True until the current stream's first entry or mark has been verified.
     is_first_comparison: bool,
 }
 
@@ -152,7 +155,7 @@ impl Verifier {
         self.is_first_comparison = true;
     }
 
-    /// Whether all bytes up to the tail in the current stream's start message have been verified.
+    /// Whether the position has reached the journal's tail, as the current stream's start message reported it.
     pub(crate) fn reached_tail(&self) -> bool {
         self.tail_at_start.is_some_and(|tail| self.position >= tail)
     }
@@ -300,7 +303,8 @@ impl Verifier {
         match self.chain {
             Some(known) if known != chain => {
                 let difference = format!("its chain before {} is {chain}, not {known}", self.position);
-                // A mismatch later in a stream contradicts the node's own earlier bytes, so it is damage and not a fork.
+                // A mismatch at a stream's first comparison is a fork. A later mismatch is damage, because the node then contradicts the
+                // bytes that it sent earlier.
                 match self.is_first_comparison {
                     true => Err(Rejected::Forked(difference)),
                     false => Err(Rejected::Damaged(difference)),

@@ -69,7 +69,8 @@ fn reopen(v: &mut Verifier, lineage: &Lineage) -> Result<(), Rejected> {
     v.start(lineage, off(STREAM.len()))
 }
 
-/// Drains the verified items as text: `began` with its number of steps, bytes with their offset, and steps with their epoch.
+/// Removes all verified items, and returns them as text. For example, `began 1` is an initial lineage of length 1, `5 fg` is the bytes `fg`
+/// at offset 5, and `step 4 at 6` is the lineage step of epoch 4 at offset 6.
 fn drain_items(v: &mut Verifier) -> Vec<String> {
     let mut all = Vec::new();
     while let Some(verified) = v.pop() {
@@ -203,7 +204,7 @@ fn h15_each_step_is_delivered_once_even_for_empty_epochs() {
     let mut v = started_verifier(0, &lineage(&[]));
     v.entry(entry(0, 4)).unwrap();
     v.step(step(1, 4)).unwrap();
-    // A lagging node sends step 1 later.
+    // The next node lags behind. Its start message lacks step 1, so it sends that step afterwards.
     reopen(&mut v, &lineage(&[])).unwrap();
     v.step(step(1, 4)).unwrap();
     v.step(step(2, 4)).unwrap();
@@ -212,7 +213,7 @@ fn h15_each_step_is_delivered_once_even_for_empty_epochs() {
     let ahead = lineage(&[step(1, 4), step(2, 4), step(3, 8), step(4, 8)]);
     reopen(&mut v, &ahead).unwrap();
     v.entry(entry_of(2, 6, 8)).unwrap();
-    // The next node lags again.
+    // The next node lags behind, so its start message lacks steps 3 and 4.
     reopen(&mut v, &lineage(&[step(1, 4), step(2, 4)])).unwrap();
     v.step(step(3, 8)).unwrap();
     v.step(step(4, 8)).unwrap();

@@ -1,4 +1,4 @@
-//! Implements `redoubt.v1` on the shared journal.
+//! Implements `redoubt.v1` for a fake node. All fake nodes share one journal.
 
 use super::{Disk, Faults, SharedJournal};
 use redoubt_env::Env;
@@ -178,7 +178,7 @@ impl Service {
                 return;
             }
             let event = self.next_event(&faults, at, &mut steps);
-            // A mark is repeated only as a keepalive.
+            // A mark reports the journal's tail. The same mark is sent again only as a keepalive.
             let again = matches!(event, Event::Mark(_)) && marked == Some(at);
             let keepalive = Duration::from_millis(300);
             if again && self.env.timeout(keepalive, changes.changed()).await.is_ok() {

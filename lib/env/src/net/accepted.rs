@@ -1,7 +1,7 @@
 //! Moves an accepted socket to the runtime of the thread that uses it.
 //!
-//! Otherwise the accepting thread would poll every socket, and wake another thread for each event. The move happens below
-//! TLS, so it works for every kind of connection.
+//! Otherwise the accepting thread would poll every socket, and wake another thread for each event. This module moves the TCP socket below
+//! the TLS layer, so it works for connections with and without TLS.
 
 use crate::threads;
 use std::io::{self, IoSlice};

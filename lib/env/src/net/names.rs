@@ -1,4 +1,4 @@
-//! Looks up host names, so that a slow or dead name server does not stop new connections.
+//! Looks up host names and caches their addresses, so that a slow or dead name server does not prevent new connections.
 //!
 //! If the first name server is dead, the C library needs 5 s for a look-up, but callers allow only 1 or 2 s for a connection. A look-up
 //! therefore continues after its caller gives up, and the next caller gets the result. While look-ups are slow or fail, callers get the
@@ -11,12 +11,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// A look-up that takes longer than this counts as slow. If older addresses are known, a caller waits no longer and uses them.
+/// A look-up that takes longer than this counts as slow. After this time, a caller stops waiting and uses the addresses from an earlier
+/// look-up, if there are any.
 const SLOW_AFTER: Duration = Duration::from_millis(250);
 /// A successful look-up is reused for this long, so a burst of connections needs a single look-up.
 const REUSE_FOR: Duration = Duration::from_millis(250);
 const NAMES_MAX: usize = 4096;
-/// The texts by which glibc and musl say that a name has no address. The standard library hides the error's code.
+/// The error messages that glibc and musl return when a name has no address. This module compares messages, because Rust's standard library
+/// hides the error code.
 const NO_SUCH_NAME: [&str; 4] = [
     "Name or service not known",
     "No address associated",

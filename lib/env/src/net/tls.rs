@@ -1,4 +1,4 @@
-//! Adds TLS as the outermost layer of a connection: its users see a [`Conn`] like any other.
+//! Adds TLS as the outermost layer of a connection. Code that uses the connection sees an ordinary [`Conn`].
 //!
 //! | file | job |
 //! |---|---|
@@ -55,14 +55,14 @@ pub struct ServerFiles {
 pub struct ClientFiles {
     /// The CAs of the servers' certificates, and their revocation lists.
     pub ca: PathBuf,
-    /// The client's own certificate, for a server that asks.
+    /// The client's own certificate. The client presents it if the server asks for one.
     pub identity: Option<Identity>,
 }
 
 /// The peer's verified certificate, in DER.
 pub type PeerCertificate = Option<Vec<u8>>;
 
-/// An additional check of a server's certificate, which it receives in DER.
+/// A function that makes an additional check of a server's certificate. The function receives the certificate in DER.
 pub type CertificateCheck = Arc<dyn Fn(&[u8]) -> io::Result<()> + Send + Sync>;
 
 /// The certificates that a [`TlsServer`] or a [`TlsNet`] has loaded.
@@ -127,7 +127,7 @@ impl TlsServer {
     }
 }
 
-/// A network whose outgoing connections use TLS. It leaves listening to the network that it wraps, without TLS. Cheap to clone.
+/// A network whose outgoing connections use TLS. Its listeners come from the wrapped network, and do not use TLS. Cheap to clone.
 #[derive(Clone)]
 pub struct TlsNet {
     inner: Arc<dyn Net>,
@@ -165,11 +165,11 @@ impl TlsNet {
         self
     }
 
-    /// Makes `connect` wait for the server's first bytes. Use it only with servers that send first.
+    /// Makes `connect` wait for the server's first bytes. Use this option only with servers that send first.
     ///
     /// In TLS 1.3 the client's handshake ends before the server has checked the client's certificate. If the server refuses the
-    /// certificate, the client learns this at its first read. By waiting, `connect` fails with the reason. HTTP/2 would report only a
-    /// closed connection.
+    /// certificate, the client learns this at its first read. With this option, `connect` does that read, and so fails with the reason for
+    /// the refusal. Without the option, HTTP/2 would report only a closed connection.
     #[must_use]
     pub fn awaiting_greeting(mut self) -> Self {
         self.awaits_greeting = true;

@@ -21,7 +21,8 @@ impl SimState {
         outcome.result.and(done)
     }
 
-    /// Randomly refuses a new name on a full volume, because its directory may need another block. See [`SimFiles::set_crowded`].
+    /// On a full volume, fails at random a call that creates or renames a file, because the directory may need another block for the new
+    /// name. See [`SimFiles::set_crowded`].
     fn check_directory_space(&mut self, call: Call) -> io::Result<()> {
         let adds_a_name = matches!(call, Call::Create | Call::Rename);
         let may_fail = self.is_crowded && adds_a_name && self.disk.free_space() == 0;
@@ -196,7 +197,8 @@ impl File for SimFile {
             let keep = sim.faults.random.below(bytes.len() as u64 + 1) as usize;
             bytes.truncate(keep);
         }
-        // If the disk is full too, return the injected fault, because `failures` lists that fault as the call's error.
+        // If the call has an injected fault and the disk is also full, return the injected fault. The simulation's `failures` list has
+        // recorded that fault as the call's error.
         let written = sim.disk.write(self.inode, pos, bytes);
         outcome.result.and(written)
     }

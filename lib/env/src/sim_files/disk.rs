@@ -109,7 +109,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the changes in `dir` durable, together with the earlier changes of the same names that they depend on.
+    /// Makes the name changes in `dir` durable. Such a change may depend on earlier changes of the same names, for example after a rename
+    /// from another directory. Those earlier changes become durable too.
     pub(super) fn sync_dir(&mut self, dir: &Path) {
         let mut wanted: BTreeSet<PathBuf> = BTreeSet::new();
         let mut kept = Vec::new();

@@ -8,7 +8,7 @@ use std::io;
 pub enum Call {
     /// `open` of a file that exists.
     Open,
-    /// `open` that makes a file; `create_dir`.
+    /// `open` that creates a file, or `create_dir`.
     Create,
     /// `read_at`, `len`.
     Read,
@@ -59,9 +59,9 @@ impl Fault {
 
 /// The outcome of a call.
 pub(super) struct CallOutcome {
-    /// The call's result, unless the operation itself fails.
+    /// The injected error, or `Ok` if no fault is injected. After `Ok`, the operation can still fail for its own reasons.
     pub(super) result: io::Result<()>,
-    /// Whether the call takes effect. A failed call may do so too.
+    /// Whether the call takes effect. A call may take effect even though it returns an error.
     pub(super) takes_effect: bool,
 }
 

@@ -61,7 +61,7 @@ impl Inode {
         space_for_len(self.preallocated.max(self.current.len() as u64))
     }
 
-    /// Preallocates `len` bytes. Here that is durable at once, although no real file system guarantees it.
+    /// Preallocates `len` bytes. In this simulation the preallocation is durable at once, although no real file system guarantees that.
     pub(super) fn allocate(&mut self, len: u64) {
         self.preallocated = self.preallocated.max(len);
     }
@@ -88,7 +88,7 @@ impl Inode {
         self.settled_changes + self.unsynced.len() as u64
     }
 
-    /// Makes the file's first `changes` changes durable.
+    /// Makes the oldest changes durable. `changes` says how many, counted from the file's creation.
     pub(super) fn sync(&mut self, changes: u64) {
         let count = changes.saturating_sub(self.settled_changes) as usize;
         for change in self.unsynced.drain(..count) {
@@ -97,8 +97,8 @@ impl Inode {
         self.settled_changes += count as u64;
     }
 
-    /// Simulates a failed sync on Linux, which marks the pages as clean. Some of them are on disk and the others never will be, but reads
-    /// still return all written data.
+    /// Simulates a failed sync on Linux. Linux marks all dirty pages as clean, although only some of them have reached the disk. The other
+    /// pages are never written, but reads still return all written data.
     pub(super) fn fail_sync(&mut self, random: &mut Random) {
         let changes = std::mem::take(&mut self.unsynced);
         self.settled_changes += changes.len() as u64;
@@ -106,13 +106,13 @@ impl Inode {
     }
 
     pub(super) fn power_cut(&mut self, random: &mut Random) {
-        // The same writes may reach the disk as in a failed sync. The memory is lost too.
+        // As in a failed sync, only some of the unsynced writes reach the disk. In addition, the contents in memory are lost.
         self.fail_sync(random);
         self.current = self.durable.clone();
         self.handles = 0;
     }
 
-    /// Decides which parts of `changes`, the whole list of unsynced changes, have reached the disk anyway.
+    /// Decides which parts of `changes` have reached the disk without a successful sync. `changes` must list all unsynced changes.
     fn keep_random_changes(&mut self, changes: &[Change], random: &mut Random) {
         if changes.is_empty() {
             return;
@@ -130,9 +130,9 @@ impl Inode {
         changes[..first].iter().for_each(|c| c.apply(&mut self.durable));
     }
 
-    /// Keeps each sector with probability `numerator / denominator`. A kept sector has the state that it had after one of its writes,
-    /// chosen at random. A page reaches the disk with all writes so far, so a write never survives without the earlier writes to the same
-    /// sector.
+    /// Keeps the writes to each sector with probability `numerator / denominator`. A kept sector gets the contents that it had after a
+    /// randomly chosen write. When a page reaches the disk, it contains all writes that were made to it so far. So a write never survives
+    /// without the earlier writes to the same sector.
     fn keep_sectors(&mut self, changes: &[Change], random: &mut Random, numerator: u64, denominator: u64) {
         let mut sectors: BTreeMap<u64, Vec<(u64, &[u8])>> = BTreeMap::new();
         for change in changes {
@@ -162,7 +162,7 @@ impl Inode {
         self.keep_len(random);
     }
 
-    /// Keeps random runs of bytes from each write, regardless of which earlier writes survive.
+    /// Keeps random byte ranges of each write, regardless of which earlier writes survive.
     fn keep_runs(&mut self, changes: &[Change], random: &mut Random) {
         for change in changes {
             let Change::Write { pos, bytes } = change else {

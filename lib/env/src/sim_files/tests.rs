@@ -50,7 +50,7 @@ fn a_power_cut_keeps_synced_data_and_may_tear_unsynced_data() {
     );
 }
 
-/// Runs `make` and cuts the power, with 200 seeds. Returns how often `condition` holds afterwards.
+/// For each of 200 seeds, runs `make` and then cuts the power. Returns the number of seeds for which `condition` is true after the cut.
 fn count_after_cuts(make: impl Fn(&SimFiles), condition: impl Fn(&SimFiles) -> bool) -> usize {
     let matching = (0..200).filter(|seed| {
         let files = SimFiles::new(*seed);
@@ -117,7 +117,7 @@ fn changes_of_names_survive_in_any_order_but_each_file_has_one_name() {
     };
     assert_eq!(count_after_cuts(make, twice), 0);
 
-    // The same holds within one directory.
+    // Within one directory too, a later change can survive while an earlier change is lost.
     let siblings = |files: &SimFiles| ["a", "b"].iter().for_each(|name| drop(file(files, name)));
     let only_b = |files: &SimFiles| files.paths() == [at(dir(), "b")];
     assert!(count_after_cuts(siblings, only_b) > 5);
@@ -216,7 +216,7 @@ fn any_call_can_fail_and_still_take_effect() {
     };
     let whole = SimFiles::new(1);
     calls(&whole).unwrap();
-    // The first two calls come from `file`, which must not fail.
+    // The helper `file` makes the first two calls and panics on an error, so the failures begin at the third call.
     assert_eq!(whole.all_calls(), 7);
     let failed = (3..=7).flat_map(|nth| {
         let files = SimFiles::new(nth);

@@ -10,7 +10,8 @@ use crate::summary::{KeySeen, Kind, Magic, Summary};
 use crate::value::{ModuleData, Value, ValueDigests};
 use redoubt_types::{Db, Offset, ReplId};
 
-/// The tag that is hashed first for each kind of item whose digest is added to the dataset's digest.
+/// The dataset's digest combines the digests of keys, functions and module data. The hash of each such item begins with the tag of its
+/// kind.
 mod tag {
     pub(super) const KEY: u8 = b'K';
     pub(super) const FUNCTION: u8 = b'F';
@@ -40,7 +41,7 @@ pub(crate) mod opcode {
 const CHECKSUM_SINCE: u32 = 5;
 
 impl RdbReader {
-    /// Consumes input until it or the file ends.
+    /// Consumes `input` until no input is left or the file ends.
     pub(super) fn advance(
         &mut self,
         input: &mut Input<'_>,
@@ -88,7 +89,7 @@ impl RdbReader {
                     return Ok(false);
                 };
                 self.aux.clear();
-                // No known name is longer.
+                // Keep only 64 bytes, because every known field name fits in them.
                 self.aux.extend_from_slice(&name[..name.len().min(64)]);
                 self.stage = Stage::AuxValue;
             }
@@ -257,7 +258,7 @@ impl RdbReader {
             opcode::EOF => Stage::Crc,
             opcode if opcode >= opcode::LOWEST => return Err(Fault::UnknownOpcode(opcode)),
             type_byte => {
-                // Refuse an unknown type before its key's name is read.
+                // If the type is unknown, fail now, before the key's name is read.
                 Value::new(type_byte, self.summary.magic, self.summary.version)?;
                 self.type_byte = type_byte;
                 Stage::KeyName
@@ -358,7 +359,7 @@ fn record_aux_field(summary: &mut Summary, name: &[u8], value: &[u8]) -> Result<
         }
         b"repl-stream-db" => {
             let db = number().ok_or(Fault::Broken("repl-stream-db is no number"))?;
-            // -1: the master's stream had selected none yet.
+            // The value -1 means that the master's stream had not selected a database yet.
             summary.stream_db = u32::try_from(db).ok().map(Db::new);
         }
         b"repl-id" => {
@@ -371,7 +372,7 @@ fn record_aux_field(summary: &mut Summary, name: &[u8], value: &[u8]) -> Result<
             summary.repl_offset = Some(Offset::new(offset));
         }
         b"ctime" => summary.created_s = number(),
-        // Servers also skip unknown fields.
+        // Skip an unknown field, as Redis and Valkey do.
         _ => {}
     }
     Ok(())

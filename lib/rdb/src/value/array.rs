@@ -1,12 +1,17 @@
-//! Reads the arrays of Redis 8.8, which hold values at sparse indexes.
+//! Reads the array type of Redis 8.8. An array maps indexes to values, and may have gaps between its indexes.
 //!
-//! The digest covers each index with its value, and the cursor at which `ARINSERT` continues.
+//! The digest covers each index with its value. It also covers the cursor, which is the position at which `ARINSERT` continues.
+//!
+//! The fields appear in this order. "Length" means a number in the RDB length encoding.
 //!
 //! | field | form |
 //! |---|---|
 //! | number of elements | length |
-//! | has a cursor; the cursor, if so | length, 0 or 1; length |
-//! | each element: index, tag, value | length; length; a string for tags 0 and 3, eight bytes for 1 (integer) and 2 (double) |
+//! | whether a cursor follows | length, 0 or 1 |
+//! | the cursor, if there is one | length |
+//! | for each element: its index | length |
+//! | then its tag | length |
+//! | then its value | a string for tags 0 and 3, eight bytes for tags 1 (integer) and 2 (double) |
 
 use super::tag;
 use crate::digest::{Digest, FieldHasher, UnorderedSum};

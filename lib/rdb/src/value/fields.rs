@@ -12,7 +12,7 @@ pub(super) const EXPIRY_OVERFLOW: Fault = Fault::Broken("a field expires after t
 /// A callback that receives a field's name, value and expiry.
 type FieldCallback<'a> = &'a mut dyn FnMut(&[u8], &[u8], Option<i64>);
 
-/// Calls `each` for every field of the complete value `bytes`, whose type must have field expiries.
+/// Calls `each` for every field of a hash. `bytes` must be the complete value, and `type_byte` must be a hash type whose fields can expire.
 pub(crate) fn each_field(
     type_byte: u8,
     magic: Magic,
@@ -48,8 +48,8 @@ fn read_with_trailing_expiry(bytes: &[u8], each: FieldCallback<'_>) -> Result<()
     Ok(())
 }
 
-/// Reads fields that begin with their expiry. The times are absolute, unless `earliest_ms` is given.
-/// Then a stored n means `earliest_ms` + n - 1.
+/// Reads fields that begin with their expiry. If `earliest_ms` is `None`, the stored times are absolute. Otherwise a stored number `n`
+/// means the time `earliest_ms + n - 1`.
 fn read_with_leading_expiry(
     lexer: &mut Lexer,
     input: &mut Input<'_>,

@@ -13,20 +13,23 @@ pub(super) enum ElementLayout {
     List,
     Set,
     Hash,
-    /// Member, then score as text with a length prefix.
+    /// Each element is a member, followed by its score as text with a length prefix.
     ZsetText,
-    /// Member, score as eight bytes.
+    /// Each element is a member, followed by its score as eight bytes.
     ZsetBinary,
-    /// Expiry (0: none), field, value. With `relative`, the earliest expiry precedes all elements, and a stored n means that time + n - 1.
+    /// Each element is an expiry time, a field and a value. An expiry time of 0 means that the field never expires.
+    ///
+    /// If `relative` is true, the hash's earliest expiry time is stored once, before all elements. An element's stored number `n` then
+    /// means the time `earliest + n - 1`.
     HashLeadingExpiry {
         relative: bool,
     },
-    /// Field, value, expiry as eight bytes (-1: none).
+    /// Each element is a field, a value, and an expiry time of eight bytes. An expiry time of -1 means that the field never expires.
     HashTrailingExpiry,
 }
 
 impl ElementLayout {
-    /// Starts the hash of an element, or of a whole list.
+    /// Creates the hasher for one element. A list uses a single hasher for all its elements.
     fn hasher(self) -> FieldHasher {
         FieldHasher::new(match self {
             Self::List => tag::LIST,
@@ -58,7 +61,7 @@ pub(crate) struct FlatValue {
     earliest_ms: i64,
     time_ms: Option<i64>,
     score: Vec<u8>,
-    /// The hash of the current element, or of the whole list.
+    /// The hasher for the current element. A list uses a single hasher for all its elements.
     part: FieldHasher,
     parts: UnorderedSum,
 }
@@ -89,7 +92,7 @@ impl FlatValue {
         }
     }
 
-    /// Ends an element. Returns the digest if it was the last.
+    /// Ends an element. If that was the last element, returns the digest of the whole value.
     fn end_element(&mut self) -> Option<Digest> {
         self.left -= 1;
         if self.layout == ElementLayout::List {

@@ -1,7 +1,8 @@
-//! Reads module data. It is opaque, but every piece has a type (`RDB_MODULE_OPCODE_*`), so it can be traversed without the module.
+//! Reads the data that Redis modules write into an RDB. The data is opaque, but each field starts with an opcode that gives its type
+//! (`RDB_MODULE_OPCODE_*`). So the data can be traversed without the Redis module.
 //!
-//! Only vector sets are interpreted. Other modules may write different bytes for equal data, because some make random choices or record
-//! times.
+//! Only vector sets are interpreted. The data of other modules is hashed as it is stored. Equal values may then have different digests,
+//! because some modules store random choices or timestamps.
 
 use super::vectorset::VectorSet;
 use super::{ValueDigests, tag};
@@ -9,7 +10,8 @@ use crate::digest::FieldHasher;
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer, Parsed, Sink};
 
-/// The alphabet of module type names. A type's id has nine characters of six bits each, and ten bits for its encoding's version.
+/// The alphabet of module type names. A type's id consists of the name (nine characters of six bits each) and the version of the encoding
+/// (ten bits).
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 enum Stage {
@@ -73,7 +75,7 @@ impl ModuleData {
         }
     }
 
-    /// Reads a string. Returns `true` when it has ended.
+    /// Continues to read a string. Returns `true` once the whole string has been read.
     fn text(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Result<bool, Fault> {
         let Some(vector_hasher) = self.vectors.as_mut().and_then(VectorSet::text) else {
             self.vectors = None;
@@ -158,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_module_id_holds_the_name_and_the_version() {
-        // "vectorset" in six bits a letter.
+        // Encode the name "vectorset" with six bits per letter.
         let id = VectorSet::MODULE.0.bytes().fold(0_u64, |id, letter| {
             id << 6 | LETTERS.iter().position(|l| *l == letter).unwrap() as u64
         });

@@ -17,7 +17,8 @@ enum Stage {
 
 /// A list of nodes.
 pub(crate) struct Quicklist {
-    /// Whether all nodes are ziplists. In that format, no number before a node gives its kind.
+    /// Whether the list has the format before Redis 7.0, in which all nodes are ziplists. In the newer format, each node begins with a
+    /// number that says whether the node is packed or plain.
     ziplists: bool,
     stage: Stage,
     left: u64,

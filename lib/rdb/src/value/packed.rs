@@ -20,8 +20,8 @@ pub(super) enum PackedEncoding {
     HashZipmap,
     HashZiplist,
     HashListpack,
-    /// Field, value and expiry (0: none) of each element. With `has_earliest`, the earliest expiry precedes the string. The reader skips
-    /// that time, because the elements repeat it.
+    /// A hash in which each element has a field, a value and an expiry time (0 means no expiry). If `has_earliest` is true, the RDB stores
+    /// the earliest expiry time before the string. The reader skips that time, because one of the elements contains it too.
     HashListpackTimes {
         has_earliest: bool,
     },

@@ -1,25 +1,29 @@
-//! Reads values of Redis' stream type.
+//! Reads values of Redis' stream type, and computes two digests of each: `written` for the value as it is stored, and `meaning` for its
+//! logical content.
 //!
-//! The digest covers:
-//! - the entries in order, each with its id, fields and values, however they are divided into nodes;
+//! Both digests cover:
+//! - the entries in order, each with its id, fields and values, regardless of how the entries are divided into nodes;
 //! - the length, last id, first id, highest deleted id, and the number of entries ever added;
 //! - the consumer groups, each with its last id, its pending entries and their consumers.
 //!
-//! A master does not replicate these parts of a consumer group: its count of entries read (before Redis 7.4), the time and count of a
-//! delivery when a consumer reads its history, and a consumer that has received nothing. A healthy former master differs from its replicas
-//! in these parts. They are therefore in the digest of the written value, but not in the digest of its logical content (`meaning`).
+//! A master does not replicate these parts of a consumer group:
+//! - the count of entries that the consumer group has read (before Redis 7.4);
+//! - the delivery time and delivery count that change when a consumer reads its history;
+//! - a consumer that has received nothing.
+//!
+//! A healthy former master differs from its replicas in these parts. So `written` covers them, but `meaning` does not.
 //!
 //! Both digests ignore:
 //! - deleted entries;
-//! - when a consumer was last seen or active, which a replica sets by its own clock;
-//! - the state with which Redis 8.6 detects duplicate messages. Its duration and size default to each server's own settings, and the ids
-//!   expire by that server's clock.
+//! - when a consumer was last seen or active, because a replica sets these times by its own clock;
+//! - the state with which Redis 8.6 detects duplicate messages. By default, each server's own settings decide how many message ids it
+//!   remembers, and for how long. The ids also expire by that server's clock.
 //!
 //! Redis 8.8 also lists the entries that `XNACK` has released. They count as pending entries without a consumer, and their order is
 //! ignored.
 //!
-//! The stored length need not match the entries. An old release candidate wrote such streams, and most servers load them. The digests cover
-//! the stored length, because XLEN returns it.
+//! The stored length may differ from the number of entries. An old release candidate of Redis wrote such streams, and most servers load
+//! them. The digests cover the stored length, because XLEN returns it.
 //!
 //! A stream from before Redis 7.0 has no first id, highest deleted id or counts, so it never equals a stream of a later server.
 
@@ -141,12 +145,14 @@ impl Stream {
         }
     }
 
-    /// Returns how many numbers follow the nodes: length and last id, and since Redis 7.0 first id, highest deleted id and entries added.
+    /// Returns how many numbers follow the nodes. They hold the length and the last id. Since Redis 7.0 they also hold the first id, the
+    /// highest deleted id, and the count of entries ever added. Each id takes two numbers.
     fn number_count(&self) -> usize {
         if self.version == 1 { 3 } else { 8 }
     }
 
-    /// Returns how many numbers follow a consumer group's name: last id, and since Redis 7.0 entries read.
+    /// Returns how many numbers follow a consumer group's name. Two numbers hold the last id. Since Redis 7.0, a third holds the count of
+    /// entries read.
     fn consumer_group_number_count(&self) -> usize {
         if self.version == 1 { 2 } else { 3 }
     }

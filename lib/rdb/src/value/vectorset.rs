@@ -1,15 +1,16 @@
 //! Reads vector sets (Redis 8.0 and later), which belong to a module that ships with the server.
 //!
 //! The digest covers the dimension, the quantization, the maximum links per node and the projection. It also covers each element's name,
-//! stored vector and attributes. It ignores the search graph, because each server chooses the graph's levels, and so its links, at random.
+//! stored vector and attributes. The digest ignores the search graph. Each server chooses the graph's levels at random, so the graph's
+//! links differ between servers.
 //!
 //! The file has, in order:
 //! - the dimension, the number of elements, the quantization and links, and flags (1: a projection, 2: attributes);
 //! - the projection's input dimension and matrix;
-//! - for each element, its name, attributes, vector, and a counted list of numbers.
+//! - for each element, its name, attributes, vector, and a list of numbers that is preceded by its length.
 //!
-//! The last number of that list holds the vector's length and range, and the others describe the graph. Only vectors of bytes have a range.
-//! For other vectors, that field holds whatever was in the server's memory.
+//! The last number of that list holds the vector's length and range. The other numbers describe the graph. Only vectors that are quantized
+//! to bytes have a range. For other vectors, the bits of the range hold whatever was in the server's memory.
 
 use super::tag;
 use crate::digest::{Digest, FieldHasher, UnorderedSum};
@@ -34,7 +35,7 @@ const PROJECTED: u64 = 1;
 const HAS_ATTRIBUTES: u64 = 2;
 /// The maximum links per node, if the file gives none.
 const DEFAULT_LINKS: u64 = 16;
-/// The quantization to bytes.
+/// The code for the quantization that stores each component of a vector in one byte.
 const BYTE_QUANTIZATION: u64 = 1;
 
 /// A vector set that is being read, one number or string at a time.
@@ -130,7 +131,7 @@ impl VectorSet {
         self.next = match self.next {
             NextField::Projection => NextField::Name,
             NextField::Name if self.flags & HAS_ATTRIBUTES == 0 => {
-                // Absent attributes equal empty ones.
+                // An element without attributes gets the same digest as an element with empty attributes.
                 self.element.str(b"");
                 NextField::Vector
             }

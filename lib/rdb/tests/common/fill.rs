@@ -2,7 +2,7 @@
 
 use super::{Client, Reply};
 
-/// Whether the server `name` has functions, and streams that count the entries ever added.
+/// Whether the server `name` supports functions. Such a server also counts how many entries were ever added to each stream.
 pub(crate) fn has_functions(name: &str) -> bool {
     name != "redis-6.2.5"
 }
@@ -24,7 +24,7 @@ pub(crate) fn random_bytes(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|_| next()).collect()
 }
 
-/// Writes the data that all servers since 7.0 hold identically.
+/// Writes data whose logical content is the same on all servers since 7.0.
 pub(crate) fn common_data(c: &mut Client) {
     strings(c);
     collections(c, "small", 7);
@@ -79,7 +79,7 @@ fn collections(c: &mut Client, name: &str, count: u64) {
         c.run_with(&format!("HSET hash:{name} {i}"), &[&element(i + 3)]);
         c.run_with(&format!("ZADD zset:{name} {}", i as f64 / 8.0 - 50.0), &[&member]);
     }
-    // A set of 16-bit integers, and a list element that needs a node of its own.
+    // Add a set of 16-bit integers. Also add a list element so large that it needs its own quicklist node.
     c.run(&format!("SADD tiny:{name} 1 -2 300"));
     c.run_with(&format!("RPUSH list:{name}"), &[&random_bytes(100_000)]);
 }
@@ -115,7 +115,7 @@ fn streams(c: &mut Client) {
         ("b", 2013, 1_700_000_001_000, 7),
         ("a", 2024, 1_700_000_002_000, 2),
     ] {
-        // Look up an id that exists. The ids are about ten apart, with one of five remainders.
+        // Look up an id that exists. The ids are about ten apart, but each is shifted by 0 to 4, so `begin` itself may not exist.
         let begin = 1_000_000 + id;
         let Reply::Array(found) = c.run(&format!("XRANGE stream:large {begin} + COUNT 1")) else {
             panic!("no range");
@@ -137,7 +137,7 @@ fn streams(c: &mut Client) {
     c.run("XADD stream:one 1-18446744073709551615 a c");
 }
 
-/// Loads two function libraries, which all servers with functions hold identically.
+/// Loads two function libraries. Their logical content is the same on all servers that support functions.
 pub(crate) fn functions(c: &mut Client) {
     for name in ["one", "two"] {
         let code = format!(
@@ -148,7 +148,7 @@ pub(crate) fn functions(c: &mut Client) {
     }
 }
 
-/// Writes hashes with expiring fields, which all servers with that feature hold identically.
+/// Writes hashes with expiring fields. Their logical content is the same on all servers that support field expiry.
 pub(crate) fn field_expiry(c: &mut Client) {
     for (name, count) in [("small", 7), ("large", 1500)] {
         for i in 0..count {

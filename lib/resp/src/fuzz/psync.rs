@@ -19,7 +19,8 @@ pub(super) fn run(input: &[u8]) {
     let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    // An oversized line of spaces is refused only while it is incomplete. Only in that case does the split affect the result.
+    // The result normally does not depend on how the input is split. The exception is an oversized line of spaces, which the parser refuses
+    // only while the line is incomplete. So do not compare the results for large inputs.
     let is_small = split.bytes.len() <= HANDSHAKE_REQUEST_BYTES_MAX;
     match parser_choice % 4 {
         0 | 2 if !is_small => {
@@ -106,7 +107,7 @@ fn check_info(bytes: &[u8]) {
     {
         assert!(second.get() < i64::MAX as u64);
     }
-    // A reply is a valid reply to a barrier if and only if it names role, replid and offset.
+    // The reply must count as a valid barrier reply if and only if it contains the role, the replid and the offset.
     let is_barrier_reply = matches!(
         classify_barrier_reply(&Value::Bulk(bytes.to_vec().into())),
         BarrierReply::Master { .. } | BarrierReply::NotMaster

@@ -5,7 +5,8 @@ use crate::reply::{FrameEnd, ReplyError, ReplyRewriter, ReplyScanner, parse_fram
 use bytes::{Bytes, BytesMut};
 use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_ELEMENTS_MAX};
 
-/// The prefix of this target's markers.
+/// A marker is a name that the proxy sends in order to provoke an error reply, which the rewriter then replaces. In this fuzz target, every
+/// marker begins with this prefix.
 const PREFIX: &str = "FZ-";
 /// The maximum size of a frame that is decoded. The proxy decodes only small frames.
 const DECODED_BYTES_MAX: usize = 20_000;
@@ -70,11 +71,13 @@ fn rewrite<'a>(
         let before = out.len();
         let done = rewriter.rewrite(piece, &mut out, &mut replacement, |f| ends.push(f));
         if done.is_err() {
-            // The split affects how many bytes were copied before an error, but not which whole frames were copied.
+            // The number of bytes copied before an error depends on how the input was split into pieces. The set of whole frames does not,
+            // so keep only whole frames.
             out.truncate(ends.last().map_or(0, |f| f.end));
             return (out.to_vec(), ends, true);
         }
-        // The rewriter holds back only a line's beginning, which also bounds the size of a replacement.
+        // The output for one piece can be only a little longer than the piece. The rewriter holds back at most the beginning of a line, and
+        // each replacement is built from such a beginning.
         assert!(out.len() - before <= piece.len() + 4 * 128);
     }
     if rewriter.at_boundary() {

@@ -18,7 +18,7 @@ pub(crate) struct ScannedCommand {
     pub(crate) ended: bool,
 }
 
-/// The commands of an input, and the error that follows them.
+/// The commands that the scanner found in an input, and the error that stopped the scan, if any.
 pub(crate) type Outcome = (Vec<ScannedCommand>, Option<RequestError>);
 
 /// Runs one input as the bytes from a client.
@@ -102,7 +102,7 @@ pub(crate) fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
 
 type Command<'a> = (Vec<Vec<u8>>, &'a [u8]);
 
-/// The reference parser. Returns the whole commands of `bytes`, and whether an error follows.
+/// The reference parser. Returns the complete commands in `bytes`, and whether invalid input follows them.
 fn reference_parse(bytes: &[u8]) -> (Vec<Command<'_>>, bool) {
     let (mut found, mut at) = (Vec::new(), 0);
     loop {
@@ -163,7 +163,7 @@ fn parse_first_command(bytes: &[u8]) -> Result<Option<ParsedCommand>, ()> {
     Ok(Some((args, at)))
 }
 
-/// Returns the number that follows the first byte, and the header's length.
+/// Parses a header line such as `$5\r\n`. Returns the number in the line (5) and the line's length in bytes (4).
 fn parse_header(bytes: &[u8]) -> Result<Option<(i64, usize)>, ()> {
     let prefix = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
     let Some(cr) = prefix.iter().position(|b| *b == b'\r') else {

@@ -5,7 +5,7 @@ use crate::stream::{StreamError, StreamScanner, commands, encode_command};
 use bytes::BytesMut;
 use redoubt_types::Db;
 
-/// Runs one input as the bytes from a master.
+/// Runs one fuzz input, and treats it as the bytes that a master sends.
 pub(super) fn run(input: &[u8]) {
     let Some(split) = SplitInput::decode(input) else {
         return;
@@ -15,7 +15,8 @@ pub(super) fn run(input: &[u8]) {
     assert_eq!((&ends, error.is_some()), (&expected, fails), "{error:?}");
     let (mut start, mut db) = (0, Db::default());
     for (end, db_after) in ends {
-        // Each transaction must also scan as a single transaction on its own, and encoding its commands must reproduce its bytes.
+        // A new scanner that gets only this transaction's bytes must find exactly one transaction. Encoding the transaction's commands must
+        // reproduce those bytes.
         let transaction = &split.bytes[start..end];
         let mut scanner = StreamScanner::with_db(db);
         let mut found = Vec::new();
@@ -88,7 +89,7 @@ fn reference_parse(bytes: &[u8]) -> (Ends, bool) {
             ends.push((at, db));
         }
     }
-    // Check the available part of an incomplete command.
+    // The input may end with an incomplete command. Use the scanner to check whether that part is already invalid.
     let mut scanner = StreamScanner::default();
     let prefix = if in_multi { "*1\r\n$5\r\nMULTI\r\n" } else { "" };
     let result = scanner.scan(prefix.as_bytes(), |_| {});

@@ -23,7 +23,7 @@ fn a_master_reports_role_replid_and_offset_at_once() {
 
 #[test]
 fn the_second_replid_ends_one_byte_before_the_printed_offset() {
-    // Promoted at 134, the server prints 135 and answers `PSYNC <replid2> 135` with CONTINUE.
+    // A server that was promoted at offset 134 prints `second_repl_offset:135`. It answers `PSYNC <replid2> 135` with CONTINUE.
     let info = parse_replication(REPLICA.as_bytes()).unwrap();
     let replid2 = info.replid2.unwrap();
     assert_eq!(replid2.as_str(), "25551f073a12af3bb168b4c59565cbf85370be75");

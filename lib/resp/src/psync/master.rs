@@ -25,22 +25,22 @@ pub enum HandshakeError {
 /// A replica's PSYNC request, and the details that it announced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PsyncRequest {
-    /// The position from which it wants to continue.
+    /// The position from which the replica wants to continue.
     pub ask: PsyncAsk,
-    /// Whether it accepts an RDB of unknown length (`capa eof`).
+    /// Whether the replica accepts an RDB of unknown length (`capa eof`).
     pub eof: bool,
-    /// Whether it accepts another replid with `+CONTINUE` (`capa psync2`).
+    /// Whether the replica accepts another replid with `+CONTINUE` (`capa psync2`).
     pub psync2: bool,
-    /// The port that it announces.
+    /// The port that the replica announces.
     pub port: Option<u16>,
-    /// The address that it announces, if that differs from its source address.
+    /// The address that the replica announces, if that differs from its source address.
     pub ip: Option<String>,
-    /// The version that it announces; Redis announces none.
+    /// The version that the replica announces. Redis announces none.
     pub version: Option<String>,
 }
 
-/// Answers a connecting replica until it sends PSYNC. The caller may send newlines before its reply to PSYNC. After that reply, it may send
-/// only the stream (H15).
+/// Answers a connecting replica until the replica sends PSYNC. The caller then replies to PSYNC, and may send newlines before that reply.
+/// After that reply, the caller may send only the stream (H15).
 #[derive(Debug, Default)]
 pub struct MasterHandshake {
     requests: RequestScanner,
@@ -70,8 +70,8 @@ impl MasterHandshake {
         MasterHandshake::default()
     }
 
-    /// Starts a handshake for a port with a password. It answers `NOAUTH` to a PING before AUTH, as a stock master does. The caller checks
-    /// the password with [`MasterHandshake::has_shown`] before it answers PSYNC.
+    /// Starts a handshake for a port with a password. If a PING arrives before AUTH, the handshake answers `NOAUTH`, as a stock master
+    /// does. Before the caller answers PSYNC, it must check the password with [`MasterHandshake::has_shown`].
     pub fn expecting_auth() -> Self {
         MasterHandshake {
             expects_auth: true,
@@ -139,8 +139,8 @@ impl MasterHandshake {
         None
     }
 
-    /// Applies REPLCONF's pairs of option and value. Like a stock master, it fails at the first unknown option. Every supported replica
-    /// continues after that error.
+    /// Applies the arguments of REPLCONF, which are pairs of an option and its value. Like a stock master, this function returns an error
+    /// at the first unknown option. Every supported replica continues its handshake after that error.
     fn apply_replconf(&mut self, args: &[Bytes]) -> Result<(), &'static [u8]> {
         if args.is_empty() || args.len() % 2 == 1 {
             return Err(b"-ERR syntax error\r\n");
@@ -167,7 +167,7 @@ impl MasterHandshake {
 
 fn parse_psync(args: &[Bytes]) -> Result<PsyncAsk, &'static [u8]> {
     let [replid, number] = args else {
-        // A third argument belongs to FAILOVER, with which a master hands its role to the receiver.
+        // Only the FAILOVER command sends a third argument. A master uses that command to hand its role to the receiver.
         return Err(b"-ERR PSYNC takes a replication id and an offset here\r\n");
     };
     let number = parse_signed(number).ok_or(&b"-ERR value is not an integer or out of range\r\n"[..])?;
@@ -245,7 +245,7 @@ impl ReplicaAcks {
             let option = |want: &str| {
                 let mut pairs = args[1..].chunks_exact(2);
                 let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(want.as_bytes()))?;
-                // A replica that never had a master counts from -1.
+                // A replica that never had a master can report the offset -1. That value does not parse, and is treated as absent.
                 parse_unsigned(&pair[1]).map(Offset::new)
             };
             if let Some(offset) = option("ack") {

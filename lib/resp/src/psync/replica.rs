@@ -1,4 +1,4 @@
-//! Implements the replica's side of PSYNC. The proxy's capture uses it to request a stock master's stream, as a replica would.
+//! Implements the replica's side of PSYNC. The proxy uses it to request a stock master's stream, as a replica would.
 
 use crate::number::parse_unsigned;
 use crate::stream::encode_command;
@@ -30,7 +30,8 @@ pub struct ReplicaIdentity {
     pub auth: Option<Auth>,
     /// The port that the master shows in INFO and ROLE.
     pub listening_port: u16,
-    /// The version to announce, if any. Valkey 9.1 and later choose their output by it. Other masters refuse the option, which is harmless.
+    /// The server version to announce, if any. Masters from Valkey 9.1 on adapt their output to this version. Other masters reply with an
+    /// error, which is harmless.
     pub version: Option<String>,
     /// Whether to request only the dataset. The master then buffers no stream for the replica, and closes the connection after the RDB.
     pub rdb_only: bool,
@@ -44,7 +45,8 @@ pub enum HandshakeOutcome {
         /// The master's replid. `None` after a bare `+CONTINUE`, which means the requested replid.
         replid: Option<ReplId>,
     },
-    /// The master can't continue, and is about to send its whole dataset. Capture never accepts that, and closes the connection.
+    /// The master can't continue, and is about to send its whole dataset. The proxy never accepts that when it captures the stream, and
+    /// closes the connection.
     FullResync {
         /// The master's replid.
         replid: ReplId,
@@ -90,7 +92,7 @@ pub struct ReplicaHandshake {
 }
 
 impl ReplicaHandshake {
-    /// Starts a handshake that requests the stream of `replid` after `held`, and appends the first request to `out`.
+    /// Starts a handshake that requests the stream of `replid` after the offset `held`. Appends the first request to `out`.
     pub fn start(identity: ReplicaIdentity, replid: ReplId, held: Offset, out: &mut BytesMut) -> Self {
         let handshake = ReplicaHandshake {
             identity,

@@ -8,7 +8,7 @@ fn id(n: u8) -> ReplId {
     ReplId::from_random([n; 20])
 }
 
-/// A lineage whose replid `i` (counted from 0) begins at the `i`-th of `begins`.
+/// Returns a lineage in which replid `i` (counted from 0) begins at offset `begins[i]`.
 fn lineage(begins: &[u64]) -> Lineage {
     let step = |(from, i): (&u64, u8)| LineageStep {
         replid: id(i),
@@ -59,7 +59,7 @@ fn a_replica_can_continue_from_both_ends_of_the_stored_stream() {
 
 #[test]
 fn h15_a_replid_is_valid_up_to_its_end_and_is_answered_with_the_newest() {
-    // Replid 0 ended at 150, 1 wrote nothing, 2 is being written.
+    // Replid 0 ended at offset 150. Nothing was written under replid 1. Replid 2 is the current one.
     let l = lineage(&[0, 150, 150]);
     for (n, end) in [(0, 150), (1, 150), (2, 200)] {
         assert!(continues(&l, 200, 0, &partial(n, 0)));
@@ -88,7 +88,7 @@ proptest! {
         let mut at = 0;
         let begins: Vec<u64> = steps.iter().enumerate().map(|(i, d)| { at += if i == 0 { 0 } else { *d }; at }).collect();
         let (l, tail) = (lineage(&begins), at + last_step_len);
-        // The replica's bytes must belong to that replid, and the journal must have all later bytes.
+        // A replica can continue only if its offset is not past the end of replid `n`, and the journal still has all later bytes.
         let next = begins.get(usize::from(n) + 1).copied().unwrap_or(tail);
         let end = begins.get(usize::from(n)).map(|_| next);
         // Half of the cases lie at the boundary of a range, or one byte away from it.
@@ -133,7 +133,7 @@ fn identity(listening_port: u16) -> ReplicaIdentity {
     }
 }
 
-/// Feeds a master's handshake in pieces of `piece` bytes.
+/// Feeds `bytes` to the master's side of the handshake, `piece` bytes at a time.
 fn feed_master(bytes: &[u8], piece: usize) -> (Option<PsyncRequest>, String, Vec<u8>) {
     let mut handshake = MasterHandshake::new();
     let (mut input, mut out) = (BytesMut::new(), BytesMut::new());

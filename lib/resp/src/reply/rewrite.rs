@@ -1,10 +1,11 @@
 //! Replaces some of a server's errors with the proxy's own replies.
 //!
-//! When the proxy refuses a command, it sends the server an unknown command instead, whose name is a *marker*. This module then replaces
-//! the server's error for that marker with the refusal. The refusal therefore arrives in order, and the server itself aborts an open MULTI
-//! (EXECABORT).
+//! When the proxy refuses a command, it sends the server an unknown command instead. The name of that unknown command is called a *marker*.
+//! The server replies with an error that quotes the marker, and this module replaces that error with the proxy's refusal. The refusal
+//! therefore arrives in order with the other replies, and the server itself aborts an open MULTI (EXECABORT).
 //!
-//! A marker can also be an unknown client type in `CLIENT KILL`. The server sends that error only to users who may kill clients.
+//! The proxy can also send a marker as an unknown client type in `CLIENT KILL`. The server replies with the error about the client type
+//! only if the user has permission to kill clients.
 
 use super::{FrameEnd, ReplyError, ReplyScanner};
 use bytes::{Bytes, BytesMut};
@@ -16,7 +17,8 @@ const UNKNOWN_COMMAND: &[u8] = b"-ERR unknown command ";
 const UNKNOWN_CLIENT_TYPE: &[u8] = b"-ERR Unknown client type ";
 /// The first position at which the two errors differ.
 const DIFFER_AT: usize = 5;
-/// The maximum length of a marker's code. A marker must be shorter than the 128 bytes that servers echo.
+/// The maximum length of a marker's code, which is the part after the prefix. A whole marker must be shorter than the 128 bytes that
+/// servers echo.
 const CODE_BYTES_MAX: usize = 64;
 
 /// Copies a server's replies, and replaces the errors about markers.
@@ -42,7 +44,7 @@ enum MarkerMatch {
 
 impl ReplyRewriter {
     /// Creates a rewriter for markers of the form `<prefix><code>`. A code has up to 64 letters, digits, `_` and `-`. The prefix should be
-    /// random for each process. A client that guesses it can only have its own errors rewritten.
+    /// random for each process. If a client guesses the prefix, the only effect is that this client's own errors can be rewritten.
     ///
     /// # Panics
     /// When `prefix` is empty, longer than 60 bytes, or contains anything other than letters, digits, `_`, `-` and `:`.
@@ -72,13 +74,14 @@ impl ReplyRewriter {
         !self.held.is_empty() || self.replacement.is_some()
     }
 
-    /// Scans `bytes` without rewriting. Use it while no refusal is outstanding. Frame ends are indices in `bytes`.
+    /// Scans `bytes` without rewriting. Use it while no error about a marker is expected from the server. `on_frame` receives the end of
+    /// each frame as an index into `bytes`.
     ///
     /// # Errors
     /// When the bytes are not valid replies.
     ///
     /// # Panics
-    /// When the rewriter is holding.
+    /// When `is_holding` returns true.
     pub fn pass(&mut self, bytes: &[u8], on_frame: impl FnMut(FrameEnd)) -> Result<(), ReplyError> {
         assert!(
             !self.is_holding(),
@@ -89,11 +92,11 @@ impl ReplyRewriter {
     }
 
     /// Appends `bytes` to `out`, and replaces each top-level error about `<prefix><code>` with `replacement(code)`. A replacement is a
-    /// whole line without its CR LF (`-ERR …`), and `None` keeps the error. Frame ends are indices in `out`. The start of a split line may
-    /// be held back until more bytes arrive.
+    /// whole line without its CR LF (`-ERR …`), and `None` keeps the error. `on_frame` receives the end of each frame as an index into
+    /// `out`. If `bytes` ends within a line, the start of that line may be held back until more bytes arrive.
     ///
     /// # Errors
-    /// When the bytes are not valid replies. The bytes copied before the error stay in `out`.
+    /// When the bytes are not valid replies. The bytes that were copied before the error stay in `out`.
     pub fn rewrite(
         &mut self,
         bytes: &[u8],

@@ -14,7 +14,7 @@ enum Phase {
     Line,
     /// After the CR of such a line.
     LineLf,
-    /// Within the length of a string or aggregate of this type.
+    /// Within the length of a string or an aggregate. The `u8` is the value's type byte.
     Length(u8, Digits),
     /// After the minus sign of such a length.
     Minus,
@@ -94,7 +94,7 @@ impl ReplyScanner {
         Ok(())
     }
 
-    /// Scans `bytes` up to the first end of a frame, or scans all of them if no frame ends.
+    /// Scans `bytes` until the first frame ends. If no frame ends in `bytes`, it scans all of them and returns `None`.
     ///
     /// # Errors
     /// In the same cases as [`ReplyScanner::scan`].

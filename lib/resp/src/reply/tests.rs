@@ -6,7 +6,7 @@ use redoubt_types::limits::{REPLY_DEPTH_MAX, RESP_DEPTH_MAX};
 
 type ScanResult = (Vec<(usize, char)>, Result<(), ReplyError>, ReplyScanner);
 
-/// Scans `bytes` cut at `cuts` (taken modulo their length).
+/// Splits `bytes` at the positions in `cuts`, and scans the pieces. Each position is taken modulo the length of `bytes`.
 fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> ScanResult {
     let mut scanner = ReplyScanner::new();
     let mut ends = Vec::new();
@@ -235,7 +235,8 @@ fn rewrite_and_pass_can_alternate_while_no_line_is_held() {
         let result = rewriter.rewrite(bytes, &mut out, refuse, |f| ends.push(f.end));
         result.map(|()| out.to_vec())
     };
-    // This line began before the refused command was sent, so it is not the reply to it.
+    // The first error line began before the refused command was sent. So that line is not the reply to the refused command, and stays
+    // unchanged.
     let two_lines = b"nown command 'rdbt:1', \r\n-ERR unknown command 'rdbt:1', wi";
     let copied = rewrite(&mut rewriter, two_lines).unwrap();
     assert_eq!(copied, b"nown command 'rdbt:1', \r\n");
@@ -286,7 +287,8 @@ fn any_replies() -> impl Strategy<Value = Vec<Vec<u8>>> {
 }
 
 proptest! {
-    /// Any number of levels of any kind, each with values before and after the next level.
+    /// The reply may be nested to any depth, and each level may be an array, a set, a push or a map. A level may have other values before
+    /// and after the level that it contains.
     #[test]
     fn the_scanner_finds_the_end_of_a_reply_of_any_depth(
         levels in prop::collection::vec((prop::sample::select(vec!['*', '~', '>', '%']), 0usize..3, 0usize..3), 0..2_000),

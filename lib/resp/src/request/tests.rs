@@ -3,7 +3,7 @@ use crate::fuzz::request::{self as fuzz, Outcome, ScannedCommand};
 use crate::testing::{any_flip, apply_flip, pieces};
 use proptest::prelude::*;
 
-/// Feeds `bytes` cut at `cuts`, and checks the buffer limit.
+/// Splits `bytes` at the offsets in `cuts`, feeds the parts to a scanner, and checks that the scanner stays within its buffer limit.
 fn scan_at(bytes: &[u8], cuts: &[usize]) -> Outcome {
     fuzz::scan(pieces(bytes, cuts).into_iter().map(|(from, to)| &bytes[from..to]))
 }

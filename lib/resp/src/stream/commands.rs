@@ -20,7 +20,7 @@ impl<'a> Command<'a> {
         self.args.first().copied().unwrap_or_default()
     }
 
-    /// Whether this is the command `name`, in any case.
+    /// Whether this is the command `name`. The comparison is case-insensitive.
     pub fn is(&self, name: &str) -> bool {
         self.name().eq_ignore_ascii_case(name.as_bytes())
     }
@@ -43,7 +43,7 @@ pub fn commands(bytes: &[u8]) -> Commands<'_> {
 }
 
 impl<'a> Commands<'a> {
-    /// Returns the unconsumed bytes. After the iteration, they are an incomplete or malformed command.
+    /// Returns the unconsumed bytes. If any bytes remain after the iteration, they begin with an incomplete or malformed command.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }

@@ -78,8 +78,8 @@ struct Pair {
     connected: Box<dyn Conn>,
 }
 
-/// Connects, or returns the errors of the server and the client. The server sends one byte, so that the client also receives its TLS
-/// session tickets.
+/// Connects `client` to `server`. On failure, returns the errors of both sides. The server sends one byte, because reading that byte makes
+/// the client also receive the TLS session tickets.
 async fn connect(server: &TlsServer, client: &TlsNet) -> Result<Pair, [String; 2]> {
     let mut listener = client.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr();

@@ -1,4 +1,4 @@
-//! Refuses connections beyond a listener's limits, in the port's own protocol.
+//! Refuses connections that exceed a listener's limits. Each refusal is sent in the protocol that the port speaks.
 
 use super::{Limiter, PortLimits, Refusal, Slot};
 use crate::PacedLog;

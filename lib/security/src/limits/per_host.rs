@@ -1,7 +1,8 @@
 //! Counts connections by host and decides which to admit. This module does no I/O.
 //!
-//! Take a limit of 256 connections and a reserve of 64. Host A may open all 256, and its next connection is refused. Host B may then still
-//! open 16 from the reserve. So a host that leaks connections locks out only itself.
+//! For example, a port has a limit of 256 connections and a reserve of 64 extra connections. Host A may open all 256, and its next
+//! connection is refused. Host B may then still open 16 from the reserve. So a host that leaks connections blocks only its own new
+//! connections.
 
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;
@@ -9,7 +10,8 @@ use std::time::Duration;
 
 /// A host may use the reserve while it has fewer connections than this.
 const FEW_CONNECTIONS: usize = 16;
-/// These hosts may open a few connections even when the reserve is used up, because a cell's server connects to its replay locally.
+/// These hosts may open a few connections even when the reserve is used up. A cell's server connects to its replay from one of these
+/// addresses, and must not be locked out.
 const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "::1", "::ffff:127.0.0.1"];
 
 /// The limits of one port.
@@ -17,7 +19,7 @@ const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "::1", "::ffff:127.0.0.1"];
 pub struct PortLimits {
     /// Maximum open connections, not counting the reserve.
     pub connections: usize,
-    /// The number of extra connections that a full port accepts from hosts that have only a few open.
+    /// The number of extra connections that a full port accepts. Only hosts with few open connections may use them.
     pub reserve: usize,
     /// Maximum new connections per second from one host.
     pub rate: u32,
@@ -39,7 +41,7 @@ pub(super) struct HostCounts {
     total: usize,
     /// Open connections by host.
     open: BTreeMap<String, usize>,
-    /// Connections by host that were admitted since `second_began`.
+    /// For each host, the number of connections that were admitted since `second_began`.
     recent: BTreeMap<String, u32>,
     second_began: BootTime,
 }

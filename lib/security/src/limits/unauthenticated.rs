@@ -1,8 +1,8 @@
-//! Bounds the connections that have not yet identified themselves.
+//! Limits the number of connections that have not yet identified themselves.
 //!
-//! At the limit, a port can't refuse a new connection, because it may come from a node or the writer. Instead the port closes the oldest
-//! connection of the host that has the most. A real peer identifies itself within a few round trips, so silent connections never lock it
-//! out.
+//! At the limit, a port must not refuse a new connection, because that connection may come from a node or the writer. Instead the port
+//! finds the host with the most unidentified connections, and closes that host's oldest one. A real peer identifies itself within a few
+//! round trips, so silent connections never lock that peer out.
 
 use super::lock;
 use crate::PacedLog;

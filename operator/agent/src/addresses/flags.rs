@@ -70,7 +70,7 @@ impl AddressFlags {
     }
 }
 
-/// Parses one address. Its voters come from other flags.
+/// Parses one entry of `--virtual-ip`. The result has no voters yet, because they come from `--endpoints` or `--sentinels`.
 fn parse_virtual_ip(text: &str) -> Result<VirtualIp, String> {
     const FORM: &str = "write journal:NAME=IP/PREFIX or sentinel:NAME=IP/PREFIX";
     let (master, address) = text.trim().rsplit_once('=').ok_or(FORM)?;

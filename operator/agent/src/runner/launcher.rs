@@ -4,7 +4,8 @@
 //! 2. The agent writes the launcher's pid file.
 //! 3. The agent sends a byte. The launcher executes the program, which keeps the launcher's pid and start time.
 //!
-//! If the agent dies before step 3, the pipe closes and the launcher exits. So the next agent never runs the program a second time.
+//! If the agent dies before step 3, the pipe closes and the launcher exits. So a restarted agent finds a pid file for every running
+//! program, and never starts a second copy.
 
 use super::Process;
 use crate::directory::{Directory, failed};

@@ -93,11 +93,13 @@ impl Process {
         }
     }
 
-    /// Kills the children that an ended process has left, such as a server's fork. Returns the process's status if the agent is its parent.
+    /// Kills any children that outlived the ended process, such as a child that a Redis server forked. Returns the process's exit status if
+    /// the agent is the process's parent.
     pub(super) fn reap(&self) -> Option<ExitStatus> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         let status = waitid(WaitId::PidFd(self.pidfd.as_fd()), options);
-        // A pid is not reused while its process group has members. So if a live process has this pid, the process group belongs to that
+        // The process group's id is the pid of the ended process. The kernel does not reuse that pid while the process group has members.
+        // So if a live process has the pid now, the old process group is gone. A process group with this id then belongs to the new
         // process, and must not be killed.
         if matches!(Process::open(self.pid.as_raw_pid().unsigned_abs()), Ok(None)) {
             // The call fails if the process group is empty, which is the usual case.

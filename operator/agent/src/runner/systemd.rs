@@ -68,7 +68,8 @@ impl Systemd {
         if self.property(name, &unit, "NeedDaemonReload").await? == "yes" {
             self.systemctl(name, &["daemon-reload"]).await?;
         }
-        // Use `restart`, because `start` would keep a running process that has no pid file. The command line of such a process is unknown.
+        // The unit may still run a process that has no pid file, and whose command line is therefore unknown. `start` would keep that
+        // process, so use `restart`.
         self.systemctl(name, &["restart", &unit]).await?;
         let pid = self.property(name, &unit, "MainPID").await?;
         let pid = pid.parse().map_err(io::Error::other)?;
@@ -119,13 +120,13 @@ Process::open(pid)
     }
 
     fn unit_file(&self, directory: &Directory, name: &str, role: Role, command: &[String]) -> String {
-        // When the host shuts down, systemd stops the units in the reverse of this order.
+        // When the host shuts down, systemd stops the units in reverse start order: first the proxy, then the server, then the replay.
         let after = match role {
             Role::Proxy => format!(" {}", self.unit_name(name, Role::Server)),
             Role::Server => format!(" {}", self.unit_name(name, Role::Replay)),
             Role::Replay | Role::Node | Role::Etcd => String::new(),
         };
-        // env(1) finds the program on the agent's PATH, and writes a failure to the log.
+        // env(1) finds the program on the agent's PATH. If it can't run the program, its error message goes to the log.
         let path_variable = std::env::var("PATH").ok().map(|path| format!("PATH={path}"));
         let words = Vec::from_iter(path_variable.iter().chain(command).map(|word| quote(word)));
         let escape = |path: PathBuf| path.to_string_lossy().replace('%', "%%");
@@ -167,8 +168,8 @@ Process::open(pid)
         Ok(self.systemctl(name, &args).await?.trim().to_owned())
     }
 
-    /// Runs systemctl and returns its output. Each workload is a separate target of the executor, so a hanging unit does not use up another
-    /// workload's share.
+    /// Runs systemctl and returns its output. The executor limits the concurrent commands for each target. Each workload is a separate
+    /// target, so a hanging unit does not use up the limit of another workload.
     async fn systemctl(&self, name: &str, args: &[&str]) -> io::Result<String> {
         let command = Command::new(Weight::High, name, format!("run systemctl {}", args.join(" ")))
             .lasting(self.stop_timeout);

@@ -80,8 +80,8 @@ impl WorkloadEntry {
 }
 
 impl RecordUpdate {
-    /// Stores a record and then publishes it. The writing thread does both while it holds the lock, so a cancelled request can't leave an
-    /// older record in memory than on disk.
+    /// Writes a record to disk and then publishes it in memory. The writing thread does both steps while it holds the update lock. So even
+    /// if the request is cancelled, the record in memory does not stay older than the record on disk.
     pub(super) async fn commit(self, next: Record) -> io::Result<()> {
         if next == *self.record {
             return Ok(());

@@ -1,7 +1,7 @@
-//! Makes one workload's processes match its record. Nothing else starts or stops them.
+//! Makes one workload's processes match the workload's record. No other module starts or stops these processes.
 //!
-//! The agent may die between any two steps. So a start is recorded before it happens, and a goal is cleared only after the processes
-//! have stopped or the data is gone.
+//! The agent may die between any two steps. So the supervisor records a start before it starts the process. It clears the record's goal,
+//! such as a removal, only after the processes have stopped or the data is gone.
 
 use super::entry::WorkloadEntry;
 use super::{SharedState, SupervisedEntry};
@@ -20,7 +20,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tracing::Instrument;
 
-/// How often a supervisor retries a failed step, and checks for due restarts, oversized logs and a quorum member's data.
+/// How often a supervisor retries a failed step. At the same interval, it checks whether a restart is due, whether a log is too large, and
+/// whether a quorum member has data on disk.
 const TICK: Duration = Duration::from_millis(250);
 
 pub(super) struct Supervisor {

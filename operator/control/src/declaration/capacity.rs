@@ -1,4 +1,5 @@
-//! Checks that each instance has enough hosts, and that no address or port is used twice. The checks use maps, so large files stay fast.
+//! Checks that each instance has enough hosts, and that no address or port is used twice. The checks use maps, so they are fast even for a
+//! large declaration.
 
 use super::{DeclaredSite, Instance, SiteAccess};
 use redoubt_kubernetes::KubernetesConfig;

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The maximum number of containers of an instance. A journal's leader tracks at most 64 cells, and an instance has twice as many cells as
-/// usual while its containers move.
+/// The maximum number of containers of an instance. A journal's leader tracks at most 64 cells. The limit is half of that, because an
+/// instance has twice as many cells as usual while its containers move.
 const CONTAINERS_MAX: u32 = 32;
 
 type Sites = BTreeMap<String, DeclaredSite>;
@@ -156,7 +156,7 @@ fn instance(name: &str, table: InstanceTable, rules: &BTreeMap<String, Rule>) ->
     if !(journal || table.proxy.is_empty() && table.replay.is_empty()) {
         return Err("it has no journal, and so no proxy or replay".to_owned());
     }
-    // These two keys have no default, because a file that is cut short must not shrink an instance.
+    // These two keys have no default. Otherwise a truncated file could shrink an instance to the default values.
     let rule = table.rule.ok_or("the key rule is missing")?;
     let count = table.containers.ok_or("the key containers is missing")?;
     let rule = rules

@@ -60,7 +60,7 @@ fn the_error_for_a_mistake_names_its_location() {
     }
 }
 
-/// The file is so large that a check which compared every pair of instances or hosts would exceed the test's time limit.
+/// The declaration is very large. If the parser compared every pair of instances or hosts, this test would exceed its time limit.
 #[test]
 fn a_declaration_of_the_largest_size_is_checked() {
     const COUNT: usize = 40_000;

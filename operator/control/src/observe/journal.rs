@@ -1,4 +1,4 @@
-//! Reads the state of an instance's cells from its journal's leader.
+//! Asks the leader of an instance's journal for the state of that instance's cells.
 
 use super::{JournalState, Role};
 use crate::context::Context;
@@ -12,7 +12,8 @@ use std::time::Duration;
 const DESCRIBE_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a report counts as current. Cells and replays report at least once a second.
 const REPORT_AGE_MAX: Duration = Duration::from_millis(2500);
-/// The text with which a proxy reports that its server does not reply. A server that is busy with a script does reply.
+/// A proxy reports this text when its server does not reply. A server that is busy with a script still replies, so it does not count as
+/// silent.
 const SERVER_IS_SILENT: &str = "the server can't be asked";
 
 #[derive(Clone)]
@@ -44,7 +45,7 @@ impl JournalView {
 #[derive(Default)]
 pub(super) struct JournalReader {
     nodes: CachedClient,
-    /// A client for the leader alone. A status request to all nodes would wait for any dead node.
+    /// A client that talks only to the leader. A status request to all nodes would be delayed by any dead node.
     leader: CachedClient,
     /// The result of [`released_by`] for the latest epoch.
     last_release: Option<(Option<Epoch>, Option<String>)>,
@@ -113,7 +114,7 @@ impl JournalReader {
     }
 }
 
-/// Returns the cell that released its lease before `epoch` began.
+/// Returns the cell that held the lease just before `epoch` began, if that cell released the lease voluntarily.
 async fn released_by(client: &Client, epoch: Option<Epoch>) -> Result<Option<String>, ClientError> {
     let mut cell = None;
     let read = client.events(0, false, |event| {
@@ -133,8 +134,8 @@ pub(crate) fn serving_cell(writer: &Writer) -> Option<String> {
     (writer.serves() && has_lease).then(|| writer.holder_name.clone())
 }
 
-/// Returns the role of the cell that holds the lease. A proxy keeps its lease for a while when its server hangs. The proxy's reports then
-/// arrive late, so this function uses the latest report, even if it is old.
+/// Returns the role of the cell that holds the lease. When a server hangs, its proxy keeps the lease for a while, but the proxy's reports
+/// arrive late. So this function uses the latest report, even if that report is old.
 fn role_of_writer(status: &NodeStatus, name: &str) -> Role {
     let reports = status.cells.iter().filter(|(cell, _)| cell.name == name);
     match reports.min_by_key(|(_, age)| *age) {

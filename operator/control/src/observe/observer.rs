@@ -27,7 +27,8 @@ pub(crate) struct Observer {
     observed_at: BootTime,
     journal: Option<Poller<JournalView>>,
     servers: Servers,
-    /// A poller for each plain server, by address. The inner error is for a server that replies but is not ready, and gives the reason.
+    /// A poller for each plain server (a server without a journal), by address. The inner `Err` means that the server replies but is not
+    /// ready. Its text gives the reason.
     probes: BTreeMap<String, Poller<Result<ServerState, String>>>,
     /// Each site's containers as it last reported them.
     known_containers: BTreeMap<String, Vec<Container>>,
@@ -141,8 +142,8 @@ impl Observer {
         }
     }
 
-    /// Returns the containers; the caller fills in their roles. Silent sites are included, because a server keeps running if its agent
-    /// dies.
+    /// Returns the containers. The caller fills in their roles. The containers of sites that do not answer are included, because a server
+    /// keeps running if its site's agent dies.
     fn containers(
         &mut self,
         record: &Record,

@@ -1,4 +1,4 @@
-//! Carries out the tasks that the journal executes.
+//! Carries out the operator's tasks that work through requests to the journal, such as a handover or the deletion of a journal.
 
 use super::{EXPORT_MAX, TaskContext, TaskOutcome, done};
 use crate::observe::serving_cell;
@@ -97,8 +97,8 @@ async fn await_writer(job: &TaskContext, client: &Client) -> Result<(String, Str
     }
 }
 
-/// Exports a last base with `redoubt export`, unless the file exists. An existing file is the complete result of an earlier try: the file
-/// appears only once it is complete and synced, and its name contains the cluster id and the offset.
+/// Runs `redoubt export` to write the journal's final base to a file, unless the file exists. An existing file is the complete result of an
+/// earlier try, for two reasons. The file appears only once it is complete and synced, and its name contains the cluster id and the offset.
 pub(super) async fn export(job: &TaskContext) -> Result<TaskOutcome, Failure> {
     let (context, flags) = (&job.context, &job.context.flags);
     let description = describe(&context.client(&job.instance.name)?).await?;
@@ -135,7 +135,8 @@ pub(super) async fn export(job: &TaskContext) -> Result<TaskOutcome, Failure> {
 /// Deletes the journal if it still ends at `end`. The operator first becomes the journal's writer, so no write can arrive after the check.
 pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Result<(), Failure> {
     let client = &job.context.client(&job.instance.name)?;
-    // The holder id is the task's number. An operator that resumes the task gets the same id, so it need not wait for the lease to expire.
+    // The holder id is the task's number. An operator that resumes the task therefore uses the same id, and need not wait for the lease of
+    // the earlier try to expire.
     let holder = HolderId::new(job.token.task).ok_or_else(|| transient("the task has no number"))?;
     let delete = || async move {
         let list = client.journals(REQUEST_TIMEOUT).await.map_err(transient)?;

@@ -1,4 +1,4 @@
-//! Carries out the tasks that plain servers execute. A plain server is a stock server without a proxy or a journal.
+//! Carries out the operator's tasks on plain servers. A plain server is a stock server without a proxy or a journal.
 
 use super::{EXPORT_MAX, TaskContext, TaskOutcome, done};
 use crate::server::{Connection, Servers};
@@ -17,15 +17,17 @@ use std::time::Duration;
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const DISCONNECT_CLIENTS: &[&str] = &["CLIENT", "KILL", "TYPE", "normal"];
-/// The settings that stop writes. They require more replicas than a master can have, so it refuses writes, but still serves a full sync.
+/// The settings that stop writes. They require more replicas than a master can have. The master therefore refuses writes, but still serves
+/// a full sync.
 const WRITES_BLOCKED: [(&str, &str); 2] = [
     ("min-replicas-to-write", "1000000"),
     ("min-replicas-max-lag", "10"),
 ];
 const WRITES_ALLOWED: [(&str, &str); 2] = [("min-replicas-to-write", "0"), ("min-replicas-max-lag", "10")];
 
-/// Promotes `to` after the master has failed. The failed master is unreachable or already a replica, so it is demoted only in the
-/// operator's record. Later tasks direct the clients to `to`, and make the failed master a replica as soon as it replies.
+/// Promotes `to` after the master has failed. The failed master is unreachable or already a replica, so this task sends it no command and
+/// demotes it only in the operator's record. Later tasks direct the clients to `to`, and make the failed master a replica as soon as it
+/// replies.
 pub(super) async fn promote(
     job: &TaskContext,
     from: Option<Target>,
@@ -77,8 +79,8 @@ async fn replicate(job: &TaskContext, target: &Target, (host, port): (&str, &str
     Ok(())
 }
 
-/// Moves the master with `FAILOVER`. That command pauses writes until the replica has caught up, and demotes the master before it promotes
-/// the replica.
+/// Moves the master role from `from` to `to` with `FAILOVER`. That command pauses writes until the replica has caught up, and demotes the
+/// master before it promotes the replica.
 pub(super) async fn hand_over(job: &TaskContext, from: &Target, to: Target) -> Result<TaskOutcome, Failure> {
     let (host, port) = host_and_port(&to)?;
     let hand_over = || async {

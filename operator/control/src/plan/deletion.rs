@@ -62,8 +62,8 @@ pub(super) fn remove_from_site(
         _ if inputs.record.strangers.contains(name) => plan.add_wait_reason(format!(
             "{name} keeps its containers, since they have data of unknown origin"
         )),
-        // Send the removal even if the site looks empty. The removal's newer token makes the site refuse a deployment that is
-        // still in flight.
+        // Send the removal even if the site looks empty, because an earlier deployment may still be on its way to the site. The removal has
+        // a newer token, so the site will refuse that deployment.
         (_, true) => plan.add(Task::Remove { site: name.into() }, why),
         (SiteState::Deployed(_), false) => plan.add_wait_reason(format!("{name} is removing its containers")),
         (_, false) => {}

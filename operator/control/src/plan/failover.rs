@@ -43,8 +43,8 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     }
 }
 
-/// Chooses the successor among cells. Cells take over by themselves, usually before the operator notices. If a cell already serves, that
-/// cell is chosen, because another choice would interrupt the clients again.
+/// Chooses the successor among cells. A standby cell takes over from a failed master by itself, usually before the operator notices the
+/// failure. If a cell already serves as master, that cell is chosen, because another choice would interrupt the clients again.
 fn choose_among_cells<'a>(
     inputs: &PlanInputs<'a>,
     writer: Option<&str>,
@@ -99,7 +99,7 @@ fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> Successor
         }
         Some(_) => return Err(format!("the master {name} is not seen to serve")),
     };
-    // A handover may have succeeded although its reply was lost. The old master then follows its successor.
+    // A handover may have succeeded although its reply was lost. The old master is then a replica of its successor.
     let followed = old
         .and_then(ObservedContainer::loaded_state)
         .filter(|old| old.hears_master)
@@ -147,7 +147,7 @@ fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> Successor
     }
 }
 
-/// Returns the server with the most keys, once every server that may have data has replied.
+/// Returns the server with the most keys. Returns a reason to wait until every server that may have data has replied.
 fn server_with_most_keys<'a>(inputs: &PlanInputs<'a>) -> Result<&'a ObservedContainer, String> {
     let is_silent = |name: &&String| {
         inputs

@@ -5,14 +5,16 @@ use crate::observe::ObservedInstance;
 use crate::record::Record;
 use std::collections::BTreeMap;
 
-/// The number of containers for each site. Containers stay where they are, unless their host is drained or has long been silent.
+/// Returns the number of containers for each site. A container stays where it is, unless its host is drained or has not responded for a
+/// long time.
 pub(super) fn place<'a>(
     declaration: &'a Declaration,
     record: &Record,
     observed: &ObservedInstance,
 ) -> BTreeMap<&'a str, u32> {
     let instance = &record.instance;
-    // Instances that are created together see the same loads. To spread them, each instance starts its search at a different host.
+    // Instances that are created together see the same load on each host, so they would all choose the same hosts. To spread them, each
+    // instance starts its search at a different host.
     let names = declaration.instances.keys();
     let position = names.take_while(|name| **name < instance.name).count();
     let mut wanted = BTreeMap::new();

@@ -6,14 +6,16 @@ use crate::task::{RestartCause, Target, Task};
 use redoubt_workload::Status;
 use std::time::Duration;
 
-/// How long a new instance is deployed only to the master's cluster, so that its first master starts there.
+/// For this long, a new instance is deployed only to the cluster that should hold its master. This makes the instance's first master start
+/// in that cluster.
 const HEAD_START: Duration = Duration::from_secs(10);
 
 pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     if let Some(master) = inputs.master.filter(|_| !inputs.record.instance.journal) {
         point_at_master(inputs, &Target::from_observed(master), plan);
     }
-    // An instance that was removed from the file may still hold the address. The checks of the declaration can't find that conflict.
+    // Another instance may still hold one of this instance's addresses, although that other instance is no longer declared. Validating the
+    // declarations can't find that conflict, so check for it here.
     let mut addresses = inputs.record.instance.server.addresses.iter();
     match addresses.find_map(|address| inputs.observed.other_virtual_ips.get_key_value(&address.ip)) {
         Some((ip, other)) => plan.add_wait_reason(format!("instance {other} still has the address {ip}")),
@@ -133,8 +135,8 @@ fn restart(inputs: &PlanInputs<'_>, container: &ObservedContainer, plan: &mut Pl
     }
 }
 
-/// Whether to restart a broken container because its settings are outdated. A rollout stops at a container that does not work, but
-/// corrected settings must still reach that container.
+/// Whether to restart a broken container because its settings are outdated. A rollout of new settings stops when it finds a broken
+/// container. Without this restart, corrected settings would never reach that container.
 fn should_restart_for_settings(
     inputs: &PlanInputs<'_>,
     container: &ObservedContainer,
@@ -151,8 +153,8 @@ fn should_restart_for_settings(
         && (container.has_ended() || unchanged_for >= inputs.delays.down_after)
 }
 
-/// Whether the container's silence proves that it hangs. A silent plain server may be healthy, and only unreachable from this operator. If
-/// the operator restarted such a server, it could not promote the server again.
+/// Whether the container's silence proves that it hangs. A plain server (one without a journal) may be silent only because this operator
+/// can't reach it. If the operator restarted such a healthy server, the operator could not promote that server again.
 fn silence_proves_hang(inputs: &PlanInputs<'_>, container: &ObservedContainer) -> bool {
     let is_master = inputs.record.master_name() == Some(container.name());
     inputs.record.instance.journal

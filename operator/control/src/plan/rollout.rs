@@ -1,4 +1,5 @@
-//! Plans the changes to a serving instance that no failure forces: moving the master, applying settings and removing surplus containers.
+//! Plans the changes to a serving instance that are not a reaction to a failure. These changes move the master, apply new settings and
+//! remove surplus containers.
 
 use super::deletion::remove_from_site;
 use super::failover::preference;
@@ -40,7 +41,8 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         .partition(is_unready);
     let is_complete = are_all_working && unready.is_empty();
     let outdated = standbys.iter().find(|container| container.report.outdated);
-    // Just after a restart, a report that a replica is healthy may still come from its previous process.
+    // Just after a replica restarts, a report of good health may still come from the replica's previous process. So wait until all such
+    // reports have expired.
     let mut replicas = standbys.iter().chain(&unready);
     let is_steady = replicas.all(|container| container.unchanged_for >= ANSWER_LIFE);
     let should_update_master = is_complete && is_steady && outdated.is_none() && master.report.outdated;
@@ -68,8 +70,9 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     }
 }
 
-/// Restarts an unready standby that has outdated settings, since those settings may be why it never gets ready. This is safe, because the
-/// journal has all of the standby's data. If a standby has the new settings and is still unready, no further standby is restarted.
+/// Restarts an unready standby that has outdated settings, since those settings may be the reason that it does not become ready. The
+/// restart is safe, because the journal has all of the standby's data. If a standby has the new settings and is still unready, no further
+/// standby is restarted.
 fn restart_unready(inputs: &PlanInputs<'_>, unready: &[&ObservedContainer], plan: &mut Plan) {
     let may_restart = matches!(inputs.observed.journal, JournalState::Found { .. })
         && unready.iter().all(|container| container.report.outdated);

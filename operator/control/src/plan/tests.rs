@@ -7,13 +7,15 @@ use effects::Delivery;
 use proptest::prelude::*;
 use world::{ProcessState, World};
 
-/// A test case: its name, a change to a settled instance, how many seconds the operator runs after the change, and all expected tasks.
+/// A test case has four parts: its name, a change to apply to a settled instance, the number of seconds that the operator then runs, and
+/// all tasks that the operator is expected to perform.
 type Row = (&'static str, fn(&mut World), usize, &'static str);
 
 const DELETE: &str = "rule = 'east', containers = 3, delete = true";
 const NEW_SETTING: &str = "rule = 'east', containers = 3, config = ['hz 5']";
 
-/// Runs each row on a settled instance whose master is a1 and whose replicas are a2 and west-0.
+/// Runs each row on a settled instance, that is, one for which the operator has no work left. Its master is a1, and its replicas are a2 and
+/// west-0.
 fn check_rows(journal: bool, rows: &[Row]) {
     let mut mismatches = Vec::new();
     for (situation, apply_event, seconds, expected) in rows {
@@ -136,7 +138,7 @@ fn a_manual_failover_is_not_recorded_as_a_lost_lease() {
 
 #[test]
 fn h26_after_a_recovery_no_server_is_stopped_until_every_cell_has_joined() {
-    // The record of an earlier release has no cluster id.
+    // `None` stands for a record that an earlier release wrote, because such a record has no cluster id.
     for id in [None, Some("0".to_owned())] {
         recover_with_record_of(id);
     }
@@ -149,7 +151,7 @@ fn recover_with_record_of(cluster: Option<String>) {
     world.cluster += 1;
     assert_eq!(world.run(999), "");
     assert!(world.step().wait_reasons[0].contains("save their data"));
-    // Change the cells' settings, as a change of the journal's members would.
+    // Change the cells' settings. A change of the journal's members would also change them.
     world.declare("", NEW_SETTING);
     assert_eq!(
         world.run(999),
@@ -207,9 +209,10 @@ fn each_situation_of_plain_servers_gets_the_expected_tasks() {
     ]);
 }
 
-/// Gives the instance a virtual IP. The rollout leaves the master on a2.
+/// Gives the instance a virtual IP. After this change has been rolled out, the master is on a2.
 fn add_address(world: &mut World) {
-    // The parser refuses a virtual IP for an instance that uses Kubernetes, so add it directly. Here west-0 only stands for a third host.
+    // The parser refuses a virtual IP for an instance that uses Kubernetes, so add the address directly. These tests treat west-0, which
+    // runs in Kubernetes, as if it ran on a third host.
     let instance = world.declaration.instances.get_mut("orders").unwrap();
     instance.server.addresses.push(redoubt_workload::Address {
         ip: [10, 0, 0, 1].into(),
@@ -310,7 +313,8 @@ proptest! {
         for event in history.into_iter().chain([WorldEvent::Heal]) {
             apply_event(&mut world, event);
         }
-        // If all plain servers hang, a person must step in, because to the operator this looks the same as a firewall that blocks it.
+        // If all plain servers hang, the operator can't distinguish that from a firewall that blocks its own connections, so a person must
+        // act. Simulate that person by ending one server.
         if !journal && world.units.values().all(|unit| unit.state == ProcessState::Hung) {
             apply_event(&mut world, WorldEvent::Fail(0, ProcessState::Ended));
         }

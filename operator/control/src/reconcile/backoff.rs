@@ -1,4 +1,5 @@
-//! Adds growing pauses between the runs of a task that is needed again and again, such as the start of a process that always crashes.
+//! Adds growing pauses between the runs of a task that is needed again and again. An example is the task that starts a process which always
+//! crashes.
 
 use crate::task::{RestartCause, Task};
 use redoubt_types::BootTime;

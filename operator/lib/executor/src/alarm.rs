@@ -1,5 +1,5 @@
-//! Reports a command that the executor has given up. The report goes to the log, and to each route (webhook or program) that is configured
-//! for the command's weight, which is its priority.
+//! Raises an alarm when the executor gives up on a command. The alarm goes to the log. It also goes to each route (a webhook or a program)
+//! that is configured for the command's weight. The weight is the command's priority.
 //!
 //! Raising an alarm never waits. Each pair of route and weight has its own queue and task, so neither a hung route nor a flood of
 //! low-weight alarms delays other alarms. No message shows the webhook's URL, since any part of it may be a secret.
@@ -21,7 +21,7 @@ const QUEUE_MAX: usize = 128;
 const DELIVERY_TRIES: u32 = 3;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const DELIVERY_PAUSE: Duration = Duration::from_secs(1);
-/// The most characters that a report quotes from one text.
+/// The maximum number of characters that an alarm quotes from one text.
 const TEXT_CHARS_MAX: usize = 500;
 
 pub(crate) struct Alarms {
@@ -81,7 +81,8 @@ impl Alarms {
         }
     }
 
-    /// Reports that the executor has given up `command` a number of times (`failures`). The last time, it made `tries` tries.
+    /// Reports that the executor has given up on `command`. `tries` is the number of attempts that it made this time. `failures` counts how
+    /// often it has given up on this command since the last report.
     pub(crate) fn raise(&self, command: &Command, error: &str, tries: u32, failures: u64) {
         let [target, action, error] = [&command.target, &command.what, error].map(sanitize);
         let text = format!("{target}: could not {action}: {error}");

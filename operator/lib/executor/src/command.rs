@@ -38,8 +38,8 @@ impl Weight {
 /// The description of a command. Equal descriptions count as repetitions of one command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Command {
-    /// The host, cluster or container. Commands with the same target share its connections, so anything that can hang independently needs
-    /// its own target name.
+    /// The host, cluster or container that the command is sent to. Commands with the same target share that target's connections. So if one
+    /// thing can hang while another still works, give the two different target names.
     pub target: String,
     /// Verb and object, for logs and alarms: "restart orders".
     pub what: String,

@@ -1,4 +1,5 @@
-//! Wakes each try when the scheduler admits it. This module is the asynchronous shell around the scheduler.
+//! Makes each attempt to run a command wait until the scheduler admits that attempt. This module is the asynchronous wrapper around the
+//! scheduler.
 
 use crate::scheduler::{Scheduler, Ticket};
 use crate::{Command, Weight, lock};
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// How often the scheduler runs while tries are waiting.
+/// How often the scheduler runs while attempts are waiting.
 const TICK: Duration = Duration::from_millis(25);
 
 pub(crate) struct Permits {
@@ -23,13 +24,14 @@ struct Dispatcher {
     changed: Notify,
 }
 
-/// The scheduler and the wakers of the waiting tries. Each entry belongs to a caller's future, so the number of callers bounds the length.
+/// The scheduler, and the wakers of the waiting attempts. Each entry belongs to a caller's future, so the queue never has more entries than
+/// there are callers.
 struct Queue {
     scheduler: Scheduler,
     wakers: BTreeMap<Ticket, oneshot::Sender<()>>,
 }
 
-/// A try's entry in the scheduler. Dropping it removes the entry.
+/// The scheduler's entry for one attempt. Dropping the permit removes the entry.
 pub(crate) struct Permit<'a> {
     dispatcher: &'a Dispatcher,
     ticket: Ticket,
@@ -51,7 +53,7 @@ impl Permits {
         }
     }
 
-    /// Waits until a try of `command` may start. Cancel-safe.
+    /// Waits until an attempt to run `command` may start. Cancel-safe.
     pub(crate) async fn acquire(&self, command: &Command) -> Permit<'_> {
         let dispatcher = &*self.dispatcher;
         let (waker, wake_signal) = oneshot::channel();
@@ -63,7 +65,7 @@ impl Permits {
             Permit { dispatcher, ticket }
         };
         dispatcher.changed.notify_one();
-        // This can't fail: the waker is dropped unused only when `permit` is dropped.
+        // This wait can't fail. The waker sends its signal unless `permit` is dropped first, and this function still holds `permit`.
         let _ = wake_signal.await;
         permit
     }
@@ -92,8 +94,8 @@ impl Permits {
 }
 
 impl Dispatcher {
-    /// Wakes the tries that may start. This loop runs on its own task, so a burst of commands needs only one pass over the queue, and the
-    /// commands start in the order of their weights.
+    /// Wakes the attempts that may start. This loop runs on its own task, so a burst of commands needs only one pass over the queue, and
+    /// the commands start in the order of their weights.
     async fn run(self: Arc<Self>) {
         loop {
             let is_any_waiting = self.wake_admitted();

@@ -35,10 +35,10 @@ struct ExecutorState {
 }
 
 impl Executor {
-    /// Starts an executor on the current runtime. It ends with its last clone.
+    /// Starts an executor on the current runtime. The executor stops when its last clone is dropped.
     ///
     /// # Errors
-    /// The webhook's file is unusable, or a thread can't be started.
+    /// When the file that configures the alarm webhook is unusable, or a thread can't be started.
     pub fn new(env: &Env, flags: &ExecutorFlags) -> io::Result<Self> {
         let scheduler = Scheduler::new(flags.command_slots.into(), flags.command_connections.into());
         Ok(Executor(Arc::new(ExecutorState {
@@ -54,7 +54,8 @@ impl Executor {
         })))
     }
 
-    /// Calls `attempt` for each try, and drops its future at the timeout. That future MUST NOT block the thread. Cancel-safe.
+    /// Calls `attempt` once for each try. If a try times out, the future that `attempt` returned is dropped. That future MUST NOT block the
+    /// thread. This function is cancel-safe.
     ///
     /// # Errors
     /// The target's refusal, or the last failure before the executor gave up.
@@ -70,7 +71,7 @@ impl Executor {
     }
 
     /// Like [`run`](Self::run), but reuses connections. `attempt` receives an idle connection for the command's target and weight, if the
-    /// pool has one. Otherwise `attempt` must connect. On success it returns the connection for reuse.
+    /// pool has one. Otherwise `attempt` must connect. On success, `attempt` returns the connection, and the pool keeps it for reuse.
     ///
     /// # Errors
     /// The same errors as `run`.

@@ -1,4 +1,5 @@
-//! Remembers the commands that failed recently: how often a poll timed out, and which failures have been reported. This module is pure.
+//! Remembers the commands that failed recently: how often each polling command timed out, and which failures have been reported. This
+//! module does no I/O.
 
 use crate::Command;
 use redoubt_types::BootTime;

@@ -43,7 +43,7 @@ fn sample(read: impl Fn(&str) -> Option<String>) -> u8 {
     // Estimates for kernels without pressure stall information.
     let cores = || Some(read("stat")?.matches("\ncpu").count().max(1) as f64);
     let cpu = || Some(1.0 - cores()? / number("loadavg", "")?);
-    // This rises from 0 to 1 as the last fifth of the memory is used up.
+    // This estimate is 0 when 20% of the memory is available, and rises to 1 when no memory is available.
     let memory = || Some(1.0 - 5.0 * number("meminfo", "MemAvailable:")? / number("meminfo", "MemTotal:")?);
     let io = || Some(number("stat", "procs_blocked")? / cores()?);
 

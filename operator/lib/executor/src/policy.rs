@@ -1,4 +1,6 @@
-//! Decides how long a try may take, and whether another try follows. This module is pure.
+//! Decides how long one attempt (a *try*) of a command may take, and whether another try follows. This module does no I/O.
+//!
+//! A command's *weight* is its priority, with a rank from 0 (low) to 3 (critical). A *poll* is a command that gets only one try.
 //!
 //! ```text
 //! timeout = first timeout × (1 + rank of the weight / 2) × 1.5 ^ earlier failures × (1 + load)
@@ -10,8 +12,8 @@ use std::time::Duration;
 
 /// The factor by which each failure multiplies the timeout.
 const GROWTH: f64 = 1.5;
-/// The largest factor by which failures and load together multiply a poll's timeout. If a poll is lost, the caller can't see that the
-/// target has recovered until that poll times out.
+/// The largest factor by which failures and load together multiply a poll's timeout. The timeout must stay short: if a poll is lost, the
+/// caller can't see that the target has recovered until that poll times out.
 const POLL_GROWTH_MAX: f64 = 2.5;
 /// The pause after the first try. The pause doubles with each further try.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -48,7 +50,7 @@ impl RetryPolicy {
     pub(crate) fn time_limit(&self, command: &Command) -> Duration {
         let mut limit = self.time_limit;
         if command.is_poll {
-            // A poll that waits in the queue of a hung target must not time out much later than a poll that is running.
+            // A poll may wait in the queue because its target hangs. Such a poll must not time out much later than a poll that is running.
             limit = limit.min(self.timeout.mul_f64(POLL_GROWTH_MAX) + WAIT_MAX);
         }
         weighted(limit, command.weight).saturating_add(command.extra_time)
@@ -63,8 +65,8 @@ impl RetryPolicy {
         (has_tries && pause < time_left).then_some(pause)
     }
 
-    /// Whether the response was fast enough to reset a poll's timeout to its first value. If every response reset the timeout, most polls
-    /// of a slow target would fail.
+    /// Whether the response was fast enough to reset a poll's timeout to its initial value. If every response reset the timeout, the
+    /// timeout would again be too short for a slow target, and most polls of that target would fail.
     pub(crate) fn is_prompt(&self, command: &Command, elapsed: Duration) -> bool {
         elapsed < self.timeout(command, 0, 0) / 2
     }

@@ -1,6 +1,7 @@
 //! Keeps idle connections for reuse by later commands.
 //!
-//! A try connects only if its target and weight have no idle connection. So the scheduler's limit on tries also limits the connections.
+//! Connections are kept by a command's target and `Weight`. An attempt to run a command opens a new connection only if there is no idle
+//! connection with the same target and weight. So the scheduler's limit on concurrent attempts also limits the number of connections.
 
 use crate::{Command, Weight, lock};
 use redoubt_types::BootTime;
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A connection that was idle for this long is not used again: a firewall may have forgotten it.
+/// A connection that has been idle for this long is not used again, because a firewall may have dropped its state for the connection.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Idle connections, by target and weight. Clones share them.

@@ -46,7 +46,8 @@ async fn output(program: &Path, args: &[OsString]) -> io::Result<String> {
         .spawn()
         .map(ProcessGroup)?;
     let (stdout, stderr) = (process_group.0.stdout.take(), process_group.0.stderr.take());
-    // Read before reaping: a grandchild that keeps the pipes open must still be killed at the timeout.
+    // Read both pipes to their end before waiting for the child. A grandchild may keep the pipes open until the caller's timeout drops this
+    // future. The drop can kill that grandchild only if the child has not been reaped yet.
     let (stdout, stderr) = try_join(read(stdout), read(stderr)).await?;
     let status = process_group.0.wait().await?;
     match stderr.trim() {

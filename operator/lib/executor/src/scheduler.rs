@@ -1,17 +1,18 @@
-//! Decides which tries start. A try is one attempt to run a command, and its weight is its priority. This module is pure.
+//! Decides when each attempt to run a command starts. The code calls such an attempt a *try*, and calls its priority its *weight*. This
+//! module does no I/O.
 //!
 //! A try needs two things:
 //!
 //! - A *connection*. Each pair of target and weight is a *lane* with a fixed number of connections. This limit has no exception.
-//! - A *slot*. All targets share the slots, and one weight may take half of them. A higher weight goes first, but a try's rank rises while
-//!   it waits.
+//! - A *slot*. All targets share the slots, and the tries of one weight may take at most half of the slots. A try with a higher weight
+//!   starts first, but a try's priority rises while it waits.
 //!
-//! Three rules keep hung targets out of the slots:
+//! Three rules prevent hung targets from occupying the slots:
 //!
 //! 1. A try loses its slot after [`SLOT_TIME`], and continues without a slot. Its target becomes a *suspect*.
-//! 2. A suspect's tries take no slots.
-//! 3. A try that has waited for [`WAIT_MAX`] starts without a slot if no try runs in its lane. Only a try can show whether a target hangs,
-//!    so without this rule the wait would grow with the number of targets that hang at once.
+//! 2. Tries on a suspect run without slots.
+//! 3. A try that has waited for [`WAIT_MAX`] starts without a slot if no other try runs in its lane. The scheduler learns that a target
+//!    hangs only by running a try on it. Without this rule, the wait would therefore grow with the number of targets that hang at once.
 //!
 //! For example, a weight has 2 slots. Hosts 1 to 9 hang, host 10 is healthy, and all are polled in that order:
 //!
@@ -31,7 +32,7 @@ use std::time::Duration;
 const SLOT_TIME: Duration = Duration::from_millis(250);
 /// The longest time that a try waits if no other try runs in its lane.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(500);
-/// A try that has waited this long ranks like a new try of the next higher weight.
+/// Each time a try has waited this long, its priority rises by one weight.
 const AGEING_STEP: Duration = Duration::from_millis(100);
 /// How long a target stays a suspect after a slow try. A quick try ends the suspicion at once.
 const SUSPECT_TIME: Duration = Duration::from_secs(30);
@@ -39,7 +40,7 @@ const SUSPECT_TIME: Duration = Duration::from_secs(30);
 /// The id of a try. Tickets sort in the order in which their tries are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket {
-    /// The time at which the try will have waited long enough to rank with the highest weight.
+    /// The time at which waiting will have raised this try's priority to the highest weight.
     due: BootTime,
     number: u64,
 }
@@ -98,7 +99,7 @@ impl Scheduler {
         ticket
     }
 
-    /// Removes a try, whether it waits or runs.
+    /// Removes a try, which may be waiting or running.
     pub(crate) fn remove(&mut self, now: BootTime, ticket: Ticket) {
         self.waiting.remove(&ticket);
         if let Some(ended) = self.running.remove(&ticket) {
@@ -110,7 +111,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the tries that start now, in order. Call it after changes, and periodically while tries wait.
+    /// Returns the tries that start now, in order. Call it after `enqueue` or `remove`, and periodically while any try is waiting.
     pub(crate) fn admit(&mut self, now: BootTime) -> Vec<Ticket> {
         self.find_suspects(now);
         let mut slots = [0; Weight::ALL.len()];

@@ -1,8 +1,9 @@
 //! Carries out actions in such a way that a delayed request never undoes a later request.
 //!
-//! An action reads the resource, checks its token, and writes with the resource version as a precondition. This does not protect a
-//! creation, which has no precondition and may arrive after a later removal. So a creation only makes a *placeholder*: a resource without a
-//! spec, which runs nothing. A removal stores its token in a ConfigMap. Apply and Remove take their steps in opposite orders:
+//! Each action carries a token, which shows whether the action is outdated. An action reads the resource, compares its own token with the
+//! resource's token, and writes with the resource version as a precondition. These steps do not protect a creation, which has no
+//! precondition and may arrive after a later removal. So a creation only makes a *placeholder*: a resource without a spec, which runs
+//! nothing. A removal stores its token in a ConfigMap. Apply and Remove take their steps in opposite orders:
 //!
 //! ```text
 //! Apply:   read the resource, or create a placeholder ─▶ check the ConfigMap ─▶ write the spec
@@ -41,7 +42,7 @@ pub(crate) async fn perform(
     }
     let before = WorkloadSpec::from_resource(&resource, &site.name)?;
     let spec = WorkloadSpec::after_action(before, &site.name, token, action)?;
-    // Building the template now also refuses a workload for which the controller could not make a Pod.
+    // The template is built before any write. So the action is refused if the controller could not make a Pod for this workload.
     let template = pod::template(&site.config, &spec)?;
     if resource.is_null() {
         // This early check only avoids creating a needless placeholder.

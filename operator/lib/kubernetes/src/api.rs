@@ -14,7 +14,7 @@ use tracing::instrument::WithSubscriber;
 
 /// The operator's name in server-side apply.
 pub(crate) const MANAGER: &str = "redoubt-operator";
-/// A connection that is silent for this long is closed.
+/// The client closes a connection on which it has received nothing for this duration.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The kinds of objects that the operator uses. packaging/kubernetes/rbac.yaml lists its permissions for each kind.
@@ -82,7 +82,7 @@ impl From<kube::core::request::Error> for Error {
     }
 }
 
-/// A client with its connections. Clones share them.
+/// A client of the API server. Clones share the same connections.
 #[derive(Clone)]
 pub(crate) struct Api(Client);
 
@@ -142,8 +142,8 @@ impl Api {
         check_replaced(object, self.0.request(request).await)
     }
 
-    /// Writes `object` with server-side apply, which overwrites changes that others have made to its fields. A resource version in `object`
-    /// is a precondition.
+    /// Writes `object` with server-side apply, which overwrites changes that others have made to the same fields. If `object` has a
+    /// resource version, the write succeeds only if the stored object still has that version.
     pub(crate) async fn apply(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
         let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(object));
         let request = self.path(kind).patch(name_of(object), &params, &patch)?;
@@ -200,8 +200,8 @@ async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Er
     Ok(Client::try_from(config)?)
 }
 
-/// Runs `requests` with the `kube` crate's own log turned off. That log has an error for every failed request: ten a second while an API
-/// server is unreachable. The caller gets the same errors, and logs them once.
+/// Runs `requests` with the `kube` crate's own logging turned off. That crate logs an error for every failed request, which means ten
+/// errors per second while an API server is unreachable. The caller gets the same errors, and logs them once.
 pub(crate) fn without_kube_log<F: Future>(requests: F) -> impl Future<Output = F::Output> {
     requests.with_subscriber(tracing::Dispatch::none())
 }

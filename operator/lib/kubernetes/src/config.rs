@@ -12,7 +12,7 @@ pub struct KubernetesConfig {
     pub kubeconfig: Option<PathBuf>,
     /// The context of `kubeconfig` to use instead of the file's current context.
     pub context: Option<String>,
-    /// The namespace of all objects.
+    /// The namespace for all Kubernetes objects that the operator creates.
     pub namespace: String,
     /// The image with Redoubt's programs.
     pub image: String,
@@ -20,7 +20,7 @@ pub struct KubernetesConfig {
     pub server_image: Option<String>,
     /// The server program. The default is `redis-server`.
     pub server_command: Option<String>,
-    /// Secrets with the credentials of registries.
+    /// The Secrets that hold the credentials for image registries.
     #[serde(default)]
     pub image_pull_secrets: Vec<String>,
     /// The size of each Pod's volume. The default is 20Gi.
@@ -41,22 +41,22 @@ pub struct KubernetesConfig {
     pub service_type: ServiceType,
     /// The Secret with the cells' certificate.
     pub tls_secret: Option<String>,
-    /// The names of that Secret's keys.
+    /// The names of the keys in the Secret `tls_secret`.
     #[serde(default)]
     pub tls_keys: TlsKeys,
-    /// The cluster's DNS domain. If it is set, cells advertise their DNS names instead of their Pod IPs. A certificate can list DNS names
-    /// but not Pod IPs, so cells with a `tls_secret` then also use TLS between each other.
+    /// The cluster's DNS domain. If it is set, cells advertise their DNS names instead of their Pod IPs. If `tls_secret` is set too, cells
+    /// also use TLS between each other. That needs DNS names, because a certificate can list DNS names but not Pod IPs.
     pub peer_domain: Option<String>,
     /// How long DNS caches may keep a Pod's former address. The default is 30 s. It matters only with `peer_domain`.
     pub dns_cache_seconds: Option<u32>,
     /// Whether a Pod's first address is an IPv6 address.
     #[serde(default)]
     pub ipv6: bool,
-    /// A Secret with variables for the replays, such as the credentials of an archive.
+    /// A Secret with environment variables for the replays, such as the credentials of an archive.
     pub replay_env_secret: Option<String>,
 }
 
-/// The keys of a Secret with a certificate. cert-manager writes `ca.crt`, `tls.crt` and `tls.key`.
+/// The key names in a Secret that holds a certificate. For example, cert-manager uses `ca.crt`, `tls.crt` and `tls.key`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsKeys {
@@ -87,7 +87,7 @@ pub struct Resources {
     pub replay: Requirements,
 }
 
-/// Kubernetes quantities, by the resource's name.
+/// Resource amounts as Kubernetes quantities, keyed by resource name. An example is `memory = "1Gi"`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Requirements {

@@ -1,7 +1,8 @@
 //! Decides when to reconcile: after an action, after a change that a watch reports, after a failure, and in a sweep every few minutes.
 //!
-//! A watch event only names the workload to reconcile. The event's object is never used, so a late or broken watch can delay a repair but
-//! can't cause a wrong repair. Watches never finish, so they are the only requests that do not go through the executor.
+//! The controller takes only the workload's name from a watch event, and ignores the rest of the event's object. So a late or broken watch
+//! can delay a repair, but can't cause a wrong repair. Watches never finish, so they are the only requests that do not go through the
+//! executor.
 
 use crate::KubernetesSite;
 use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of, without_kube_log};
@@ -33,7 +34,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
 const SWEEP_PAUSE: Duration = Duration::from_secs(300);
-/// The time that a reconciliation gets in addition to the executor's timeout, because it makes about a dozen requests.
+/// A reconciliation makes about a dozen requests, so it gets this much time in addition to the executor's timeout.
 const RECONCILE_TIME: Duration = Duration::from_secs(5);
 /// After this many failures in a row, a watch restarts with freshly read credentials.
 const WATCH_FAILURES_MAX: u32 = 120;
@@ -67,14 +68,14 @@ impl Backlog {
 
 /// Runs the watches, the sweeps and the reconciliations. Never returns.
 pub(crate) async fn run(site: &KubernetesSite) {
-    // Discard the cached observation, because another operator may have acted until now.
+    // Discard the cached observation, because another operator may have changed the site since it was cached.
     site.observer.invalidate();
     let relisted = Notify::new();
     let watches = join_all(WATCHED.map(|kind| keep_watching(site, kind, &relisted)));
     join3(watches, keep_sweeping(site, &relisted), work_on_backlog(site)).await;
 }
 
-/// Works on each workload of the backlog independently. The executor limits how many reach the API server at once.
+/// Works on each workload of the backlog independently. The executor limits how many reconciliations call the API server at once.
 async fn work_on_backlog(site: &KubernetesSite) {
     let mut backlog = site.backlog.0.subscribe();
     let mut in_progress = BTreeSet::new();
@@ -129,8 +130,8 @@ async fn keep_sweeping(site: &KubernetesSite, relisted: &Notify) {
     }
 }
 
-/// Puts all workloads in the backlog, and deletes placeholders (resources without a spec). An Apply that still needs its placeholder
-/// creates it again.
+/// Puts all workloads in the backlog, and deletes placeholders (resources without a spec). If an `Apply` action still needs a deleted
+/// placeholder, that action creates the placeholder again.
 async fn sweep(site: &KubernetesSite, api: Api) -> Result<(), Error> {
     for resource in api.list(ObjectKind::Workload, "").await? {
         if resource["spec"].is_null() {
@@ -165,7 +166,8 @@ async fn follow_watch(site: &KubernetesSite, api: &Api, kind: ObjectKind, relist
     {
         match event {
             Ok(Event::Init | Event::InitApply(_)) => {}
-            // The watch has listed all objects again. A list does not show earlier deletions, so any workload may need a repair.
+            // The watch has listed all objects again. The list does not show which objects were deleted while the watch was down, so any
+            // workload may need a repair.
             Ok(Event::InitDone) => {
                 failures = 0;
                 relisted.notify_one();

@@ -4,8 +4,8 @@
 //! perform ─▶ RedoubtWorkload ─▶ control ─▶ StatefulSet, Services, PodDisruptionBudget ─▶ Pods ─▶ observe
 //! ```
 //!
-//! The pure cores are `resource`, `objects`, `pod` and `report`. This crate never talks to a server or to the journal, and does not know
-//! why a container is the master.
+//! The modules `resource`, `objects`, `pod` and `report` are pure: they do no I/O. This crate never talks to a Redis server or to the
+//! journal, and it does not decide which container is the master.
 
 mod actions;
 mod api;

@@ -5,7 +5,7 @@ use crate::resource::WorkloadSpec;
 use crate::{KubernetesConfig, pod};
 use serde_json::{Value, json};
 
-/// The label that names the workload, on all of its objects, Pods and volume claims.
+/// The label that names the workload. All objects, Pods and volume claims of the workload carry this label.
 pub(crate) const WORKLOAD_LABEL: &str = "redoubt.io/workload";
 /// The name of each Pod's persistent volume.
 pub(crate) const DATA_VOLUME: &str = "data";
@@ -64,7 +64,8 @@ impl WorkloadPart {
             object["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         }
         object["metadata"]["labels"] = labels(workload);
-        // If a delayed request creates the object after its owner is gone, this reference makes Kubernetes garbage-collect it.
+        // A delayed request may create the object after its owner was deleted. This reference then makes Kubernetes garbage-collect the
+        // object.
         object["metadata"]["ownerReferences"] = json!([{
             "apiVersion": resource["apiVersion"],
             "kind": resource["kind"],
@@ -84,8 +85,8 @@ impl WorkloadPart {
                 let mut service =
                     json!({ "type": config.service_type, "selector": selector, "ports": ports });
                 if !spec.is_plain() && spec.workload.containers == 1 {
-                    // Send clients to the only cell even while it is not ready. They have no other cell in this cluster, and this cell
-                    // forwards them to the serving cell while its server loads.
+                    // Send clients to the only cell even while it is not ready, because this cluster has no other cell for them. While the
+                    // cell's own server is loading, the cell forwards clients to the serving cell.
                     service["publishNotReadyAddresses"] = true.into();
                 }
                 service
@@ -135,8 +136,8 @@ pub(crate) fn is_surplus(volume_claim: &Value, spec: &WorkloadSpec) -> bool {
         .is_some_and(|n| n >= spec.workload.containers)
 }
 
-/// Whether the operator made `object` for this resource. Either the label or the owner reference is enough, so that the operator can
-/// restore the missing one of the two.
+/// Whether the operator made `object` for this resource. Either the label or the owner reference is enough as proof. So if one of the two
+/// is removed, the operator still recognizes the object and can restore the missing one.
 pub(crate) fn belongs_to(object: &Value, resource: &Value) -> bool {
     object["metadata"]["labels"][WORKLOAD_LABEL] == name_of(resource)
         || list_items(&object["metadata"]["ownerReferences"])

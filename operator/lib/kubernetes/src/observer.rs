@@ -1,4 +1,4 @@
-//! Lists the workloads with few requests.
+//! Lists the workloads, and sends few requests to the API server to do so.
 //!
 //! The custom resources are small, and are read once a second. These reads also show whether the API server is reachable. The Pods are
 //! large, so they are read when a resource has changed. That is enough, because the controller updates the resource's status after every

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// The annotation with the template's checksum.
 const REVISION: &str = "redoubt.io/revision";
-/// The user of Redoubt's image.
+/// The user id under which Redoubt's image runs.
 const USER: u32 = 10001;
 const DATA_DIR: &str = "/var/lib/redoubt";
 const TLS_DIR: &str = "/etc/redoubt/tls";
@@ -19,8 +19,9 @@ const SECRET_DIR: &str = "/etc/redoubt/secret";
 /// The TTL of a DNS answer in the usual configuration of CoreDNS.
 const DNS_CACHE_SECONDS: u32 = 30;
 
-/// Starts the server `$0` with the password in the file `$1`, if that exists. The other arguments are lines of its configuration. The
-/// password reaches no command line and no disk. Like Redoubt's programs, the script drops a leading byte order mark.
+/// A shell script that starts the server program `$0`. If the file `$1` exists, it holds the server's password. The other arguments are
+/// lines of the server's configuration. The password never appears on a command line and is never written to a disk. Like Redoubt's
+/// programs, the script drops a byte order mark at the start of the file.
 const START_SERVER: &str = r#"file=$1; shift
 printf '%s\n' "$@" > /run/redoubt/server.conf
 if [ -e "$file" ]; then
@@ -82,7 +83,7 @@ pub(crate) fn template(config: &KubernetesConfig, spec: &WorkloadSpec) -> Result
     }))
 }
 
-/// A cell's ports. They are the same as on a host, because all cells of an instance need the same peer port.
+/// A cell's ports. A cell uses the same ports in a Pod as it would on a host, because all cells of an instance need the same peer port.
 struct Ports {
     proxy: u32,
     server: u32,
@@ -142,8 +143,8 @@ impl PodBuilder<'_> {
             Some(_) => self.config.dns_cache_seconds.unwrap_or(DNS_CACHE_SECONDS),
             None => 0,
         };
-        // There is no liveness probe, because the operator restarts hung containers. The probe uses a query on `/ready`, because an image
-        // of an earlier release lacks the route `/caught-up`.
+        // There is no liveness probe, because the operator restarts hung containers. The readiness probe requests `/ready` with a query
+        // string, because the image of an earlier release lacks the route `/caught-up`.
         proxy["readinessProbe"] = json!({
             "httpGet": { "path": format!("/ready?caught-up&after={delay_seconds}s"), "port": "metrics" },
             "periodSeconds": 2,
@@ -162,7 +163,7 @@ impl PodBuilder<'_> {
             flags.push(("replica-password-file", password_file()));
         }
         if !cell.replay.contains_key("redis-module") {
-            // The server that builds a base needs the same modules.
+            // The replay starts its own server to build a base. That server needs the same modules as the cell's server.
             let modules = self.server.modules();
             flags.extend(modules.map(|path| ("redis-module", escape_dollars(path))));
         }
@@ -170,7 +171,8 @@ impl PodBuilder<'_> {
         if self.server.secret.is_some()
             && let Some(variables) = replay["env"].as_array_mut()
         {
-            // Use a variable: an image of an earlier release ignores it, but would refuse the flag.
+            // Pass this setting as an environment variable. The image of an earlier release ignores an unknown variable, but would refuse
+            // an unknown flag.
             variables
                 .push(json!({ "name": "REDOUBT_REPLAY_LISTEN_PASSWORD_FILE", "value": password_file() }));
         }
@@ -211,7 +213,7 @@ impl PodBuilder<'_> {
         command.extend(flags.iter().map(|(key, value)| format!("--{key}={value}")));
         for (key, value) in settings {
             match (key.as_str(), value.as_str()) {
-                // This is the only flag without a value that a description can use.
+                // The user's settings can contain only one flag that takes no value: `--proxy-protocol`.
                 ("proxy-protocol", "true") => command.push(format!("--{key}")),
                 ("proxy-protocol", "false") => {}
                 _ => command.push(escape_dollars(&format!("--{key}={value}"))),
@@ -241,8 +243,8 @@ impl PodBuilder<'_> {
             "protected-mode no",
             // Nothing listens on port 0, so the server stays an unconnected replica until the operator gives it a role.
             "replicaof 127.0.0.1 0",
-            // `FAILOVER TO` names a replica by its Pod IP. The replica must announce that IP, because source NAT would hide it from the
-            // master.
+            // `FAILOVER TO` names a replica by its Pod IP. The replica must announce that IP, because with source NAT the master would see
+            // a different address.
             "replica-announce-ip $(POD_IP)",
             "appendonly yes",
         ]);
@@ -251,8 +253,9 @@ impl PodBuilder<'_> {
         server
     }
 
-    /// Returns the server's container. In redis.conf the last line wins, so the user's lines can override only `repl-diskless-sync-delay`,
-    /// the single line that precedes them.
+    /// Returns the server's container. In redis.conf, a later line overrides an earlier one. Of the operator's lines, only
+    /// `repl-diskless-sync-delay` comes before the user's lines. So the user can override that setting, but none of the operator's other
+    /// settings.
     fn stock_server(&self, lines: &[&str]) -> Value {
         let mut command = ["sh", "-ec", START_SERVER, self.server_command()]
             .map(escape_dollars)
@@ -357,7 +360,8 @@ fn escape_dollars(argument: &str) -> String {
     argument.replace('$', "$$")
 }
 
-/// Removes empty lists and maps. The API server does not store them, so it could treat every apply that contains them as a change.
+/// Removes empty lists and maps. The API server does not store them, so it could see a change each time the operator applies a template
+/// that contains them.
 fn drop_empty_fields(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(drop_empty_fields),

@@ -1,8 +1,9 @@
-//! Makes one workload's objects match its custom resource.
+//! Makes one workload's Kubernetes objects match its custom resource.
 //!
-//! The objects are read before the resource, and each write has the object's version as a precondition. The other order could lose data: a
-//! replaced operator reads a container count of 2, pauses while its successor raises the count to 3, and then finds and deletes the third
-//! volume.
+//! This module reads the objects first, and the custom resource afterwards. Each write succeeds only if the object still has the version
+//! that was read. Reading in the opposite order could lose data. For example, an old operator reads a container count of 2 from the
+//! resource, and then pauses. Its successor raises the count to 3. The old operator continues, finds a third volume, and deletes it as
+//! surplus.
 
 use crate::actions::set_finalizer;
 use crate::api::{Api, Error, ObjectKind, is_deleted};
@@ -40,7 +41,7 @@ pub(crate) async fn reconcile(site: &KubernetesSite, api: Api, name: &str) -> Re
     outcome
 }
 
-/// The existing objects that have a workload's names or its label.
+/// The existing objects of a workload. They are found by their names, or by the workload's label.
 struct LiveObjects {
     parts: Vec<(WorkloadPart, Option<Value>)>,
     pods: Vec<Value>,
@@ -59,8 +60,8 @@ impl LiveObjects {
         Ok(LiveObjects { parts, pods, claims })
     }
 
-    /// Returns the objects that a removal must delete next. Pods and volume claims are deleted only after the StatefulSet is gone, because
-    /// the StatefulSet would create them again.
+    /// Returns the objects to delete next while the workload is being removed. Pods and volume claims are deleted only after the
+    /// StatefulSet is gone, because the StatefulSet would create them again.
     fn next_to_delete(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
         let parts = self.parts.iter();
         let parts = parts.filter_map(|(part, live)| Some((part.kind(), live.as_ref()?)));
@@ -84,8 +85,8 @@ async fn apply_all(
         let wanted = part.desired_object(&site.config, resource, spec, live.as_ref())?;
         api.apply(part.kind(), &wanted).await?;
     }
-    // Delete the surplus volume claims here. The StatefulSet's retention policy could delete them, but it would also do so after a mistaken
-    // `kubectl scale`.
+    // Delete the volume claims of containers that the workload no longer has. The StatefulSet's retention policy could do this instead, but
+    // that policy would also delete claims after a user ran `kubectl scale` by mistake.
     let surplus = live.claims.iter().filter(|claim| is_surplus(claim, spec));
     let surplus = surplus.map(|claim| (ObjectKind::VolumeClaim, claim)).collect();
     delete_all(api, surplus).await

@@ -90,15 +90,16 @@ pub(crate) fn status(
     status
 }
 
-/// Returns a Pod's incarnation: its UID, and the number of times that the kubelet has restarted all of its processes.
+/// Returns a Pod's incarnation, which consists of the Pod's UID and the lowest restart count among its processes. For example, if two
+/// processes have restarted 3 times and 1 time, the count is 1.
 pub(crate) fn incarnation(pod: &Value) -> String {
     let counts = processes(pod).filter_map(|process| process["restartCount"].as_u64());
     let restarts = counts.min().unwrap_or_default();
     format!("{}.{restarts}", text(&pod["metadata"]["uid"]))
 }
 
-/// Returns a Pod's address. The port comes from the Pod, since an outdated Pod may use another port than the description. Returns `None`
-/// for an ended Pod: it still shows its IP, but another Pod may have that IP by now.
+/// Returns a Pod's address. The port is read from the Pod, because an outdated Pod may use a different port than the workload now
+/// specifies. Returns `None` for a Pod that has ended. Such a Pod still shows its IP, but another Pod may have that IP by now.
 fn address(pod: &Value) -> Option<String> {
     let ip = text(&pod["status"]["podIP"]);
     let ip = ip.parse().ok().filter(|_| !has_ended(pod))?;
@@ -146,7 +147,7 @@ fn has_ended(pod: &Value) -> bool {
     matches!(text(&pod["status"]["phase"]), "Failed" | "Succeeded")
 }
 
-/// The statuses of the workload's own processes. An admission webhook may have added others.
+/// Returns the statuses of the workload's own processes. It omits any process that an admission webhook added to the Pod.
 fn processes(pod: &Value) -> impl Iterator<Item = &Value> {
     list_items(&pod["status"]["initContainerStatuses"])
         .chain(list_items(&pod["status"]["containerStatuses"]))

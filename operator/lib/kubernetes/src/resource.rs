@@ -14,7 +14,7 @@ pub(crate) const FINALIZER: &str = "redoubt.io/cleanup";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WorkloadSpec {
     pub(crate) site: String,
-    /// The token of the last action.
+    /// The token of the last action. Tokens order the actions on a workload, so that an outdated action can be refused.
     pub(crate) token: Token,
     pub(crate) workload: Workload,
     /// The name of the master's container, if the instance has plain servers.
@@ -94,7 +94,8 @@ impl WorkloadSpec {
     }
 }
 
-/// The token of each workload's removal. Only the removals of the latest epoch are kept, since every token of an earlier epoch is outdated.
+/// Records, for each removed workload, the token of the action that removed it. Only the removals of the latest epoch are kept, because
+/// every token of an earlier epoch is refused anyway.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Removals {
     epoch: u64,

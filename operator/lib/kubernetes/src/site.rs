@@ -25,7 +25,7 @@ pub struct KubernetesSite {
 }
 
 impl KubernetesSite {
-    /// Creates the site for the declaration's cluster `name`. Does no I/O.
+    /// Creates the site for the cluster that is called `name` in the declaration. Does no I/O.
     pub fn new(env: &Env, executor: &Executor, name: &str, config: &KubernetesConfig) -> Self {
         KubernetesSite {
             env: env.clone(),
@@ -83,7 +83,7 @@ impl Site for KubernetesSite {
             let outcome = self
                 .run(command, |api| actions::perform(self, api, token, action))
                 .await;
-            // Invalidate after a failure too, because a failed action may still have taken effect.
+            // Invalidate the observer's cache after a failure too, because a failed action may still have taken effect.
             self.observer.invalidate();
             outcome.inspect(|()| self.backlog.add(workload))
         })

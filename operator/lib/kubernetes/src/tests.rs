@@ -1,4 +1,4 @@
-//! Tests the pure cores with tables. operator/tests/kubernetes.rs tests the rest against real API servers.
+//! Tests the functions that do no I/O, with tables of cases. operator/tests/kubernetes.rs tests the rest against real API servers.
 
 use crate::objects::{WorkloadPart, is_surplus};
 use crate::resource::{Removals, WorkloadSpec};
@@ -80,7 +80,8 @@ fn a_pods_status_gives_its_containers_state() {
 
 #[test]
 fn only_a_change_that_affects_a_pod_makes_it_outdated() {
-    // Each row holds a server's field, its new value, and whether a plain server and a cell need a restart.
+    // Each row holds a server's field, its new value, and two flags. The first flag says whether a plain server needs a restart, and the
+    // second says whether a cell does.
     let rows = [
         ("port", json!(7000), [true, true]),
         ("config", json!(["maxmemory 1gb"]), [true, true]),

@@ -12,12 +12,13 @@ use redoubt_executor::{Executor, Failure};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// A member that has this many entries left to apply counts as lagging.
+/// A member counts as lagging if it has applied at least this many entries fewer than the leader.
 const LAG_ENTRIES_MIN: u64 = 5000;
 
 pub(crate) struct Etcd {
     gateway: Gateway,
-    /// The id and client URL of the member that confirmed the latest roster (the list of members). It is the leader, if the leader answers.
+    /// The id and client URL of the member that confirmed the latest roster (the list of members). This member is the leader, unless the
+    /// leader did not answer.
     contact: Option<(u64, String)>,
 }
 
@@ -62,7 +63,8 @@ impl Etcd {
             self.contact = Some((contact.header.member_id, (*url).clone()));
         }
         for (address, _, Status { header, .. }) in statuses {
-            // The file may pair this client URL with the wrong peer URL. So prefer the peer URL of the member that actually answered.
+            // The file that declares the members may pair this client URL with the wrong peer URL. So prefer the peer URL of the member
+            // that actually answered.
             let mut members = report.roster.iter().flat_map(|roster| &roster.members);
             let member = members.find(|member| member.peer.id == header.member_id);
             let address = member.map_or(address, |member| &member.peer.address);
@@ -72,8 +74,8 @@ impl Etcd {
                 cluster: Some(format!("{:x}", header.cluster_id)),
                 known_members: Vec::new(),
             };
-            // A process of another cluster may answer at a member's new client URL. Its response must replace the member's response, or the
-            // conflict would go unnoticed.
+            // A member may be listed with a new client URL at which a process of another cluster answers. That foreign response must
+            // replace the member's own response in the report, or the conflict would go unnoticed.
             let roster = report.roster.as_ref();
             let is_foreign = roster.is_some_and(|roster| response.cluster.as_ref() != Some(&roster.cluster));
             match (is_foreign, member, &report.roster) {

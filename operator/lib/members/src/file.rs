@@ -136,7 +136,7 @@ pub(crate) fn socket(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, socket)| socket)
 }
 
-/// Returns the journal addresses that are still readable in a file that does not parse.
+/// Extracts the addresses of journal nodes from a members file that does not parse as a whole. Each line is parsed on its own.
 pub(crate) fn salvage_addresses(bytes: &[u8]) -> Vec<String> {
     let address = |line| {
         let table: toml::Table = toml::from_str(line).ok()?;

@@ -1,16 +1,17 @@
 //! Builds the workload of a member, including its flags. This module is pure.
 //!
-//! etcd reads its `initial-*` flags whenever it starts without a log. A member that lost its disk would use them to form a second cluster,
-//! or to rejoin under its old id without the votes and entries that it has acknowledged. So a member is *sealed*: it gets flags with which
-//! it can't start without a log. This happens as soon as it has a log, and before it may vote together with other members.
+//! etcd reads its `initial-*` flags whenever it starts without a log. A member that lost its disk would use those flags to form a second
+//! cluster. Or it would rejoin under its old id, although it has lost its votes and the entries that it acknowledged. To prevent both, a
+//! member is *sealed*: it gets flags that make a start without a log fail. A member is sealed as soon as it has a log, and before it may
+//! vote together with other members.
 //!
 //! | flags | `initial-cluster-state` | `initial-cluster` | a start without a log |
 //! |---|---|---|---|
 //! | founding | `new` | itself | makes a cluster of one |
-//! | joining | `existing` | all members | takes the id of the member with its URL |
+//! | joining | `existing` | all members | takes the id that the cluster lists for this member's URL |
 //! | sealed | `existing` | itself | fails, since it has no peer to ask |
 //!
-//! A journal node needs no seal. Its id is on its disk, and an empty node waits to be added.
+//! A journal node does not need to be sealed. Its id is on its disk, and a node with an empty disk waits to be added.
 
 use crate::Service;
 use crate::file::ListedMember;
@@ -23,7 +24,7 @@ const CLUSTER: &str = "initial-cluster";
 const STATE: &str = "initial-cluster-state";
 const TOKEN: &str = "initial-cluster-token";
 
-/// Whether the members file must not set this flag.
+/// Whether this flag is reserved. The members file must not set a reserved flag.
 pub(crate) fn is_reserved(service: Service, flag: &str) -> bool {
     match service {
         Service::Journal => matches!(flag, "name" | "listen" | "dir"),
@@ -62,8 +63,8 @@ pub(crate) fn workload(service: Service, listed: &ListedMember) -> Workload {
     })
 }
 
-/// Returns the workload of the first member of a new etcd. etcd derives its ids from `nonce`, so they differ from any earlier cluster's
-/// ids.
+/// Returns the workload of the first member of a new etcd cluster. etcd derives the cluster id and the member id from `nonce`, so these ids
+/// differ from those of any earlier cluster.
 pub(crate) fn founding_workload(listed: &ListedMember, nonce: u64) -> Workload {
     with_etcd_flags(workload(Service::Etcd, listed), |flags| {
         flags.insert(STATE.to_owned(), "new".to_owned());
@@ -71,8 +72,8 @@ pub(crate) fn founding_workload(listed: &ListedMember, nonce: u64) -> Workload {
     })
 }
 
-/// Returns the workload of an etcd learner that has never run. Its flags name the other members by id, because a member that moves has the
-/// same name at its old and its new address.
+/// Returns the workload of an etcd learner that has never run. Its flags list the other members by id instead of by name. Names are not
+/// always unique: a member that moves has the same name at its old and its new address.
 pub(crate) fn joining_workload(listed: &ListedMember, roster: &Roster) -> Workload {
     let peers = roster.members.iter().map(|member| &member.peer);
     let others = peers.filter(|peer| peer.address != listed.address);

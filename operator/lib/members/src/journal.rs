@@ -13,11 +13,13 @@ use redoubt_types::{ClusterId, JournalName, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The executor's single target name for all nodes. The client asks the nodes concurrently, and has its own deadline for each.
+/// The executor treats all nodes as one target with this name. One target is enough, because the client asks the nodes concurrently and has
+/// its own deadline for each node.
 const TARGET: &str = "journal nodes";
 /// How long a request may take. The client or the leader may first wait for a node that hangs.
 const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
-/// The problems of a node's copy of a journal that go away without a restart. They are matched as text, because a node reports only text.
+/// The problems that a node's copy of a journal recovers from without a restart. They are matched as text, because a node reports only
+/// text.
 const TRANSIENT_PROBLEMS: [&str; 4] = [
     "it has no copy yet",
     "this node is opening its log",
@@ -107,8 +109,8 @@ impl JournalAdapter {
         let names: Vec<_> = members.iter().map(|member| member.peer.name.clone()).collect();
         let is_healthy_voter = |member: &&mut Member| member.is_voter && member.health == Health::Healthy;
         for voter in members.iter_mut().filter(is_healthy_voter) {
-            // A member that moves has the same name at its old and its new address, and a list shows only one node for each name. So ask
-            // the node itself.
+            // While a member moves, two nodes have its name: one at the old address and one at the new address. A list of journals shows
+            // only one node for each name. So in that case, get the list from the voter itself.
             let shares_name = names.iter().filter(|name| **name == voter.peer.name).count() > 1;
             voter.failed_copies = if shares_name && !unfinished.is_empty() {
                 let node = connect(&self.env, vec![voter.peer.address.clone()], Some(cluster));
@@ -137,7 +139,8 @@ impl JournalAdapter {
         self.executor.run(command, attempt).await
     }
 
-    /// Bootstraps the journal on these nodes. The client makes this safe to interrupt, and safe for two operators at once.
+    /// Bootstraps the journal on these nodes. It is safe to interrupt this call, and two operators may make it at the same time. The
+    /// journal client guarantees both.
     pub(crate) async fn bootstrap(
         &self,
         addresses: &[String],
@@ -289,7 +292,7 @@ fn connect(env: &Env, endpoints: Vec<String>, cluster: Option<ClusterId>) -> Cli
     Client::new(env.clone(), config)
 }
 
-/// Returns a command with a single try, because a retry needs a new plan.
+/// Returns a command that the executor tries only once, because the operator must make a new plan before it retries.
 fn command(weight: Weight, action: &str) -> Command {
     Command::new(weight, TARGET, action).lasting(DEADLINE).once()
 }

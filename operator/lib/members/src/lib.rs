@@ -1,9 +1,10 @@
-//! Makes the members of a journal or of etcd match a file.
+//! Changes the members of a journal or of etcd until they match the list in a file.
 //!
-//! [`Quorum::plan`] reads the file, asks the hosts and the service, and returns one step. [`Quorum::perform`] carries out that step.
-//! Nothing is stored between steps, so any operator can continue after another operator was interrupted.
+//! [`Quorum::plan`] reads the file, asks the hosts and the service for their state, and returns one step. [`Quorum::perform`] carries out
+//! that step. Nothing is stored between steps, so any operator can continue after another operator was interrupted.
 //!
-//! This crate knows neither the operator's lease nor how a host runs a member. Only `etcd`, `journal` and `quorum` do I/O.
+//! This crate does not deal with the operator's lease, or with how a host runs a member. Only the modules `etcd`, `journal` and `quorum` do
+//! I/O.
 
 mod file;
 

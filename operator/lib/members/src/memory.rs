@@ -8,10 +8,12 @@ use crate::{Service, flags};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// For this long after a node's restart, the journal's leader may still report the state of the old process.
+/// The pause after a node's restart. During the pause, the journal's leader may still report the state of the node's old process.
 const RESTART_PAUSE: Duration = Duration::from_secs(7);
-/// After a step fails, other steps go first for this many plans. A duration would not work: if two steps both fail slowly, the delay of
-/// each step would expire while the other step runs.
+/// The number of plans for which a failed step is postponed, so that other steps can run first.
+///
+/// A delay in seconds would not work. If two steps both take long to fail, the delay of each step would expire while the other step runs.
+/// The two steps would then alternate, and no third step would run.
 const POSTPONED_PLANS: u32 = 40;
 
 #[derive(Debug, Default)]
@@ -22,15 +24,17 @@ pub(crate) struct PlannerMemory {
     pub(crate) closed_copy_outages: Outages,
     /// The remaining part of [`RESTART_PAUSE`].
     pub(crate) restart_pause: Duration,
-    /// A restart that tests whether silent members hang or are only unreachable. It holds the address of the process that was restarted
-    /// while it was down, and the time since then. The trial ends when that process or a quorum responds, or after `replace-after`.
+    /// The trial restart that is in progress, if any. The operator restarts one silent member to find out whether the silent members hang
+    /// or are only unreachable. The field holds the address of that member and the time since its restart. The trial ends when that member
+    /// or a quorum responds, or after `replace-after`.
     pub(crate) trial_restart: Option<(String, Duration)>,
-    /// The steps that have failed, each with the number of plans for which it still waits.
+    /// The steps that have failed. Each has the number of further plans for which it is postponed.
     postponed: Vec<(Step, u32)>,
 }
 
 impl PlannerMemory {
-    /// Remembers the report's roster. A roster of another cluster is instead removed from the report, so that no rule acts on it.
+    /// Remembers the roster in `observed.report`. If the roster belongs to another cluster, this function removes it from the report
+    /// instead, so that no planning rule acts on it.
     pub(crate) fn track_cluster(&mut self, file: Option<&MembersFile>, observed: &mut Observation) {
         let old = self.roster.as_ref();
         if let Some(recovered) = old.and_then(|old| recovered_roster(old, observed)) {
@@ -122,8 +126,9 @@ impl PlannerMemory {
     }
 }
 
-/// Returns the roster of the new cluster, if `redoubt recover` has made a cluster from a member of `old`. That member keeps its id, so the
-/// lost nodes still list it. Only the member's own response shows which cluster it belongs to.
+/// Returns the roster of the new cluster, if `redoubt recover` has made a new cluster from a member of `old`. The recovered member keeps
+/// its id, so the other nodes of `old` still list it as their member. Only the recovered member's own response shows which cluster it
+/// belongs to.
 fn recovered_roster(old: &Roster, observed: &Observation) -> Option<Roster> {
     observed.report.responses.values().find_map(|response| {
         let cluster = response.cluster.clone().filter(|id| *id != old.cluster)?;

@@ -1,4 +1,5 @@
-//! Describes the observed state of the hosts and the service, with types that fit both the journal and etcd. This module is pure.
+//! Describes the observed state of the hosts and of the service, which is either the journal or etcd. The same types are used for both
+//! services. This module does no I/O.
 
 use crate::file::{ListedMember, MembersFile, socket};
 use crate::step::Change;
@@ -15,7 +16,7 @@ pub(crate) struct Observation {
     /// Every site, and whether it answers.
     pub(crate) hosts: BTreeMap<String, bool>,
     pub(crate) processes: Vec<Process>,
-    /// Whether a site runs an instance, which shows that a journal has existed.
+    /// Whether any site runs a Redis instance. If so, a journal must have existed at some time.
     pub(crate) has_instances: bool,
     pub(crate) report: ServiceReport,
 }
@@ -31,7 +32,8 @@ pub(crate) struct Process {
     pub(crate) removing: bool,
 }
 
-/// The members that an adapter asks, as pairs of a peer address and a client address.
+/// The members to query, as pairs of a peer address and a client address. An adapter (the code specific to the journal or to etcd) sends
+/// the queries.
 pub(crate) type Targets = BTreeSet<(String, String)>;
 
 /// An adapter's observation of the service.
@@ -41,8 +43,8 @@ pub(crate) struct ServiceReport {
     pub(crate) responses: BTreeMap<String, MemberResponse>,
     /// The error for each process that did not respond, by peer address.
     pub(crate) errors: BTreeMap<String, String>,
-    /// The clusters for which some journal node has confirmed a quorum. Such a cluster may still have no roster here, because only its
-    /// leader supplies the roster.
+    /// The clusters for which at least one journal node has confirmed a quorum. `roster` may be `None` even for such a cluster, because
+    /// only the leader returns the roster (the confirmed membership).
     pub(crate) quorums: BTreeSet<String>,
     pub(crate) roster: Option<Roster>,
     /// A cluster that returned its roster, but is not the cluster that this operator manages.
@@ -57,7 +59,7 @@ pub(crate) struct MemberResponse {
     pub(crate) address: String,
     /// Its cluster, or `None` if it is a journal node that has neither been bootstrapped nor joined a cluster.
     pub(crate) cluster: Option<String>,
-    /// The ids of the members in a journal node's own log.
+    /// For a journal node, the ids of the members according to that node's own log.
     pub(crate) known_members: Vec<u64>,
 }
 
@@ -73,7 +75,7 @@ pub(crate) struct Roster {
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) peer: Peer,
-    /// The address for clients. For a member of etcd, it is `None` until the member has run.
+    /// The address for clients. For a member of etcd, it is `None` until the member has started for the first time.
     pub(crate) client: Option<String>,
     pub(crate) is_voter: bool,
     /// The health as the service reports it. [`Observation::health`] combines this with the host's report.
@@ -86,7 +88,7 @@ pub(crate) struct Member {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Peer {
     pub(crate) id: u64,
-    /// The member's name. For a member of etcd, it is `None` until the member has run.
+    /// The member's name. For a member of etcd, it is `None` until the member has started for the first time.
     pub(crate) name: Option<String>,
     pub(crate) address: String,
 }
@@ -94,7 +96,7 @@ pub(crate) struct Peer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Healthy,
-    /// The member lags, or the observations disagree. The planner neither relies on it nor repairs it.
+    /// The member lags, or the observations disagree. The planner does not rely on such a member, and does not repair it.
     Uncertain,
     Down,
 }
@@ -157,15 +159,15 @@ impl Observation {
             .is_some_and(|(cluster, roster)| *cluster != roster.cluster)
     }
 
-    /// Returns the process with the host, name and address that the file lists.
+    /// Returns the process that has the same host, name and address as `listed`, an entry of the members file.
     pub(crate) fn process(&self, listed: &ListedMember) -> Option<&Process> {
         self.processes
             .iter()
             .find(|process| process.matches_entry(listed))
     }
 
-    /// Returns the process that runs a member. If an address has moved between hosts, there are two candidates, and only one of them can
-    /// listen.
+    /// Returns the process that runs a member. If the member's address has moved between hosts, two processes match, but only one can
+    /// listen on that address. So this function prefers a running process, and then a process that has data.
     pub(crate) fn process_of(&self, member: &Member) -> Option<&Process> {
         let all = self.processes.iter();
         let candidates = all.filter(|process| self.may_run(process, member));
@@ -201,7 +203,7 @@ impl Observation {
         }
     }
 
-    /// Whether the member can never return.
+    /// Whether the member has lost its data, and so can never return to the cluster.
     pub(crate) fn has_lost_its_data(&self, member: &Member) -> bool {
         match self.response_from(&member.peer.address) {
             Some(response) => response.id != member.peer.id,
@@ -244,7 +246,7 @@ impl Process {
         listed.host.as_ref() == Some(&self.host) && self.workload.name == listed.name
     }
 
-    /// Whether this process is not `listed`, but has a name or port that `listed` needs.
+    /// Whether this process does not match the entry `listed`, but occupies a name or port that the entry needs.
     pub(crate) fn obstructs(&self, listed: &ListedMember) -> bool {
         !self.matches_entry(listed)
             && (self.has_host_and_name_of(listed)
@@ -262,8 +264,8 @@ impl Process {
 }
 
 impl ListedMember {
-    /// Whether this entry describes `member`. The operator does not choose the name of a member that it does not run, so only the address
-    /// is compared for such a member.
+    /// Whether this entry describes `member`. If the entry has no host, the operator does not run that member and did not choose its name.
+    /// In that case only the addresses are compared.
     pub(crate) fn describes(&self, member: &Member) -> bool {
         self.address == member.peer.address && (self.host.is_none() || member.peer.may_have_name(&self.name))
     }

@@ -1,8 +1,8 @@
-//! Measures *outages*: how long each member has been down, or how long its copy of a named journal has been closed after a failure. This
-//! module is pure.
+//! Measures *outages*. An outage is the time for which a member has been down, or for which its copy of a named journal has been closed
+//! after a failure. This module does no I/O.
 //!
-//! The clock of an outage pauses while the operator can't observe the member. An outage ends only when an observation shows that it is
-//! over.
+//! The clock of an outage pauses while the operator can't observe the member. An outage ends only when an observation shows that the member
+//! has recovered.
 
 use crate::file::MembersFile;
 use crate::observed::{Health, Observation};
@@ -17,8 +17,8 @@ pub(crate) struct Outages(BTreeMap<String, Outage>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outage {
     duration: Duration,
-    /// The part of `duration` during which the other members had a quorum. Only this time counts towards a replacement, so the last member
-    /// to start after a long power cut is not replaced.
+    /// The part of `duration` during which the other members had a quorum. The operator counts only this time when it decides whether to
+    /// replace the member. Otherwise, after a long power cut, it would replace the member that starts last.
     pub(crate) duration_with_quorum: Duration,
     /// The value of `duration` at the latest restart.
     pub(crate) restarted_at: Option<Duration>,
@@ -35,7 +35,7 @@ impl Outages {
         self.0.get(address).filter(|outage| !outage.is_paused)
     }
 
-    /// Adds `elapsed` to the outage of each member or process that is down while its host answers.
+    /// Adds `elapsed` to the outage of each member or process that is down although its host is reachable.
     pub(crate) fn update_down_members(
         &mut self,
         file: &MembersFile,
@@ -43,7 +43,7 @@ impl Outages {
         elapsed: Duration,
     ) {
         let is_down = |address: &str| match observed.member_at(address) {
-            // The process belongs to another cluster, and a restart would not change that.
+            // The process belongs to another cluster. Don't count it as down, because a restart would not help.
             Some(_) if observed.is_foreign(address) => false,
             Some(member) => observed.health(member) == Health::Down,
             None => observed.response_from(address).is_none(),
@@ -131,8 +131,8 @@ impl Outages {
         };
         match verb {
             HostAction::Revive | HostAction::Restart { .. } => outage.restarted_at = Some(outage.duration),
-            // A restart has not helped the member, and now it gets new settings. Reset only the time that counts towards its replacement.
-            // Keep the outage, so that the restart that applies the settings is not delayed.
+            // A restart has not helped the member, and now the member gets new settings. Reset only `duration_with_quorum`, which postpones
+            // the member's replacement. Keep the outage itself, because a new outage would delay the restart that applies the settings.
             HostAction::Configure if outage.restarted_at.is_some() => {
                 outage.duration_with_quorum = Duration::ZERO
             }
@@ -147,8 +147,8 @@ impl Outages {
 }
 
 impl Outage {
-    /// Whether the next restart is due. Restarts come after 1, 3, 7, … times `hung_after`, so a member that is only slow to start gets the
-    /// time that it needs.
+    /// Whether the next restart is due. The wait doubles after each restart, so a member that is only slow to start gets the time that it
+    /// needs. For example, if `hung_after` is 10 s, the restarts come 10 s, 30 s and 70 s after the outage began.
     pub(crate) fn is_restart_due(&self, hung_after: Duration) -> bool {
         self.duration >= hung_after.saturating_add(2 * self.restarted_at.unwrap_or_default())
     }

@@ -1,11 +1,12 @@
-//! Decides the next step, for the journal or for etcd. This module is pure.
+//! Decides the next step in managing the members of the journal or of etcd. This module does no I/O.
 //!
-//! The first rule that applies wins. For example, the members file changes from `1 2 3` to `1 2 4`:
+//! The planner tries its rules in order, and uses the first rule that applies. For example, these are the steps after the members file
+//! changes from `1 2 3` to `1 2 4`:
 //!
 //! | members (learner) | processes | step |
 //! |---|---|---|
 //! | 1 2 3 | 1 2 3 | start 4 |
-//! | 1 2 3 | 1 2 3 4 | add 4 as a learner; etcd needs this before the start |
+//! | 1 2 3 | 1 2 3 4 | add 4 as a learner; etcd needs this step before 4 starts |
 //! | 1 2 3 (4) | 1 2 3 4 | promote 4, once it has caught up |
 //! | 1 2 3 4 | 1 2 3 4 | remove 3, if all others are healthy |
 //! | 1 2 4 | 1 2 3 4 | discard 3, once all named journals have applied the change |
@@ -38,7 +39,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) file: &'a MembersFile,
     pub(crate) observed: &'a Observation,
     pub(crate) memory: &'a PlannerMemory,
-    /// A random number for a new etcd.
+    /// A random number that is used when a new etcd cluster is created.
     pub(crate) nonce: u64,
 }
 
@@ -50,7 +51,8 @@ impl Planner<'_> {
     }
 
     fn first_rule(&self) -> Plan {
-        // The first two rules use only a duration from the file, so they apply even if the file is refused.
+        // The first two rules read nothing from the members file except a duration. So they apply even if `find_contradiction` refuses the
+        // file.
         self.seal()
             .or_else(|| self.restart_failed())
             .or_else(|| self.find_contradiction().map(Plan::Refuse))
@@ -78,8 +80,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns the first plan whose step has not failed recently. A skipped step lets later rules run, so a rule may use this function only
-    /// if no later rule depends on its step.
+    /// Returns the first plan whose step has not failed recently. If this function skips all steps of a rule, the later rules run. So a
+    /// rule may use this function only if no later rule depends on the skipped steps.
     fn first_not_postponed(&self, mut plans: impl Iterator<Item = Plan>) -> Option<Plan> {
         plans.find(|plan| !self.is_postponed(plan))
     }
@@ -133,8 +135,8 @@ impl Planner<'_> {
         outage.is_some_and(|outage| outage.duration_with_quorum >= self.file.replace_after)
     }
 
-    /// Marks a step for the journal as not needing the lease. The lease is stored in the journal, so the steps that bring the journal up
-    /// can't wait for it.
+    /// Allows a step for the journal to run without the operator's lease. That lease is stored in the journal, so the steps that start the
+    /// journal can't wait for the lease.
     fn without_lease(&self, mut plan: Plan) -> Plan {
         if let (Plan::Take { step, .. }, Service::Journal) = (&mut plan, self.observed.service) {
             step.needs_lease = false;

@@ -1,4 +1,5 @@
-//! Reads the members file, observes, and carries out steps. This module is the shell around the planner.
+//! Reads the members file, observes the members, and carries out the steps that the planner chooses. This module does the I/O for the
+//! planner.
 
 use crate::Service;
 use crate::etcd::Etcd;
@@ -18,15 +19,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const FILE_BYTES_MAX: usize = 64 << 10;
-/// The pause between the two reads of a changed file.
+/// A changed file is read twice, to detect that it is still being written. This is the pause between the two reads.
 const REREAD_AFTER: Duration = Duration::from_millis(250);
-/// The maximum age of a plan. An older step is planned again before it is taken.
+/// The maximum age of a plan. If the plan is older, the operator plans again before it takes the step.
 const PLAN_AGE_MAX: Duration = Duration::from_millis(500);
-/// How long one step keeps asking the service for a change, and how often.
+/// The total time for which one step keeps asking the service for a change, and the pause between two requests.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 const CHANGE_PAUSE: Duration = Duration::from_millis(250);
-/// The maximum time that one observation adds to an outage. If the operator was suspended, it does not know whether the member was down
-/// during that time.
+/// Each observation adds the time since the previous observation to a member's downtime, but at most this much. A longer gap may mean that
+/// the operator was suspended, and then it does not know whether the member was down during the gap.
 const OBSERVATION_GAP_MAX: Duration = Duration::from_secs(10);
 
 /// One service and its members file.
@@ -38,7 +39,8 @@ pub struct Quorum {
     path: PathBuf,
     /// The file as it was last read.
     bytes: Option<Vec<u8>>,
-    /// The last file that parsed. While the current file does not parse, the operator uses this older file only to find addresses to ask.
+    /// The last version of the file that was valid. While the current version is invalid, the operator uses this older version only to find
+    /// the members' addresses.
     file: Option<MembersFile>,
     targets: Targets,
     memory: PlannerMemory,
@@ -57,8 +59,8 @@ enum Adapter {
 }
 
 impl Quorum {
-    /// Creates a quorum without doing I/O. If the journal nodes need TLS, `env` must already be configured for it. The certificates for
-    /// etcd come from the file.
+    /// Creates a quorum without doing I/O. If the journal nodes need TLS, `env` must already be configured for TLS. The certificates for
+    /// etcd come from the members file.
     pub fn new(env: &Env, executor: &Executor, fleet: &Fleet, service: Service, file: &Path) -> Self {
         Quorum {
             env: env.clone(),
@@ -81,8 +83,9 @@ impl Quorum {
         }
     }
 
-    /// Reads the file, observes and decides. It changes nothing, and takes a few seconds if members hang. Call it regularly, with or
-    /// without the lease: it also measures how long members have been down.
+    /// Reads the members file, observes the members, and decides what to do next. The call changes nothing in the service, and takes a few
+    /// seconds if members hang. Call it regularly, even while this operator does not hold the lease, because it also measures how long
+    /// members have been down.
     pub async fn plan(&mut self) -> Plan {
         self.planned = None;
         let plan = self.decide().await.unwrap_or_else(|plan| plan);
@@ -95,8 +98,9 @@ impl Quorum {
         plan
     }
 
-    /// Carries out a step, and returns the outcome. Unless [`Quorum::plan`] has just returned the step, it is carried out only if a new
-    /// plan agrees. So it is safe to pass a step that an earlier operator stored. The future may be dropped at any point.
+    /// Carries out a step, and returns the outcome. If [`Quorum::plan`] has not just returned this step, the function plans again. It skips
+    /// the step unless the new plan chooses the same step. So it is safe to pass a step that an earlier operator stored. The future may be
+    /// dropped at any point.
     ///
     /// # Errors
     /// The host or the service refused, or did not confirm the step. The next plan continues from the resulting state.
@@ -124,8 +128,8 @@ impl Quorum {
         outcome.map(Outcome::Done)
     }
 
-    /// Returns the sorted client addresses of the voters in the last confirmed roster. Until `plan` has seen such a roster, returns the
-    /// addresses of the members that run or are listed.
+    /// Returns the sorted client addresses of the voters in the last roster. A roster is the membership as a quorum has confirmed it. Until
+    /// `plan` has seen a roster, the function returns the addresses of the members that are running or are listed in the file.
     pub fn endpoints(&self) -> Vec<String> {
         let clients: BTreeSet<_> = match &self.memory.roster {
             Some(roster) => roster.voters().filter_map(|voter| voter.client.clone()).collect(),
@@ -135,7 +139,8 @@ impl Quorum {
         clients.into_iter().collect()
     }
 
-    /// Returns the next plan. If the file or the service can't be read, the error holds the plan for that case.
+    /// Returns the next plan. If the file or the service can't be read, the function returns `Err` with a plan that says to wait or to
+    /// refuse.
     async fn decide(&mut self) -> Result<Plan, Plan> {
         let file = self.read_file().await;
         // A bad file must not keep the operator from finding the journal.
@@ -192,8 +197,8 @@ impl Quorum {
         Ok(observed)
     }
 
-    /// Guesses the addresses of nodes that the operator does not run, as a last resort. It uses the readable lines of a bad file, and the
-    /// endpoints of the instances.
+    /// Guesses the addresses of journal nodes that the operator does not run itself. This is a last resort. The guesses come from the
+    /// readable lines of an invalid members file, and from the journal endpoints that the instances use.
     fn guess_node_addresses(&self, site_reports: &PollResults) -> Targets {
         let mut addresses = salvage_addresses(self.bytes.as_deref().unwrap_or_default());
         for site_report in site_reports.values() {
@@ -241,7 +246,8 @@ impl Quorum {
         outcome.map(|()| format!("{host} has accepted it"))
     }
 
-    /// Requests a change repeatedly until the roster shows it. Each further request needs a new plan that agrees.
+    /// Requests a change repeatedly until the roster shows the change. Before each repetition, the function plans again. It repeats the
+    /// request only if the new plan chooses the same step.
     async fn change(&mut self, step: &Step, change: &Change) -> Result<String, Failure> {
         let until = self.env.now().plus(CHANGE_DEADLINE);
         let mut message = self.request(change).await;

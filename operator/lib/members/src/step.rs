@@ -8,7 +8,7 @@ use std::fmt;
 /// The planner's decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Plan {
-    /// The members match the file, and all are healthy.
+    /// The members match the declaration file, and all are healthy.
     Settled,
     /// Take a step, then plan again.
     Take {
@@ -19,16 +19,16 @@ pub enum Plan {
     },
     /// Nothing can safely be done now. The text gives the reason.
     Wait(String),
-    /// The file is unreadable or would destroy the quorum. The text gives the reason.
+    /// The declaration file is unreadable, or following it would destroy the quorum. The text gives the reason.
     Refuse(String),
 }
 
-/// How a step has ended, unless it failed.
+/// The result of a step that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The step was taken, with this result.
     Done(String),
-    /// A new plan did not agree, so nothing was done.
+    /// Nothing was done, because the planner planned again and no longer chose this step.
     Skipped,
 }
 
@@ -41,8 +41,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Whether the step needs the operator's lease. The only steps that don't need it are those that create or revive the journal. Any
-    /// operator may take such a step, with `Token::NONE`.
+    /// Whether the step needs the operator's lease. Every step needs the lease, except the steps that create or revive the journal. Any
+    /// operator may take those steps, with `Token::NONE`.
     pub fn needs_lease(&self) -> bool {
         self.needs_lease
     }

@@ -1,9 +1,9 @@
-//! Limits the size of the journal. The lease holder writes bases (RDB snapshots of the store), and the nodes trim the log that a base
-//! covers.
+//! Limits the size of the journal. The lease holder writes bases (RDB snapshots of the store), and the nodes trim the part of the log that
+//! a base covers.
 //!
-//! The size of the commits is not enough as a trigger. Lease renewals fill the log without moving the offset, and a node keeps the whole
-//! log from the first commit after the base. So even one small commit must get a new base eventually. Once a base is at the tail, the nodes
-//! trim renewals by themselves.
+//! It is not enough to write a base only after many bytes of commits. Lease renewals also fill the log, although they do not advance the
+//! offset. A node must keep the whole log, including these renewals, from the first commit after the base onwards. So even one small commit
+//! must eventually lead to a new base. If no commit follows the base, the nodes trim the renewals by themselves.
 
 use crate::writer::Writer;
 use bytes::Bytes;

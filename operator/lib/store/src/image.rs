@@ -15,7 +15,7 @@ const FORMAT: &str = "1";
 /// The author's name in the manifest of a base.
 pub(crate) const AUTHOR: &str = "redoubt-operator";
 
-/// The content after a whole number of transactions.
+/// The store's content at a boundary between two transactions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Image {
     pub(crate) entries: Entries,
@@ -76,10 +76,11 @@ impl Image {
         Ok(())
     }
 
-    /// Returns a new lease holder's epoch, and the first changes that the holder must commit.
+    /// Returns the epoch for a new lease holder, and the first changes that the holder must commit.
     ///
-    /// The journal's own epoch can't be used: it starts at 1 again if the journal is lost, and sites would refuse every token from then on.
-    /// So the epoch is the time in milliseconds, or the previous epoch plus one, whichever is higher.
+    /// The journal's own epoch can't be used, because it starts at 1 again if the journal is lost. The sites have seen higher epochs, so
+    /// they would then refuse every token of the operator. So the epoch is the time in milliseconds, or the previous epoch plus one,
+    /// whichever is higher.
     pub(crate) fn next_epoch(&self, now: WallTime) -> (u64, Vec<Change>) {
         let previous = self.reserved.get(EPOCH_KEY).and_then(|epoch| epoch.parse().ok());
         let epoch = now.ms().max(previous.unwrap_or(0u64).saturating_add(1));

@@ -14,13 +14,15 @@ use tokio::sync::{mpsc, oneshot};
 const STEP_DEADLINE: Duration = Duration::from_secs(5);
 /// How often a waiting operator asks for the lease.
 const CLAIM_INTERVAL: Duration = Duration::from_millis(200);
-/// The most commits that wait in the queue. Further callers wait until the queue has space.
+/// The maximum number of commits in the queue. Further callers wait until the queue has space.
 const QUEUED_MAX: usize = 64;
 
-/// The lease, and the right to write. Dropping it stops the renewals.
+/// The operator's lease, which gives the right to write to the store. Dropping this value stops the renewals.
 ///
-/// A lease that expires is not lost at once. If no other operator has taken it, the next renewal makes it valid again, so it survives an
-/// election among the nodes. Check [`Lease::is_valid`] before any action whose receiver does not reject an outdated epoch.
+/// A lease that expires is not lost at once. If no other operator has taken the lease, the next renewal makes it valid again. So the lease
+/// survives an election among the nodes.
+///
+/// If the receiver of an action does not itself reject an outdated epoch, check [`Lease::is_valid`] before the action.
 pub struct Lease {
     writer: Arc<Writer>,
     commits: mpsc::Sender<Commit>,
@@ -87,7 +89,7 @@ impl Lease {
     }
 
     /// Commits the changes atomically and durably. Concurrent calls are allowed. If the future is dropped, the changes may or may not be
-    /// committed, but never after the changes of a later call. The call waits while the nodes have no space.
+    /// committed. They are never committed after the changes of a later call. The call waits while the nodes have no space.
     ///
     /// # Errors
     /// When the lease is lost. The changes may still have been committed.
@@ -125,8 +127,8 @@ impl Lease {
     }
 }
 
-/// Becomes the journal's writer. Before every claim it reads the journal, to check that the journal belongs to the store. Claiming the
-/// journal of a Redis instance would exclude that instance's master from writing.
+/// Becomes the journal's writer. Before every claim, this function reads the journal to check that it belongs to the store. If the journal
+/// belonged to a Redis instance, the claim would stop that instance's master from writing.
 async fn claim(
     env: &Env,
     nodes: &Client,

@@ -47,7 +47,7 @@ pub enum StoreError {
         "journal {JOURNAL} holds data that no operator wrote ({0}): move that data to a journal of another name, and delete this one"
     )]
     Foreign(String),
-    /// A later version wrote the store, in this format.
+    /// A later version of the operator wrote the store. The field names the format that it used.
     #[error("journal {JOURNAL} has format {0}, which this version can't read: upgrade this program")]
     Format(String),
     /// The lease has ended permanently.

@@ -1,6 +1,7 @@
 //! Decodes RDB files that hold only strings. This module is pure.
 //!
-//! The decoder also reads Redis's other string encodings, because a replay can compact this journal like any other.
+//! The store's journal can be compacted by a replay like any other journal, and a Redis server then writes the RDB file. So the decoder
+//! reads all of Redis's string encodings, and not only plain strings.
 
 use crate::Entries;
 use redoubt_rdb::{Item, RdbReader};

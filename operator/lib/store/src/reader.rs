@@ -1,4 +1,4 @@
-//! Loads the store from the base and the stream after it. Later reads fetch only the new part of the stream.
+//! Loads the store from the journal's base and from the stream that follows the base. Later reads fetch only the new part of the stream.
 
 use crate::image::{AUTHOR, Image, foreign_data_error};
 use crate::{Entries, StoreError, journal_name};
@@ -9,15 +9,16 @@ use redoubt_types::{Base, ClusterId, Offset};
 use std::fmt::Display;
 use std::time::Duration;
 
-/// If a Redis server wrote a base that is larger than this, the base is assumed not to belong to the store, and is not downloaded.
+/// The size limit for a base that a Redis server wrote. The reader assumes that a larger one holds data other than the store's, and does
+/// not download it.
 const SERVER_BASE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Reads the store without the lease.
+/// Reads the store. A reader does not need to hold the journal's lease.
 pub struct Reader {
     env: Env,
     nodes: Client,
-    /// The client of the last read, if that read succeeded. A failure discards it, because a client stays bound to the first journal that
-    /// it sees, and that journal may have been replaced.
+    /// The client of the last read, if that read succeeded. A failed read discards the client, because a client stays bound to the first
+    /// journal that it sees, and that journal may have been replaced.
     client: Option<Client>,
     /// The journal that `image` comes from.
     cluster: Option<ClusterId>,
@@ -101,7 +102,7 @@ impl Reader {
             return Ok(());
         }
         let mut tail = client.tail_at_leader(self.image.offset);
-        // The holder writes each transaction as one entry, or as several fragments.
+        // The lease holder writes each transaction as one entry, or splits it over several entries.
         let mut transaction = Vec::new();
         while self.image.offset < journal.position.tail {
             match tail.next().await.map_err(read_error)? {

@@ -1,4 +1,4 @@
-//! Renews the lease, appends commits in order, and compacts, in the background. All work ends when the lease is lost.
+//! Runs the store's background work: it renews the lease, appends commits in order, and compacts. All work ends when the lease is lost.
 
 use crate::image::Image;
 use crate::{StoreError, compact};
@@ -17,7 +17,7 @@ const RENEWALS_PER_LEASE: u32 = 4;
 const MARGIN_DIVISOR: u32 = 10;
 /// The minimum time that one node gets to answer a renewal.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// How long the holder tries to renew a lease that has expired. This time covers a few elections.
+/// How long the holder keeps trying to renew its lease after the lease has expired. This is long enough for a few Raft elections.
 const RENEWAL_GRACE: Duration = Duration::from_secs(5);
 
 /// A transaction that waits to be appended. `done` is dropped if the lease is lost first.
@@ -111,7 +111,8 @@ impl Writer {
     }
 
     pub(crate) async fn write(self: Arc<Self>, mut queue: mpsc::Receiver<Commit>) {
-        // The nodes refuse the first append unless the image ends exactly at their tail.
+        // The image is the local copy of the store's content. The nodes refuse the first append unless the image's offset equals the
+        // journal's tail.
         let mut appender = {
             let image = self.image();
             self.client.appender(AppendStart {

@@ -35,7 +35,7 @@ pub enum MasterQuery {
     Writer(JournalName),
     /// The master is here if the Sentinels report one of the host's own addresses for the master with this name.
     Sentinel(String),
-    /// The master is here if this key of the operator's store holds the host's name.
+    /// The master is here if the operator's store holds the host's name under this key.
     Store(String),
 }
 
@@ -54,7 +54,7 @@ struct VoterWatches {
 }
 
 impl Watches {
-    /// Polls exactly these authorities from now on. An authority that was already polled keeps its connections and responses.
+    /// Replaces the set of polled authorities with `authorities`. An authority that was already polled keeps its connections and responses.
     pub(crate) fn set_authorities<'a>(
         &mut self,
         env: &Env,

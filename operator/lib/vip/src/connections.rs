@@ -1,6 +1,7 @@
 //! Resets the TCP connections on an address, through the kernel's `sock_diag` interface.
 //!
-//! A host can't send from an address that it has lost. Without a reset, a client that waits for a reply would wait until its own timeout.
+//! Once a virtual IP address is removed from a host, the host can't send replies from that address. Unless the connection is reset, a
+//! client that waits for a reply would wait until its own timeout.
 //!
 //! The kernel answers each request within the system call, so no call here waits. `linux/inet_diag.h` defines the messages.
 
@@ -79,7 +80,8 @@ pub(crate) fn reset(ip: IpAddr) -> io::Result<usize> {
     for socket in sockets.iter().filter(|socket| socket.local_ip() == Some(ip)) {
         match diag.call(SOCK_DESTROY, NLM_F_ACK, socket) {
             Ok(_) => count += 1,
-            // The connection has ended meanwhile. The cookie prevents the kernel from destroying a newer socket with the same addresses.
+            // The connection has ended meanwhile. If a newer socket has the same addresses, the kernel does not destroy it, because its id
+            // has a different cookie.
             Err(Errno::ENOENT | Errno::ESTALE) => {}
             Err(errno) => return Err(errno.into()),
         }

@@ -1,7 +1,8 @@
 //! Decides whether this host should have a virtual IP. This module does no I/O.
 //!
-//! The voters are the journal nodes or Sentinels that know where the master is. Only a majority of them can appoint a master. So the
-//! address may stay while the votes prove that no majority can have appointed another host. With three voters:
+//! The voters are the journal nodes or Sentinels that know where the master is. Only a majority of them can appoint a master. So this host
+//! may keep the address as long as the votes prove that no majority can have appointed another host. Each row below shows three votes, the
+//! result, and a typical situation:
 //!
 //! ```text
 //! here     here     silent    Here       one voter's host died, perhaps the leader's
@@ -10,10 +11,11 @@
 //! here     silent   silent    CutOff     the other two may be working behind a partition
 //! ```
 //!
-//! A voter needs no leader to answer, so an election changes no vote.
+//! A voter can answer even when there is no leader, so a leader election changes no vote.
 //!
-//! After a cell's handover, the old host keeps the address for a short time, the *overlap*, without announcing it. Without the overlap, a
-//! client could connect while no host has the address, and TCP repeats a lost SYN only after a second.
+//! After one cell hands the master role over to another, the old host keeps the address for a short time, but does not announce it. This
+//! time is the *overlap*. Without the overlap, a client could try to connect while no host has the address. That client would wait a
+//! second, because TCP repeats a lost SYN only after that time.
 
 use crate::authority::MasterQuery;
 use crate::limits::{ANNOUNCE_EVERY, COUNT_VOTES_EVERY, OVERLAP, RESPONSE_LIFETIME_MIN};
@@ -36,11 +38,11 @@ pub(crate) enum Vote {
 /// Where the master is, according to all votes together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MasterLocation {
-    /// This host serves.
+    /// The master is on this host.
     Here,
-    /// Another host serves.
+    /// The master is on another host.
     Elsewhere,
-    /// The votes don't show which host serves, but no other host can have taken over.
+    /// The votes don't show where the master is, but no other host can have taken over.
     Undecided,
     /// Another host may have taken over.
     CutOff,
@@ -70,7 +72,8 @@ pub(crate) struct AddressState {
     pub(crate) overlap_end: Option<BootTime>,
 }
 
-/// Whether a voter's response still counts. A response expires early enough that the next count of the votes notices it within the lease.
+/// Whether a voter's response still counts. The votes are counted only every `COUNT_VOTES_EVERY`. A response therefore expires that much
+/// earlier than the lease, so that a count notices the expiry before the lease ends.
 ///
 /// The age is measured from the time of the request. So a response that waited in a socket while the host was suspended counts as old.
 pub(crate) fn is_recent(requested_at: BootTime, now: BootTime, lease: Duration) -> bool {
@@ -101,7 +104,8 @@ pub(crate) fn overlap_end(
     master_location: MasterLocation,
     now: BootTime,
 ) -> Option<BootTime> {
-    // Without a journal, nothing excludes a former master. It would accept writes during an overlap, and those writes would be lost.
+    // Without a journal, nothing stops a former master from accepting writes. The writes that it accepted during an overlap would be lost,
+    // so there is no overlap.
     if !matches!(question, MasterQuery::Writer(_)) {
         return None;
     }
@@ -125,8 +129,8 @@ pub(crate) fn decide(state: AddressState, now: BootTime) -> Decision {
             Decision::Drop
         }
         MasterLocation::Elsewhere if state.overlap_end.is_some() && state.is_present => Decision::Keep,
-        // `Undecided` also occurs just after the keeper has started. The keeper must not announce an address that it merely found on the
-        // host.
+        // `Undecided` also occurs just after this program has started. The program must not announce an address only because the host
+        // already has it.
         MasterLocation::Here | MasterLocation::Undecided if state.is_present => Decision::Keep,
         _ => Decision::Drop,
     }

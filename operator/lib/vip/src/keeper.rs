@@ -1,4 +1,4 @@
-//! Provides the handle of the keeper: the task that adds, renews and removes all virtual IPs of a host.
+//! Provides a handle to the keeper. The keeper is the task that adds, renews and removes all virtual IPs of a host.
 
 mod rounds;
 
@@ -12,14 +12,14 @@ use std::io;
 use std::net::IpAddr;
 use tokio::sync::watch;
 
-/// An address, and the master that it follows.
+/// An IP address that moves to the host where an instance's master runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VirtualIp {
     /// The master's name in logs and metrics.
     pub instance: String,
     /// The address.
     pub ip: IpAddr,
-    /// The length of its network's prefix. It only helps to find the interface.
+    /// The prefix length of the address's network. The keeper uses it only to find the interface.
     pub prefix: u8,
     /// The voters that know where the master is.
     pub authority: Authority,
@@ -28,7 +28,7 @@ pub struct VirtualIp {
 /// The settings for all virtual IPs of a host.
 #[derive(Clone)]
 pub struct Settings {
-    /// The name that this host has as a journal's writer, and in the operator's store.
+    /// The name of this host. The same name identifies the host as a journal's writer and in the operator's store.
     pub host: String,
     /// The mark that identifies this host's virtual IPs in the kernel.
     pub mark: Mark,
@@ -48,7 +48,7 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// Starts a keeper. It touches nothing before the first [`Keeper::set`].
+    /// Starts a keeper. The keeper changes no address before the first [`Keeper::set`].
     ///
     /// # Errors
     /// When no netlink socket can be opened.

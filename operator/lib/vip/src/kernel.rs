@@ -1,8 +1,8 @@
 //! Reads and changes addresses by netlink, and sends announcements on a packet socket.
 //!
 //! A virtual IP is added as a deprecated /32 or /128 without a route. The kernel accepts traffic for such an address, but does not pick it
-//! as a source. The address also can't become the primary address of a subnet. That matters because removing a primary address would remove
-//! the host's own address too.
+//! as a source. The address also can't become the primary address of a subnet. That matters because the kernel removes a subnet's other
+//! addresses together with the primary one, and the host would lose its own address.
 
 use crate::limits::LIFETIME_SECONDS;
 use crate::network::{InterfaceAddress, Link, Network};
@@ -22,14 +22,14 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// A number that distinguishes a keeper's addresses from all others, even after a crash. The kernel stores it as the address's metric,
-/// which has no effect on an address without a route.
+/// A number that identifies the addresses that one keeper of virtual IPs has added, even after that keeper has crashed. The kernel stores
+/// the number as the address's metric, which has no effect on an address without a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark(u32);
 
 impl Mark {
-    /// Returns the mark of the keeper with this identity. The result MUST stay the same in later versions, because they take over the
-    /// addresses that this version has added.
+    /// Returns the mark of the keeper with this identity. The result MUST stay the same in later versions of Redoubt, because a later
+    /// version takes over the addresses that this version has added.
     pub fn of(identity: &[u8]) -> Mark {
         // The first byte keeps the mark far from the metrics that administrators choose.
         Mark(0x5200_0000 | (crc32fast::hash(identity) >> 8))
@@ -95,7 +95,8 @@ impl Kernel {
         Ok(links.collect())
     }
 
-    /// Adds an address. If another program has just added the same address, this fails and does not mark it.
+    /// Adds an address. If another program has just added the same address, this call fails, and the address does not get this keeper's
+    /// mark.
     pub(crate) async fn add(&self, link: u32, ip: IpAddr) -> io::Result<()> {
         let request = self.request(link, ip, LIFETIME_SECONDS);
         request.execute().await.map_err(io_error)
@@ -111,7 +112,8 @@ impl Kernel {
         request.replace().execute().await.map_err(io_error)
     }
 
-    /// Resets the connections on a marked address, and then removes the address. The kernel could not send the resets afterwards.
+    /// Resets the connections on a marked address, and then removes the address. The order matters, because the kernel can't send resets
+    /// from an address that is already removed.
     pub(crate) async fn reset_and_remove(
         &self,
         address: &InterfaceAddress,

@@ -1,14 +1,15 @@
-//! Keeps a virtual IP on the host of the master, and off every other host.
+//! Ensures that the master's host has a virtual IP address, and that no other host has it.
 //!
-//! Each host runs a *keeper*, which decides for that host alone. The keeper polls the *voters* of an [`Authority`] (journal nodes or
-//! Sentinels), counts their votes, and adds, renews or removes the address.
+//! Each host runs a *keeper*, which decides for that host alone. The keeper asks the *voters* of an [`Authority`] (journal nodes or
+//! Sentinels) where the master is. It counts their answers, and then adds, renews or removes the address.
 //!
-//! - The keeper stores no state outside the kernel. Each address carries its keeper's [`Mark`], and a keeper touches no address without it.
+//! - The keeper stores no state outside the kernel. It labels each address that it adds with its [`Mark`], and never changes an address
+//!   that lacks this mark.
 //! - An address expires unless it is renewed, so the host loses the address if its keeper dies or hangs.
 //! - A keeper resets the connections on an address before it removes the address.
-//! - The safety of the data does not depend on the address. Two hosts may both have it for a moment.
+//! - The safety of the data does not depend on the address. Two hosts may both have the address for a moment.
 //!
-//! This crate knows nothing of workloads. The pure cores are `decide.rs`, `network.rs` and `frames.rs`.
+//! This crate does not depend on the operator's workloads. The logic in `decide.rs`, `network.rs` and `frames.rs` does no I/O.
 
 mod authority;
 mod decide;

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-/// How often each voter (a journal node or a Sentinel) is polled. The polls of different voters are staggered, so the first report of a
-/// change arrives sooner than this.
+/// How often each voter is polled. A voter is a journal node or a Sentinel, and its response counts as a vote on which host should hold a
+/// virtual IP. The polls of different voters are staggered, so the first report of a change arrives in less than this interval.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(500);
 /// A connection that gives no response for this long is replaced, because it may be half-open.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A voter's response counts for at least this long, however short the lease is.
 pub(crate) const RESPONSE_LIFETIME_MIN: Duration = POLL_EVERY.saturating_mul(2);
-/// How long a change of the operator's store may stay unread. This is long enough for an election.
+/// How long a host may keep relying on its last read of the operator's store after the store has changed. This is long enough for an
+/// election.
 pub(crate) const UNREAD_MAX: Duration = Duration::from_secs(5);
 /// The longest reply of a Sentinel.
 pub(crate) const REPLY_BYTES_MAX: usize = 4096;
@@ -23,9 +24,9 @@ pub(crate) const LIFETIME_SECONDS: u32 = 2;
 /// How often an address is announced. Announcements never stop, since a host can't detect that a link elsewhere in the network has
 /// recovered.
 pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
-/// A failure to add an address is reported for this long after the last try. Otherwise the operator would move the master back to this host
-/// at once.
+/// How long a failure to add an address is still reported after the last attempt. If the report ended earlier, the operator would move the
+/// master back to this host at once.
 pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(60);
-/// How long an address stays after the voters have named another host. That host needs one poll and one count of the votes before it
-/// announces the address.
+/// How long this host keeps an address after the voters have named another host. The other host needs one poll and one count of the votes
+/// before it announces the address.
 pub(crate) const OVERLAP: Duration = POLL_EVERY.saturating_add(COUNT_VOTES_EVERY.saturating_mul(2));

@@ -17,8 +17,8 @@ pub(crate) struct InterfaceAddress {
     pub(crate) link: u32,
     pub(crate) ip: IpAddr,
     pub(crate) prefix: u8,
-    /// Whether the kernel prefers this address to a virtual IP as a source. It does if the address is global, and neither tentative nor
-    /// deprecated.
+    /// Whether the kernel would choose this address, rather than a virtual IP, as the source of outgoing connections. The kernel does so if
+    /// the address is global, and neither tentative nor deprecated.
     pub(crate) is_preferred: bool,
     pub(crate) is_permanent: bool,
 }
@@ -26,7 +26,7 @@ pub(crate) struct InterfaceAddress {
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     pub(crate) links: Vec<Link>,
-    /// The addresses with this keeper's mark.
+    /// The addresses that this keeper of virtual IPs has added. The keeper recognizes them by a mark that it sets on each address.
     pub(crate) marked: Vec<InterfaceAddress>,
     /// All other addresses.
     pub(crate) unmarked: Vec<InterfaceAddress>,
@@ -37,10 +37,10 @@ impl Network {
         self.unmarked.iter().any(|unmarked| unmarked.ip == ip)
     }
 
-    /// Whether the connections on a marked address should be reset when it is removed. There are two reasons not to reset them:
+    /// Whether the connections on a marked address should be reset when the address is removed. There are two reasons not to reset them:
     ///
     /// - The host also has the address without the mark, so the connections continue.
-    /// - The link is down. A reset can't reach the clients, and the connections may resume when the link returns.
+    /// - The link is down. A reset can't reach the clients, and the connections may resume when the link is up again.
     pub(crate) fn can_reset(&self, address: &InterfaceAddress) -> bool {
         let is_up = |link: &Link| link.index == address.link && link.is_up;
         !self.has_unmarked(address.ip) && self.links.iter().any(is_up)
@@ -48,7 +48,8 @@ impl Network {
 
     /// Returns the index of the interface for a virtual IP, or the reason why no interface fits.
     ///
-    /// The interface needs an address of the same family. Otherwise the virtual IP would become the source of the host's connections.
+    /// The interface must already have an address of the same family (IPv4 or IPv6). Otherwise the host would use the virtual IP as the
+    /// source address of its outgoing connections.
     pub(crate) fn link_for(&self, ip: IpAddr, prefix: u8, interface: Option<&str>) -> Result<u32, String> {
         if ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() {
             return Err("it is not a unicast address of a network".to_owned());

@@ -1,6 +1,6 @@
 //! Defines what the operator asks a *site* to run, and what the site reports. A site is one host with its agent, or one Kubernetes cluster.
 //!
-//! This crate knows neither how a site runs a workload nor why the operator wants one.
+//! Other crates decide which workloads the operator needs, and how a site runs them.
 
 mod fleet;
 mod poller;

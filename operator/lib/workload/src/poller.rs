@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// How long after sending a request [`Poller::latest`] still waits for the response. All calls share this time.
+/// How long [`Poller::latest`] waits for the response to a pending request. The time counts from when the request was sent, so repeated
+/// calls do not extend the wait.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(300);
 /// How long a response stays valid after it has arrived.
 pub const ANSWER_LIFE: Duration = Duration::from_secs(3);
@@ -17,7 +18,7 @@ pub const ANSWER_LIFE: Duration = Duration::from_secs(3);
 pub struct Poller<T> {
     env: Env,
     latest: watch::Receiver<Option<Poll<T>>>,
-    /// The time at which the pending request was sent, if there is one.
+    /// The time at which the pending request was sent, or `None` if no request is pending.
     pending_since: watch::Receiver<Option<BootTime>>,
     poll_now: Arc<Notify>,
     _polling: Arc<Task<()>>,
@@ -72,7 +73,7 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
     /// never get a state from before that action.
     ///
     /// # Errors
-    /// When the latest poll failed, or there is no recent response to such a request.
+    /// When the latest poll failed, or when no request sent at `since` or later has a recent response.
     pub async fn latest(&self, since: BootTime) -> Result<T, Failure> {
         let is_new = |poll: &Option<Poll<T>>| {
             poll.as_ref()

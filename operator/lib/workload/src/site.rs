@@ -5,7 +5,7 @@ use redoubt_env::net::BoxFuture;
 use redoubt_executor::{Failure, Weight};
 use serde::{Deserialize, Serialize};
 
-/// A host or a Kubernetes cluster. Every request MUST go through the executor.
+/// A site is a host or a Kubernetes cluster that runs workloads. Every request to a site MUST go through the executor.
 ///
 /// A site MUST keep its workloads running without the operator, even after the site restarts.
 pub trait Site: Send + Sync {
@@ -28,8 +28,8 @@ pub trait Site: Send + Sync {
     }
 }
 
-/// A number that orders the actions on one workload. A site refuses a token below the highest token that it has seen for that workload. So
-/// a later action can't be undone by a delayed request, or by an operator that has lost its lease.
+/// A number that orders the actions on one workload. A site remembers the highest token that it has seen for each workload, and refuses
+/// lower tokens. So a later action can't be undone by a delayed request, or by an operator that has lost its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Token {
     /// The epoch of the operator's lease.
@@ -39,9 +39,9 @@ pub struct Token {
 }
 
 impl Token {
-    /// The token of an operator that has no lease. No operator can get the lease before the journal runs, so this token allows a few
-    /// actions on journal nodes. It can revive or restart any node. It can create or change a node only if the site has never seen another
-    /// token for that node.
+    /// The token of an operator that has no lease. The lease is kept in the journal, so an operator must be able to start the journal's
+    /// nodes without a lease. This token therefore allows a few actions on journal nodes. It can revive or restart any node. It can create
+    /// or change a node only if the site has never seen another token for that node.
     pub const NONE: Token = Token { epoch: 0, task: 0 };
 }
 
@@ -52,7 +52,7 @@ pub enum Action {
     /// Creates or changes a workload. Running containers are not restarted: they become [`Container::outdated`]. Lowering the number of
     /// containers removes the last containers with their data. A workload's kind can't change.
     Apply(Workload),
-    /// Starts the ended processes of a workload now, and leaves the others alone.
+    /// Immediately restarts those processes of a workload that have ended. The other processes are not affected.
     Revive {
         /// The workload.
         workload: String,
@@ -124,10 +124,10 @@ pub struct Container {
     pub outdated: bool,
     /// Whether the data directory of a journal node or an etcd member holds anything.
     pub has_data: bool,
-    /// Why its host can't hold one of the workload's virtual IPs.
+    /// The reason why the container's host can't hold one of the workload's virtual IPs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address_problem: Option<String>,
-    /// Whether its agent leaves the virtual IPs in place when it stops cleanly.
+    /// Whether the agent on the container's host keeps the virtual IPs assigned when the agent stops cleanly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_addresses: bool,
     /// Whether the container is a cell's Pod that fails its readiness probe. A roll-out waits until such a standby is ready.

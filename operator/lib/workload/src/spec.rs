@@ -10,7 +10,8 @@ const NAME_MAX: usize = 40;
 /// Extra flags of a program. The names have no leading dashes.
 pub type Settings = BTreeMap<String, String>;
 
-/// The containers that one site runs for an instance, or a single member of a quorum (a journal node or an etcd member).
+/// A workload is one of two things: the containers that one site runs for an instance, or a single member of a quorum (a journal node or an
+/// etcd member).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Workload {
@@ -27,7 +28,8 @@ pub struct Workload {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Kind {
-    /// A proxy, its server and its replay. The journal has the workload's name, and the cell has the container's name.
+    /// A proxy, its server, and its replay (the process that compacts the journal). The journal has the workload's name, and the cell has
+    /// the container's name.
     Cell(Cell),
     /// A server without a journal. It keeps an append-only file, and the operator makes it a master or a replica. It MUST always start as a
     /// replica of an address where nothing listens. Otherwise a master that restarts without its data could take writes and empty its
@@ -54,8 +56,8 @@ pub struct Server {
     /// The virtual IPs that follow the master. A change needs no restart.
     #[serde(default)]
     pub addresses: Vec<Address>,
-    /// The addresses of the journal nodes. For a plain server, only the agent uses them, to read [`master_key`]. A change then needs no
-    /// restart.
+    /// The addresses of the journal nodes. For a plain server, only the agent uses these addresses, to read [`master_key`]. So a plain
+    /// server needs no restart when they change.
     pub endpoints: Vec<String>,
 }
 
@@ -72,7 +74,8 @@ impl Server {
     pub fn check_config(&self) -> Result<(), String> {
         for (number, line) in (1..).zip(&self.config) {
             let first_word = line.split_whitespace().next().unwrap_or_default();
-            // The server ignores a directive's case, and would remove quotes around it.
+            // The server ignores a directive's case and removes quotes around it. So compare in lower case, and refuse quotes, which could
+            // hide a reserved directive.
             let directive = first_word.to_ascii_lowercase();
             if directive.is_empty() || directive.contains(['"', '\'']) || line.contains(char::is_control) {
                 return Err(format!(
@@ -99,7 +102,8 @@ impl Server {
     }
 }
 
-/// A cell. It uses [`Cell::PORTS`] consecutive ports: for the proxy, the server, the replay, the proxy's metrics and the peer port.
+/// A cell. It uses [`Cell::PORTS`] consecutive ports, one each for the proxy, the server, the replay, the proxy's metrics and the proxy's
+/// peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Cell {

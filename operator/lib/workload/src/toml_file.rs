@@ -20,7 +20,8 @@ pub fn from_toml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     })
 }
 
-/// Returns a hint if `line` has characters that typically come from copying a web page. The parser's message does not mention them.
+/// Returns a hint if `line` has characters that typically come from copying text from a web page. The parser's own message does not mention
+/// these characters.
 fn hint(line: &str) -> &'static str {
     if line.trim_start().starts_with("```") {
         "; remove the Markdown code fence"

@@ -1,6 +1,7 @@
 //! Decides when a client's requests may be forwarded to the server.
 //!
-//! The session's [backpressure](super) has two limits, and both must allow more requests. This module must not know a socket.
+//! The session's [backpressure](super) has two limits. Requests are forwarded only while neither limit is reached. This module must do no
+//! I/O.
 
 use crate::session::Session;
 use crate::watched::Watched;
@@ -26,7 +27,7 @@ impl SendPermit {
         }
     }
 
-    /// Becomes ready when requests may be forwarded. Otherwise the task is woken when that may have changed.
+    /// Returns `Ready` if requests may be forwarded. Otherwise returns `Pending`, and wakes the task when it should check again.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.backpressure.follow(cx) {
             return Poll::Pending;

@@ -1,18 +1,18 @@
-//! Tracks the state that keeps a client on a dedicated connection.
+//! Tracks the state that keeps a client on a dedicated connection. This module does no I/O.
 //!
-//! The client may share again when its commands have left no state on the connection, and it has sent only *plain* commands for a while.
-//! Those are commands that a shared connection accepts. This module must not know a connection.
+//! A *plain* command is a command that a shared connection accepts. The client may return to a shared connection when two conditions hold.
+//! Its commands have left no state on the dedicated connection, and it has sent only plain commands for a while.
 
 use super::requests::command_kind::{debugs_scripts, is_any, may_block};
 use crate::forward::resp_version::{Hello, parse_hello};
 use redoubt_resp::request::RequestHead;
 
-/// The number of plain commands in a row after which a client shares again. Without it, a client that needs a dedicated connection now and
-/// then would move with every command.
+/// A client must send this many plain commands in a row before it returns to a shared connection. Without this rule, a client that often
+/// needs a dedicated connection would keep moving between the two kinds of connection.
 pub(crate) const PLAIN_STREAK: u32 = 16;
 
-/// Commands that need a dedicated connection while they run, but leave no state on it. The same holds for the blocking commands. MULTI and
-/// WATCH are tracked separately.
+/// Commands that need a dedicated connection while they run, but leave no state on it. The blocking commands also leave no state, but are
+/// not listed here. MULTI and WATCH are tracked separately.
 const STATELESS_COMMANDS: &[&str] = &[
     "acl",
     "bgrewriteaof",
@@ -44,7 +44,7 @@ const STATELESS_COMMANDS: &[&str] = &[
 pub(crate) struct ClientState {
     multi: bool,
     watching: bool,
-    /// Whether the connection has state that the proxy can't track to its end.
+    /// Whether the connection may have state that the proxy does not track. The proxy can't detect when such state ends.
     has_untracked_state: bool,
     /// Whether the connection's RESP version may have changed.
     sent_hello: bool,
@@ -52,8 +52,8 @@ pub(crate) struct ClientState {
 }
 
 impl ClientState {
-    /// Records a forwarded command. A plain command leaves no state. It counts towards sharing again only if it arrived whole and as an
-    /// array, since a shared connection accepts no other form.
+    /// Records a forwarded command. A plain command leaves no state. It counts towards `PLAIN_STREAK` only if it arrived whole and as an
+    /// array, because a shared connection accepts no other form.
     pub(crate) fn record_command(&mut self, head: &RequestHead, is_plain: bool, is_whole_array: bool) {
         if is_plain && is_whole_array {
             self.plain_streak = self.plain_streak.saturating_add(1);
@@ -87,7 +87,7 @@ impl ClientState {
         }
     }
 
-    /// Whether a command that is forwarded now is executed, and not only queued.
+    /// Whether the server would execute the next command at once. Inside a MULTI, the server only queues commands.
     pub(crate) fn is_executed(&self) -> bool {
         !self.multi
     }
@@ -97,7 +97,8 @@ impl ClientState {
         self.sent_hello
     }
 
-    /// Whether the connection has no state, so that the client can leave it once it is idle.
+    /// Whether the client may return to a shared connection once it is idle. The dedicated connection must have no state, and the client's
+    /// last `PLAIN_STREAK` commands must have been plain.
     pub(crate) fn may_share_again(&self) -> bool {
         self.plain_streak >= PLAIN_STREAK && !self.multi && !self.watching && !self.has_untracked_state
     }

@@ -1,11 +1,11 @@
 //! Moves bytes between one client and its dedicated connection to the server.
 //!
-//! This module does the I/O for [`Requests`] and [`Replies`]. One task moves bytes in four directions. It waits for releases, the session's
-//! end, backpressure and the release deadline. It writes only released replies. Once the session is over or the deadline has passed, it
-//! writes nothing more and drops the connection, as if the server had died.
+//! This module does the I/O for [`Requests`] and [`Replies`]. One task reads and writes both connections. The task also waits for replies
+//! to be released, for the session's end, for backpressure to end, and for the release deadline. It writes only released replies. Once the
+//! session is over or the deadline has passed, it writes nothing more and drops the connection, as if the server had died.
 //!
 //! Each round checks for the session's end, writes released replies, reads the server, writes to the server and reads the client, in that
-//! order. So work in progress goes before new work.
+//! order. So the task finishes work in progress before it accepts new work.
 
 mod reading;
 mod waiting;
@@ -34,7 +34,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// A connection without replies frees a buffer that is larger than this.
+/// When a connection has no pending replies, it frees its reply buffer if the buffer is larger than this.
 const IDLE_BUFFER_BYTES_MAX: usize = 4 * CLIENT_READ_BYTES_MIN;
 
 /// How a connection ended.
@@ -58,7 +58,8 @@ pub(crate) struct ReturningClient {
     pub(crate) input: BytesMut,
     /// The names that the client has set for itself.
     pub(crate) names: ClientNames,
-    /// The dedicated connection, if the server must be asked which RESP version it ended with.
+    /// The dedicated connection, if the client has sent HELLO. The caller must then ask the server which RESP version the connection now
+    /// uses.
     pub(crate) upstream_to_query: Option<Box<dyn Conn>>,
 }
 
@@ -93,13 +94,14 @@ pub(crate) struct Connection {
     /// When the client's requests began to wait.
     waiting_since: Option<BootTime>,
     deadline: Option<Timer>,
-    /// Delays the client's next requests during a WAIT for more replicas than exist, or until a CLIENT PAUSE is answered.
+    /// Delays the client's next requests in two cases: during a WAIT that asks for more replicas than exist, and until a CLIENT PAUSE is
+    /// answered.
     pause: Option<Timer>,
     /// Holds the reply to a CLIENT PAUSE, and the requests after it, until all threads obey the pause.
     pause_propagation: Option<BoxFuture<'static, ()>>,
     /// Set when draining begins. It limits the wait for blocked commands.
     drain: Option<Timer>,
-    /// Set once the client caches its reads.
+    /// Set once the client uses client-side caching.
     cache: Option<Cache>,
     /// When the client was last read.
     last_read_at: BootTime,
@@ -110,17 +112,18 @@ pub(crate) struct Connection {
     /// Whether reading from the server is paused, because the memory budget is exceeded.
     waits_for_budget: bool,
     lapse: Watched<Lapse>,
-    /// When the client first got a reply after it asked for invalidations or messages.
+    /// When the client first got a reply after it had asked for cache invalidations or Pub/Sub messages.
     listening_since: Option<BootTime>,
-    /// Whether the session counts this client among those with an uncommitted change of functions.
+    /// Whether this client has changed the server's functions and the change is not yet committed. The session counts such clients.
     changes_functions: bool,
 }
 
-/// Why the client is read.
+/// The purpose for which the proxy reads from the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientRead {
     Requests,
-    /// The client made a protocol error, and is read only to detect when it closes. A blocked command must not outlive its client.
+    /// The client made a protocol error. The proxy keeps reading only to detect when the client closes, because a blocked command must not
+    /// outlive its client.
     EndOnly,
     Ended,
 }
@@ -134,7 +137,8 @@ enum UpstreamWrite {
     Closed,
 }
 
-/// The size of the next read. It doubles when a read fills it, and halves when a read falls far short.
+/// The size of the next read. The size doubles after a read that returns the full size, and halves after a read that returns less than a
+/// quarter of it.
 struct ReadSize(usize);
 
 impl ReadSize {
@@ -193,8 +197,8 @@ impl Connection {
     }
 
     /// Serves the client until the connection ends. Once `drains` is ready, the connection ends as soon as the client has the replies to
-    /// the commands that it has sent so far. If the client no longer needs a dedicated connection, returns it, and the caller continues to
-    /// serve it.
+    /// the commands that it has sent so far. If the client no longer needs a dedicated connection, this function returns the client, and
+    /// the caller continues to serve it.
     ///
     /// # Errors
     /// When the connection has ended. The error says how.
@@ -221,13 +225,14 @@ impl Connection {
             if charge.is_evicted() {
                 return Poll::Ready(ConnectionEnd::Evicted);
             }
-            // The cache must see each wake-up: see `Cache::waker`.
+            // Poll a caching client with the cache's waker, so that every wake-up marks the client as active (see `Cache::waker`).
             match self.cache.as_ref().map(|cache| cache.waker(cx.waker())) {
                 Some(waker) => self.poll(charge, &mut Context::from_waker(&waker)),
                 None => {
                     let polled = self.poll(charge, cx);
                     if self.cache.is_some() {
-                        // The new cache has no waker yet, and every write would wait for it.
+                        // The client has just begun to cache, so its cache has no waker yet. Poll again to register one. Otherwise the
+                        // reply to every write would wait for this client.
                         cx.waker().wake_by_ref();
                     }
                     polled
@@ -248,7 +253,7 @@ impl Connection {
             ConnectionEnd::Delivered => {
                 drop(self.requests);
                 drop(self.upstream);
-                // The client gets nothing more, so no write may wait for its cache.
+                // The client gets no more invalidations, so the replies to other clients' writes must not wait for it.
                 drop(self.cache);
                 linger(&self.env, self.client).await;
             }
@@ -262,14 +267,15 @@ impl Connection {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        // Register before querying the hold, or a release in between would wake no task.
+        // Register the waker before checking for released replies. In the opposite order, a release between the two steps would wake no
+        // task.
         self.replies.waiter().register(cx.waker());
         // Note the current invalidation round before reading, so that the reads happen in that round or a later one.
         let invalidation_round = self.cache.as_ref().map(|cache| cache.begin_reading());
         for round in 1.. {
             let mut progress = false;
-            // Keep reading for a caching client even over the budget, because the replies to other clients' writes wait for its
-            // invalidations.
+            // Keep reading from the server for a caching client, even if the memory budget is exceeded. The replies to other clients'
+            // writes wait until this client has been sent its invalidations.
             self.waits_for_budget = self.cache.is_none() && charge.must_wait();
             for direction in [
                 Self::write_client,
@@ -306,8 +312,8 @@ impl Connection {
         Poll::Ready(ConnectionEnd::Dropped("it waited past the deadline"))
     }
 
-    /// Reports whether a caching client has been sent its invalidations up to the round `round`. Call it when the server connection has no
-    /// more input.
+    /// Confirms `round` to the cache, if the client has been sent all its invalidations up to that round. Call this when the server
+    /// connection has no more input.
     fn report_invalidation_round(
         &mut self,
         round: Option<Round>,
@@ -448,8 +454,8 @@ impl Connection {
         Step::Idle
     }
 
-    /// Becomes ready when a reply was held, or a request has waited, past the deadline. One timer is set for the oldest of them, and is not
-    /// changed until it fires. A timer per reply would cost more than handling the reply.
+    /// Becomes ready when a held reply or a waiting request is older than the release deadline. There is only one timer. It is set for the
+    /// oldest reply or request, and is not changed until it fires. A timer per reply would cost more than handling the reply.
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while let Some(since) = self
             .replies

@@ -1,8 +1,8 @@
 //! Carries the replies of a dedicated connection from the server to the client's [`Outbox`].
 //!
 //! This module finds where replies end, hides the proxy's own commands, and classifies each reply for the outbox. A *marker* is an unknown
-//! command that the proxy sent in place of a refused one. This module replaces the marker's error with the refusal's text. It decides
-//! nothing about release, and must not know a socket or a clock.
+//! command that the proxy sent in place of a refused command. This module replaces the server's error for a marker with the refusal's text.
+//! It does not decide when a reply is released to the client. It must not do I/O or read a clock.
 
 use crate::hold::{ExpectedReplies, Invalidates, Outbox, ReplyClass, ReplyKind, RequestKind, Round, Waiter};
 use crate::inspect::RefusalCode;
@@ -15,14 +15,15 @@ use redoubt_resp::reply::{FrameEnd, ReplyError, ReplyRewriter};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_HELD_BYTES_MAX, CLIENT_HELD_PIECES_MAX, SHARED_CLIENT_REPLY_BYTES_MAX};
 
-/// A partial reply up to this size waits for its end, so that the proxy can see whether it reveals data. Every refusal is shorter.
+/// An incomplete reply up to this size stays unclassified until the rest arrives, so that the proxy can see whether the reply reveals data.
+/// Every refusal is shorter than this size.
 const PARTIAL_BYTES_MAX: usize = 1024;
 
 /// The state of one client's reply path.
 pub struct Replies {
     rewriter: ReplyRewriter,
-    /// The number of markers whose errors have not come back. Under CLIENT REPLY OFF they never do. The only consequence is that the
-    /// connection's replies take the slower path from then on.
+    /// The number of markers whose errors have not come back from the server. Under CLIENT REPLY OFF, the errors never come back. The only
+    /// consequence is that all later replies on the connection take the slower path, which searches them for markers.
     markers: usize,
     outbox: Outbox,
     waiter: Waiter,
@@ -42,9 +43,9 @@ pub struct Replies {
     expected: ExpectedReplies,
     /// The ends of the replies in the last read.
     frames: Vec<FrameEnd>,
-    /// Whether the start of the incoming reply is already held.
+    /// Whether the start of the incoming reply is already held in the outbox.
     is_partly_held: bool,
-    /// Whether that start shows an invalidation.
+    /// Whether the held start of the incoming reply shows that the reply is an invalidation.
     partial_invalidates: Option<Invalidates>,
 }
 
@@ -82,7 +83,8 @@ impl Replies {
         }
     }
 
-    /// Puts `unsent` in front of all replies. These bytes were released on a shared connection.
+    /// Puts `unsent` in front of all replies. These bytes were released while the client used a shared connection, but were not yet written
+    /// to the client.
     #[must_use]
     pub(crate) fn with_unsent(mut self, unsent: BytesMut) -> Self {
         self.outbox = Outbox::with_released(unsent);
@@ -94,12 +96,12 @@ impl Replies {
         self.reply_count
     }
 
-    /// Returns how many of the latest replies in a row were small enough for a shared connection.
+    /// Returns how many replies have arrived since the last reply that was too large for a shared connection.
     pub fn small_reply_streak(&self) -> u64 {
         self.reply_count - self.last_large_reply
     }
 
-    /// Returns the waiter through which the hold wakes this connection.
+    /// Returns the waiter, which wakes this connection when held replies may be released.
     pub fn waiter(&self) -> &Waiter {
         &self.waiter
     }
@@ -122,7 +124,8 @@ impl Replies {
             .get_or_insert_with(|| Monitor::new(at_boundary, authenticates));
     }
 
-    /// Marks replies for redaction by their numbers. `any` says that one more reply, at an unknown position, must be redacted.
+    /// Marks the replies with the given numbers for redaction. If `any` is true, one more reply must be redacted, but its number is
+    /// unknown.
     pub fn expect_redacted(&mut self, replies: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
         if replies.is_empty() && !any {
             return;
@@ -138,7 +141,7 @@ impl Replies {
         }
     }
 
-    /// Whether the server connection may be read.
+    /// Whether the outbox has space for more replies, so that the proxy may read from the server connection.
     pub fn has_space(&self) -> bool {
         self.outbox.len() < CLIENT_HELD_BYTES_MAX && self.outbox.pieces() < CLIENT_HELD_PIECES_MAX
     }
@@ -148,10 +151,10 @@ impl Replies {
         self.outbox.tail(at_least)
     }
 
-    /// Holds the `n` bytes that were just appended to the tail. They were received by `now`.
+    /// Holds the `n` bytes that were just appended to the buffer from `tail`. They were received at or before `now`.
     ///
     /// # Errors
-    /// When they are not valid replies. None of them is ever released then.
+    /// When the bytes are not valid replies. In that case, none of these bytes is ever released.
     pub fn received(&mut self, n: usize, now: BootTime) -> Result<(), ReplyError> {
         let start = self.outbox.incoming().len() - n;
         let (reply_count, last_large_reply) = (&mut self.reply_count, &mut self.last_large_reply);
@@ -204,7 +207,8 @@ impl Replies {
         Ok(())
     }
 
-    /// Holds the incoming replies. They end at `frames`, counted from `start`, where the new bytes begin.
+    /// Holds the incoming replies. `start` is the position at which the new bytes begin. `frames` gives the end of each reply, relative to
+    /// `start`.
     fn hold_replies(&mut self, start: usize, frames: &[FrameEnd], now: BootTime) {
         if self.outbox.incoming().len() == start {
             return;
@@ -227,7 +231,8 @@ impl Replies {
             class.changes &= has_caches && invalidates.is_none();
             class.reveals_nothing &= !std::mem::take(&mut self.is_partly_held);
             if let Some(running) = running_function(bytes) {
-                // "No function is running" reveals that the function has ended, and its writes may be uncommitted.
+                // A reply that shows no running function reveals that a function has ended. The writes of that function may still be
+                // uncommitted.
                 class.reveals_nothing &=
                     matches!(running, b'*' | b'%') && self.waiter.functions_are_committed();
             }
@@ -264,8 +269,11 @@ impl Replies {
         }
     }
 
-    /// Whether this client's invalidations count as delivered for `round`. They do if only the client itself, or replies that wait for
-    /// `round`, delay them. An unread invalidation behind a very large reply is ignored, because a server would deliver it just as late.
+    /// Whether this client's invalidations count as delivered for `round`. Each barrier begins a new round of invalidations.
+    ///
+    /// The invalidations count as delivered if they wait only for the client to read, or only for replies that themselves wait for `round`.
+    /// The proxy may not yet have read an invalidation that follows a very large reply. Such an invalidation is ignored, because a server
+    /// without a proxy would deliver it just as late.
     pub fn has_delivered_invalidations(&self, round: Round) -> bool {
         !self.has_invalidations() || self.waiter.has_delivered_invalidations(&self.outbox, round)
     }
@@ -286,7 +294,7 @@ impl Replies {
         self.end_begun(now);
     }
 
-    /// Answers a command that was not sent to the server with this error. All earlier commands MUST be answered.
+    /// Adds `error` as the reply to a command that was not sent to the server. All earlier commands MUST already have their replies.
     pub fn refuse(&mut self, error: &str) {
         self.outbox.refuse(format!("-{error}\r\n").as_bytes());
     }

@@ -1,11 +1,14 @@
 //! Decides which bytes the server gets for each command of a dedicated connection.
 //!
-//! A command is forwarded unchanged, or replaced by a *marker* if it is refused. A marker is a command that no server knows. So the server
-//! itself replies with an error in the right order, aborts an open MULTI, and stays silent under CLIENT REPLY OFF. The reply path then
-//! replaces the error's text ([`super::replies`]). For the same reasons, a WAIT becomes a script that returns its reply, and a CLIENT PAUSE
-//! becomes a command that needs the same permissions.
+//! A command is forwarded unchanged, unless the proxy refuses it. A refused command is replaced by a *marker*, which is a command that no
+//! server knows. So the server itself replies with an error in the right order, aborts an open MULTI, and stays silent under CLIENT REPLY
+//! OFF. The reply path then replaces the error's text ([`super::replies`]).
 //!
-//! No byte of a command is forwarded before its *head* (its name and first arguments) was inspected. This module must not know a socket.
+//! The proxy replaces two more commands, so that the server also produces their replies. A WAIT becomes a script that returns the reply to
+//! the WAIT. A CLIENT PAUSE becomes a command that needs the same permissions as CLIENT PAUSE.
+//!
+//! No byte of a command is forwarded before the proxy has inspected the command's *head* (its name and first arguments). This module must
+//! do no I/O.
 
 pub(super) mod command_kind;
 
@@ -46,11 +49,11 @@ pub struct Passed {
     pub monitor: bool,
     /// Whether the client has begun to cache its reads.
     pub caches: bool,
-    /// How long forwarding must stop. [`Duration::MAX`] leaves the limit to the caller.
+    /// How long forwarding must stop. [`Duration::MAX`] means that the client gave no timeout, so the caller chooses the limit.
     pub pause: Option<Duration>,
     /// Whether the client sent CLIENT PAUSE or UNPAUSE. Nothing more may be forwarded before the reply.
     pub asked: bool,
-    /// The replies to redact, with their numbers.
+    /// The replies to redact, each with the number of its command on this connection.
     pub redacted: Vec<(u64, Redacted)>,
     /// Whether a reply at an unknown position must be redacted.
     pub redacts_any: bool,
@@ -58,20 +61,21 @@ pub struct Passed {
     pub error: Option<ProtocolError>,
 }
 
-/// A client's protocol error. None of its later bytes are forwarded.
+/// A client's protocol error. The bytes that the client sends after the error are not forwarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     /// The server got bytes that make it reply with the same error and close the connection.
     LeftToServer,
-    /// The error is inside a command that the server has partly received. The server must get no more, so that it never executes that part.
-    /// The client gets this line.
+    /// The error is inside a command that the server has partly received. The server must get no more bytes, so that it never executes the
+    /// partial command. The proxy sends this error line to the client.
     Midway(String),
 }
 
-/// Why a command is not forwarded now. This concerns commands such as scripts, whose reply could look like a busy server's refusal.
+/// Why a command is not forwarded now. This applies to commands such as scripts, whose reply could look like the `BUSY` error of a busy
+/// server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotForwarded {
-    /// The server is busy. The command must be refused once all earlier ones are answered.
+    /// The server is busy. The proxy must refuse the command once all earlier commands are answered.
     Refusable,
     /// The proxy must first ask whether the server is busy.
     Unasked,
@@ -87,12 +91,12 @@ pub struct Requests {
     route: Route,
     /// Whether the scanner has returned a command's head, but not yet the first bytes of that command.
     body_due: bool,
-    /// The bytes so far of a command whose route depends on them.
+    /// The bytes received so far of a command whose route depends on its content.
     undecided: BytesMut,
     /// Whether the server has received part of the command in progress.
     midway: bool,
     failed: bool,
-    /// The next command, if its head was already scanned. A client may bring it from a shared connection.
+    /// The next command, if its head was already scanned. The head may have been scanned while the client still used a shared connection.
     first: Option<RequestHead>,
     /// The table of commands that may use a shared connection, if the client may return to one.
     plain: Option<Arc<ShareableCommands>>,
@@ -111,7 +115,7 @@ pub struct Requests {
     paused: Option<Wait>,
     /// `Some` inside a transaction. The value says whether a queued command may write.
     multi: Option<bool>,
-    /// The number of queued commands, and those whose replies must be redacted.
+    /// The number of commands that are queued in the transaction, and the queued commands whose replies must be redacted.
     queued: (usize, Vec<(usize, Redacted)>),
     /// Set while commands that may write are held back.
     held_writes: Option<Arc<WriteCommands>>,
@@ -127,7 +131,7 @@ pub struct Requests {
     server: Option<Arc<ServerCommands>>,
     /// The kinds of the commands that were sent since the last `take_asked`.
     asked: Vec<RequestKind>,
-    /// Whether the client has ever asked for messages.
+    /// Whether the client has ever subscribed to messages.
     has_subscribed: bool,
     /// Whether a command that changes functions was forwarded since the last `take_function_change`.
     changes_functions: bool,
@@ -168,7 +172,8 @@ impl Requests {
         }
     }
 
-    /// Sets the commands whose replies come from the server itself. Until then, no command counts as one of them.
+    /// Sets the table of commands whose replies come from the server itself, and not from a script or module. Until the table is set, the
+    /// proxy assumes that any command may return any reply.
     pub fn know_server(&mut self, commands: Option<Arc<ServerCommands>>) {
         self.server = commands;
     }
@@ -229,9 +234,9 @@ impl Requests {
         self.stalled
     }
 
-    /// Records whether a script keeps the server busy. A busy server refuses other scripts, but a script that did run could return the same
-    /// error. So scripts are forwarded only to a free server. While it is busy, the proxy refuses them itself and so knows that they did
-    /// not run.
+    /// Records whether a script keeps the server busy. A busy server refuses other scripts with a `BUSY` error. But a script that did run
+    /// could return the same error, so that error would not prove that the script did not run. Scripts are therefore forwarded only to a
+    /// server that is not busy. While the server is busy, the proxy refuses scripts itself, and so knows that they did not run.
     pub fn server_is(&mut self, busy_state: BusyState) {
         self.busy_state = busy_state;
     }
@@ -247,14 +252,15 @@ impl Requests {
         self.not_forwarded = None;
     }
 
-    /// Returns the total number of replies that the client is owed, if it may return to a shared connection once it has them.
+    /// Returns the total number of replies that the client must receive before it may return to a shared connection. Returns `None` if the
+    /// client may not return.
     pub(crate) fn replies_owed_before_sharing(&self) -> Option<u64> {
         let quiet = self.scanner.at_boundary() && !self.body_due && !self.failed && self.first.is_none();
         (self.plain.is_some() && quiet && self.client_state.may_share_again()).then_some(self.commands)
     }
 
-    /// Returns the number of replies that the client is owed for whole commands. `reply_count` is the number that it has received. Returns
-    /// `None` while that is unknown, for example for a subscriber.
+    /// Returns the total number of replies that the client is owed for whole commands. `reply_count` is the number of replies that the
+    /// client has received. Returns `None` while the total is unknown, for example for a subscriber.
     pub(crate) fn replies_owed(&self, reply_count: u64) -> Option<u64> {
         let blocked = self.paused.is_some() || reply_count < self.last_blocking_command;
         (!self.uncountable && !blocked).then_some(self.last_whole_command)
@@ -284,16 +290,17 @@ impl Requests {
         self.paused.is_some()
     }
 
-    /// Takes the commands that can be decided from `input`, and appends the server's bytes to `output`. It stops when `output` has
-    /// `output_bytes_max`, which bounds the memory for a client that sends faster than the server reads. It forwards nothing after a
-    /// [`ProtocolError`]. If it returns a pause, call it again when the pause is over, and not before.
+    /// Takes commands from `input`, as far as their route can be decided, and appends the bytes for the server to `output`. Stops when
+    /// `output` holds `output_bytes_max` bytes. This limit bounds the memory for a client that sends faster than the server reads. Forwards
+    /// nothing after a [`ProtocolError`]. If the result contains a pause, call this function again when the pause is over, and not before.
     pub fn pass(&mut self, input: &mut BytesMut, output: &mut BytesMut, output_bytes_max: usize) -> Passed {
         let mut passed = Passed::default();
         (self.stalled, self.not_forwarded) = (false, None);
         if let Some(wait) = self.paused.take() {
             wait.encode(output);
         }
-        // The first bytes of a command arrive with its head and wait in the scanner, so they are always taken.
+        // The first bytes of a command arrive with its head and wait in the scanner. So the loop always takes these bytes, even if `output`
+        // is full.
         while !self.failed && self.paused.is_none() {
             if !self.body_due && (passed.asked || output.len() >= output_bytes_max) {
                 break;
@@ -356,7 +363,7 @@ impl Requests {
                         }
                         CommandAction::ForwardUnlessSetRepl(code) => Route::ForwardUnlessSetRepl(code),
                         CommandAction::Answer(wait) => {
-                            // The proxy's own script answers it, and returns only the fixed reply.
+                            // The proxy's own script replaces the WAIT, and that script returns only a fixed reply.
                             self.replace_last_kind(RequestKind::Command);
                             passed.pause = wait.pause;
                             match wait.pause {
@@ -385,7 +392,7 @@ impl Requests {
                         self.last_whole_command = self.commands;
                     }
                     if let Route::ForwardUnlessSetRepl(code) = self.route {
-                        // Always search the same number of bytes, however the command was split into reads.
+                        // Always search the same number of bytes, no matter how the command was split into reads.
                         self.undecided.extend_from_slice(&bytes);
                         if !last && self.undecided.len() < REQUEST_HOLD_BYTES_MAX {
                             continue;
@@ -413,8 +420,9 @@ impl Requests {
         passed
     }
 
-    /// Returns why this command must not be forwarded now, if a busy server's refusal could be confused with the command's own replies. For
-    /// example, a script can return any reply, and MONITOR any number of replies.
+    /// Returns why this command must not be forwarded now, or `None` if it may be. A command must wait if the server may be busy and a
+    /// `BUSY` error could be confused with the command's own replies. For example, a script can return any reply, and MONITOR can return
+    /// any number of replies.
     fn why_not_forwarded(&self, head: &RequestHead) -> Option<NotForwarded> {
         let reason = match self.busy_state {
             BusyState::Free => return None,
@@ -429,7 +437,8 @@ impl Requests {
         must_wait.then_some(reason)
     }
 
-    /// Records a reply that must be redacted, and asks the server for more than the client did if necessary.
+    /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in
+    /// place of the client's command. For example, `SLOWLOG LEN` becomes `SLOWLOG GET -1`.
     fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
         let ends_multi = head.is(0, "exec") && !self.queued.1.is_empty();
         let redacted = if ends_multi {
@@ -466,8 +475,8 @@ impl Requests {
         writes.may_write(head) || (head.is(0, "exec") && self.multi == Some(true))
     }
 
-    /// Tracks the commands that are queued in a transaction. The table of writes is known only during a pause, so otherwise every command
-    /// counts as a write.
+    /// Tracks the commands that are queued in a transaction. The table of write commands is available only during a pause. Outside a pause,
+    /// every command counts as a write.
     fn track_transaction(&mut self, head: &RequestHead) {
         let is = |word: &str| head.is(0, word);
         if is("multi") && head.arg_count == 1 {
@@ -513,8 +522,8 @@ impl Requests {
     }
 }
 
-/// Appends the shortest bytes that make a server reply with `error` at the start of a command. The client's own bytes can't be used,
-/// because the server may be less strict than the proxy's scanner.
+/// Appends the shortest input that makes a server reply with `error`. The server must be at the start of a command. The client's own bytes
+/// can't be used, because the server may be less strict than the proxy's scanner.
 fn append_error_trigger(error: RequestError, output: &mut BytesMut) {
     let endless = |begin: &[u8], output: &mut BytesMut| {
         output.put_slice(begin);
@@ -525,7 +534,7 @@ fn append_error_trigger(error: RequestError, output: &mut BytesMut) {
         RequestError::InvalidBulkLength => output.put_slice(b"*1\r\n$x\r\n"),
         RequestError::ExpectedDollar(got) => {
             output.put_slice(b"*1\r\n");
-            // A NUL stops the server's search for the end of the line.
+            // Send a dot in place of a NUL, because a NUL would stop the server's search for the end of the line.
             output.put_u8(if got == 0 { b'.' } else { got });
             output.put_slice(b"\r\n");
         }

@@ -1,18 +1,21 @@
 //! Serves clients that need a dedicated connection while a script keeps the server busy.
 //!
-//! A connection is *proven* once INFO shows that it reaches the session's server process (H9). That is impossible while a script runs,
-//! because the server then refuses nearly every command. But the client that wants to kill the script may have just connected, and many
-//! libraries begin with HELLO or AUTH. So the client is served over an unproven connection until a proven one exists, and gets the server's
-//! own replies. No command that reads or writes data ever goes over the unproven connection, even if the server is no longer busy:
+//! A connection is *proven* once INFO shows that it reaches the session's server process (H9). No connection can be proven while a script
+//! runs, because the server then refuses nearly every command. But the client that wants to kill the script may have just connected, and
+//! many libraries begin with HELLO or AUTH. So the proxy serves the client over an unproven connection until a proven one exists, and
+//! passes on the server's own replies. No command that reads or writes data ever goes over the unproven connection, even if the server is
+//! no longer busy:
 //!
 //! | the client sends | the server gets |
 //! |---|---|
 //! | `HELLO`, `AUTH`, `RESET`, `QUIT`, `MULTI`, `EXEC`, `DISCARD`, `UNWATCH`, `SCRIPT KILL`, `FUNCTION KILL` | the same |
 //! | anything else | `PING`, in its place |
 //!
-//! A busy server refuses the `PING` as it would refuse the command (`-BUSY …`), and likewise aborts an open transaction. Only `WATCH` would
-//! have been accepted. These replies depend on no data, so they wait for no barrier. A successful `PING` means that the script has ended.
-//! The command then waits for the proven connection, on which the proxy first restores the client's state.
+//! A busy server treats the `PING` as it would treat the client's command: it replies `-BUSY …`, and aborts an open transaction. The only
+//! exception is `WATCH`, which a busy server would have accepted. These replies depend on no data, so they wait for no barrier.
+//!
+//! If the `PING` succeeds, the script has ended. The client's command then waits for the proven connection, on which the proxy first
+//! restores the client's state.
 
 use super::replies::Replies;
 use super::requests::Requests;
@@ -49,7 +52,7 @@ pub(crate) struct BusyClientState {
     multi: Option<bool>,
 }
 
-/// The command that a possibly busy server gets for a client's command.
+/// What the proxy sends for a client's command, while the server may be busy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Forwarding {
     /// The command itself, which concerns the connection or the running script.
@@ -61,7 +64,7 @@ enum Forwarding {
 impl Forwarding {
     fn for_command(head: &RequestHead, in_multi: bool) -> Self {
         let transacts = is_any(head, 0, &["multi", "exec", "discard", "reset", "quit"]);
-        // Inside a transaction, the server would only queue these commands.
+        // These commands are forwarded only outside a transaction. Inside a transaction, the server would only queue them.
         let connects = is_any(head, 0, &["hello", "auth", "unwatch"]);
         if transacts || (!in_multi && (connects || kills_script(head))) {
             Forwarding::Same
@@ -109,7 +112,7 @@ pub(crate) async fn wait_for_proven_connection(
     loop {
         tokio::select! {
             biased;
-            // Switch only between commands: a command that began on the unproven connection ends there.
+            // Switch to the proven connection only between commands. A command that began on the unproven connection also ends there.
             proven = &mut proving => return proven,
             () = leave_requested(common, session) => return Err(None),
             received = client.read_head() => received.ok_or(None)?,
@@ -125,7 +128,7 @@ pub(crate) async fn wait_for_proven_connection(
                 tokio::select! {
                     biased;
                     proven = &mut proving => return proven,
-                    // Another script may keep the server busy by now.
+                    // Try the unproven connection again after a pause, because another script may keep the server busy by then.
                     () = common.env.sleep(UPSTREAM_RETRY_PAUSE) => {}
                 }
             }
@@ -148,7 +151,7 @@ enum BusyOutcome {
     Deferred,
 }
 
-/// A server that is not proven to be the session's.
+/// A server that has not been proven to be the session's server process.
 struct Server<'a> {
     session: &'a Session,
     env: &'a Env,
@@ -158,7 +161,7 @@ struct Server<'a> {
     link: Option<Control>,
 }
 
-/// A client and its position in its requests.
+/// A client, and the state of parsing its requests.
 struct Client<'a> {
     env: &'a Env,
     /// How long the client may take to read a reply.
@@ -188,7 +191,7 @@ impl Client<'_> {
         Some(())
     }
 
-    /// Returns all bytes of the command whose head was taken. The command MUST be small.
+    /// Returns all bytes of the current command, whose head has already been parsed. The command MUST be small.
     async fn read_command(&mut self) -> Option<Bytes> {
         let mut whole = BytesMut::new();
         while whole.len() <= REQUEST_HOLD_BYTES_MAX {
@@ -201,14 +204,14 @@ impl Client<'_> {
         None
     }
 
-    /// Discards all bytes of the command whose head was taken. Otherwise the proven connection would execute a command that the client saw
-    /// refused.
+    /// Discards all bytes of the current command, whose head has already been parsed. Otherwise the command would later run on the proven
+    /// connection, although the client has received a refusal for it.
     async fn skip_command(&mut self) -> Option<()> {
         while !self.read_body().await?.1 {}
         Some(())
     }
 
-    /// Returns the next bytes of the command whose head was taken, and whether they are the last.
+    /// Returns the next bytes of the current command, whose head has already been parsed. Also returns whether these bytes end the command.
     async fn read_body(&mut self) -> Option<(Bytes, bool)> {
         loop {
             match self.scanner.next(&mut self.arrival.input) {
@@ -232,7 +235,7 @@ impl Client<'_> {
 }
 
 impl BusyClientState {
-    /// Whether the client has set up no state here.
+    /// Whether the client has set up no state over the unproven connection.
     pub(crate) fn is_untouched(&self) -> bool {
         self.setup_commands.is_empty() && self.multi.is_none()
     }

@@ -1,8 +1,13 @@
-//! Decides which bytes of one shared client may go to the shared connection.
+//! Decides which bytes of one shared client may go to the shared connection. A *shared client* uses one server connection together with
+//! other clients.
 //!
-//! Only two things go there: whole *plain* commands (those that need no state on the connection), unchanged, and a stand-in for each
-//! command that the proxy answers itself. An incomplete command is never sent, nor are bytes that a server could parse differently. This
-//! module must not know the other clients.
+//! Only two things go to the shared connection:
+//!
+//! - Whole *plain* commands, unchanged. A plain command needs no state on the connection.
+//! - A stand-in command for each command that the proxy answers itself.
+//!
+//! The proxy never sends an incomplete command there, or bytes that a server could parse differently than the proxy does. This module must
+//! not access the state of other clients.
 
 use super::client_info::ClientNames;
 use super::in_flight_limit::InFlightLimit;
@@ -24,7 +29,8 @@ use redoubt_types::BootTime;
 use std::sync::Arc;
 use std::task::Waker;
 
-/// Replaces a command that the proxy answers. It has one reply, which the proxy replaces, and MONITOR does not show it.
+/// The server gets this command in place of a command that the proxy answers itself. The server sends exactly one reply, which the proxy
+/// replaces with its own. MONITOR does not show this command.
 const STAND_IN: &[u8] = b"*2\r\n$4\r\nPING\r\n$7\r\nredoubt\r\n";
 
 /// What happens to a client once it has all its replies.
@@ -34,21 +40,22 @@ pub(super) enum AfterReplies {
     Stays,
     /// It is closed, after QUIT or an error.
     Ends,
-    /// The client moves to a dedicated connection. The cause is this command, whose bytes are still in the scanner. With `None`, the cause
-    /// is the size of its replies.
+    /// The client moves to a dedicated connection. `Some` holds the command that caused the move, whose bytes are still in the scanner.
+    /// `None` means that the client's replies are too large.
     Moves(Option<RequestHead>),
 }
 
 /// The result of scanning a client's bytes.
 #[derive(Debug)]
 pub(super) enum ParseOutcome {
-    /// A command for the server, the replacement for its reply, if any, and whether it runs a script.
+    /// A command for the server. The fields are the command's bytes, an optional reply that replaces the server's reply, and whether the
+    /// command runs a script.
     Command(Bytes, Option<Bytes>, bool),
-    /// A read for the server, whose reply shows only these keys.
+    /// A read command for the server. Its reply depends only on these keys.
     Read(Bytes, ReadKeys),
     /// More bytes are needed.
     Incomplete,
-    /// The client sends no more commands here: see [`SharedClient::after_replies`].
+    /// The client sends no more commands to the shared connection: see [`SharedClient::after_replies`].
     Stopped,
 }
 
@@ -70,7 +77,7 @@ pub(super) struct SharedClient {
     pub(super) unanswered: usize,
     /// The limit for `unanswered`.
     pub(super) in_flight_limit: InFlightLimit,
-    /// Whether the client was not read because it has reached the limit for `unanswered`.
+    /// Whether the worker has stopped reading from the client until more of the client's replies arrive or are written.
     pub(super) is_full: bool,
     /// The next command, if it was scanned ahead. Its body is still in the scanner.
     pub(super) next: Option<RequestHead>,
@@ -80,7 +87,7 @@ pub(super) struct SharedClient {
     pub(super) deferred: bool,
     /// When the client's input began to wait for the server, or for backpressure to end.
     pub(super) waiting_since: Option<BootTime>,
-    /// When the client's input was read, while a script keeps the server busy.
+    /// When the client's input was last read. This is recorded only while a script keeps the server busy.
     pub(super) last_read_at: Option<BootTime>,
     /// The names that the client has set for itself.
     pub(super) names: ClientNames,
@@ -114,8 +121,8 @@ impl SharedClient {
         }
     }
 
-    /// Takes the client's next command. A read comes with its keys if `keyed` knows them. A write in `held_writes` moves the client to a
-    /// dedicated connection.
+    /// Takes the client's next command. If the command is a read and `keyed` knows its keys, the result includes the keys. If the command
+    /// is a write that `held_writes` lists, the client moves to a dedicated connection.
     pub(super) fn take_command(
         &mut self,
         plain: &ShareableCommands,
@@ -172,8 +179,8 @@ impl SharedClient {
         }
     }
 
-    /// Refuses the client's commands with a busy server's error, and sends none of them. Returns why it stopped. All earlier commands MUST
-    /// be answered.
+    /// Answers the client's commands with `error`, which is the error of a busy server. None of the commands goes to the server. Returns
+    /// the reason why it stopped. All earlier commands MUST already have their replies.
     pub(super) fn refuse(&mut self, plain: &ShareableCommands, error: &str) -> ParseOutcome {
         while matches!(self.after_replies, AfterReplies::Stays) && !self.is_backlogged() {
             let head = match self.next_head() {
@@ -204,7 +211,8 @@ impl SharedClient {
         ParseOutcome::Stopped
     }
 
-    /// Examines the next command without taking it. A client that needs a dedicated connection then does not wait for the shared one.
+    /// Examines the next command without taking it. If the command needs a dedicated connection, the client can then move without waiting
+    /// for the shared connection.
     pub(super) fn peek_command(&mut self, plain: &ShareableCommands) {
         if !matches!(self.after_replies, AfterReplies::Stays) {
             return;
@@ -245,7 +253,8 @@ impl SharedClient {
 
     /// Returns what the command needs from its connection. Its body is in the scanner.
     fn connection_need(&self, plain: &ShareableCommands, head: &RequestHead) -> ConnectionNeed {
-        // An inline command could be parsed in two ways, and only part of a large command has arrived.
+        // Two kinds of command need a dedicated connection: an inline command, which the server could parse differently, and a large
+        // command that has only partly arrived.
         if self.scanner.holds_whole_multibulk() {
             plain.connection_need(head)
         } else {
@@ -259,7 +268,8 @@ impl SharedClient {
         self.unanswered -= usize::from(piece.ends);
         self.in_flight_limit.received(piece.bytes.len(), piece.ends);
         if self.in_flight_limit.is_exceeded() && matches!(self.after_replies, AfterReplies::Stays) {
-            // On a dedicated connection, the server is read no faster than the client takes its replies.
+            // Move the client to a dedicated connection. There, the proxy reads from the server only as fast as the client reads its
+            // replies.
             self.after_replies = AfterReplies::Moves(None);
         }
     }
@@ -299,7 +309,7 @@ impl SharedClient {
             && match self.after_replies {
                 AfterReplies::Stays => false,
                 AfterReplies::Ends => self.outbox.is_empty(),
-                // Released replies need not be written first: they move with the client.
+                // A reply that is no longer held does not delay the move, even if it is not written yet. It moves with the client.
                 AfterReplies::Moves(_) => !self.outbox.has_held(),
             }
     }

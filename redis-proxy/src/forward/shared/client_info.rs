@@ -1,16 +1,17 @@
-//! Remembers the names that a shared client has set, so that they can be restored on a dedicated connection.
+//! Remembers the names that a client has set while it uses a shared connection to the server. If the client moves to a dedicated
+//! connection, the names are restored there.
 
 use bytes::Bytes;
 use redoubt_resp::request::RequestHead;
 
-/// `CLIENT SETNAME` and `SETINFO` commands, the last of each kind.
+/// The client's latest `CLIENT SETNAME` command, and its latest `CLIENT SETINFO` command for each attribute.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientNames {
     commands: Vec<Vec<Bytes>>,
 }
 
 impl ClientNames {
-    /// Remembers a `CLIENT SETNAME` or `SETINFO`. The head must show the whole command.
+    /// Remembers a `CLIENT SETNAME` or `SETINFO`. `head` must contain all arguments of the command.
     pub(crate) fn remember(&mut self, head: &RequestHead) {
         let kind = |args: &[Bytes]| {
             let words = if args.len() == 4 { 1..3 } else { 1..2 };
@@ -26,7 +27,7 @@ impl ClientNames {
         self.commands.push(args);
     }
 
-    /// Remembers a name that another command set.
+    /// Remembers a client name that was set by a command other than `CLIENT SETNAME`.
     pub(crate) fn remember_name(&mut self, name: &[u8]) {
         let args = [&b"CLIENT"[..], b"SETNAME", name].map(Bytes::copy_from_slice);
         self.remember(&RequestHead {

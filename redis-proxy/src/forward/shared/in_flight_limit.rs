@@ -1,15 +1,17 @@
-//! Limits how many commands of one shared client may be in flight.
+//! Limits how many commands a client may have in flight while it shares a server connection with other clients.
 //!
-//! A reply's size is unknown until it arrives, and the whole reply must be kept until its pipeline batch's barrier is answered. So the
-//! limit follows the client's recent replies. It starts low, grows with each small reply, and shrinks when replies get larger. This module
-//! must not know a client.
+//! The proxy must keep each whole reply in memory until the server has answered the barrier that follows the reply's pipeline batch. A
+//! reply's size is unknown until the reply arrives, so the limit depends on the sizes of the client's recent replies. The limit starts low,
+//! grows with each small reply, and shrinks when replies get larger.
+//!
+//! This module sees only sizes and counts, and does no I/O.
 
 use redoubt_types::limits::{
     CLIENT_HELD_BYTES_MAX, SHARED_CLIENT_IN_FLIGHT_INITIAL, SHARED_CLIENT_IN_FLIGHT_MAX,
     SHARED_CLIENT_REPLY_BYTES_MAX,
 };
 
-/// Each further reply reduces the remembered largest size by `1 / DECAY_DIVISOR`.
+/// Each complete reply reduces `largest` by the fraction `1 / DECAY_DIVISOR` of its value, for example from 1600 to 1500 bytes.
 const DECAY_DIVISOR: usize = 16;
 
 /// The limit on one client's commands in flight.
@@ -18,7 +20,7 @@ pub(super) struct InFlightLimit {
     window: usize,
     /// The size of the largest recent reply. It decays with each later reply.
     largest: usize,
-    /// The size so far of the incoming reply.
+    /// The number of bytes received so far of the reply that is arriving now.
     current: usize,
 }
 
@@ -33,7 +35,7 @@ impl Default for InFlightLimit {
 }
 
 impl InFlightLimit {
-    /// Records `bytes` more of a reply. `ends` says whether they complete it.
+    /// Records that another `bytes` bytes of a reply have arrived. `ends` says whether the reply is now complete.
     pub(super) fn received(&mut self, bytes: usize, ends: bool) {
         self.current += bytes;
         self.largest = self.largest.max(self.current);
@@ -45,7 +47,8 @@ impl InFlightLimit {
         }
     }
 
-    /// Whether one more command may be sent, when `unanswered` are in flight and `kept` bytes wait to be written.
+    /// Whether one more command may be sent. `unanswered` is the number of commands in flight. `kept` is the number of reply bytes that
+    /// wait to be written to the client.
     pub(super) fn has_space(&self, unanswered: usize, kept: usize) -> bool {
         let expected = unanswered.saturating_add(1).saturating_mul(self.largest);
         unanswered < self.window && kept.saturating_add(expected) < CLIENT_HELD_BYTES_MAX
@@ -95,7 +98,7 @@ mod tests {
     }
 
     proptest! {
-        /// While replies don't grow, the kept and expected bytes stay below the limit.
+        /// If no reply is larger than the recent replies, the replies to all commands in flight total less than `CLIENT_HELD_BYTES_MAX`.
         #[test]
         fn replies_of_a_known_size_stay_below_the_bound(
             sizes in prop::collection::vec(1usize..SHARED_CLIENT_REPLY_BYTES_MAX, 1..200),

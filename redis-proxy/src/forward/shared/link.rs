@@ -1,8 +1,8 @@
 //! Opens the shared connection, checks that it reaches the session's server process, and opens it again when it is lost.
 //!
-//! The connection uses the server's default user, like any connection that has not logged in. So a client can do nothing there that it
-//! could not do on a dedicated connection. If that user can't send barriers, because it needs a password or lacks the permission, every
-//! client gets a dedicated connection.
+//! The connection uses the server's default user, like any connection that has not logged in. So the shared connection gives a client no
+//! more permissions than a dedicated connection would. The default user may be unable to send barriers, because it needs a password or
+//! lacks the permission. In that case every client gets a dedicated connection.
 
 use super::shareable::ShareableCommands;
 use crate::forward::resp_version::{Protocol, version_of};
@@ -19,7 +19,8 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// The argument of a first `ECHO`, which tests the permission. It ends with the word that hides it from MONITOR.
+/// The argument of the `ECHO` that tests whether the default user may run `ECHO`. The argument ends with the word `redoubt`, so the proxy
+/// hides the command from MONITOR output.
 const ECHO_PROBE: &[u8] = b"shared redoubt";
 
 /// A new connection, with the server's command tables.
@@ -40,7 +41,7 @@ pub(super) enum Link {
     Connecting(BoxFuture<'static, Option<NewConnection>>),
     /// It is open.
     Up(Box<dyn Conn>),
-    /// It can't be written to, and its remaining replies must still be read.
+    /// A write to the connection has failed, but the remaining replies must still be read.
     Closing(Box<dyn Conn>),
 }
 
@@ -62,7 +63,8 @@ impl Link {
         }))
     }
 
-    /// Becomes ready with the server's command tables when the connection has just been opened.
+    /// Polls a connection that is being opened. Returns the server's command tables once, when the connection opens. In every other state
+    /// it returns `Pending`.
     pub(super) fn poll_opened(
         &mut self,
         cx: &mut Context<'_>,
@@ -154,7 +156,7 @@ async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<Ne
     })
 }
 
-/// Whether the error denies the command to this user. `BUSY` does not.
+/// Whether the error says that this user may not run the command. A `BUSY` error does not count.
 fn is_permission_error(error: &&str) -> bool {
     error.starts_with("NOAUTH") || error.starts_with("NOPERM")
 }

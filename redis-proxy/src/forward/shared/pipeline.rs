@@ -1,14 +1,17 @@
 //! Tracks the commands in flight on a shared connection, and matches each reply to its client.
 //!
 //! A server answers the commands of one connection in order, with one reply each. Only commands that follow this rule may be sent here
-//! ([`super::shareable`]). They go out in *pipeline batches*. Each batch ends with a *barrier* on the same connection. The barrier's reply
-//! gives the offset that must be committed before this connection's [`Gate`] releases the batch. This module decides nothing about release,
-//! and must not know a socket, a client or a clock.
+//! ([`super::shareable`]). The commands are sent in *pipeline batches*. Each batch ends with a *barrier* on the same connection. The
+//! barrier's reply gives the offset that must be committed before this connection's [`Gate`] releases the batch. This module does not
+//! decide when replies are released. It must not do I/O, access a client or read a clock.
 //!
-//! **If a server sent one reply too many**, every later reply would go to the wrong client. So a barrier here is two commands: `ECHO` of
-//! the batch's number, and `INFO`. The gate gets a barrier offset only if both replies are in their places, which is impossible after such
-//! a shift. An error in their place releases nothing, but is allowed, since a busy server refuses barriers. Any other reply ends the
-//! connection, and the replies since the last barrier are discarded ([`Pipeline::discard_since_barrier`]).
+//! **If a server sent one reply too many**, every later reply would go to the wrong client. To detect this, a barrier here consists of two
+//! commands: `ECHO` with the batch's number, and `INFO`. The gate gets a barrier offset only if both replies arrive at their expected
+//! positions. An extra reply makes that impossible.
+//!
+//! An error reply at one of those positions is allowed, because a server that is busy with a script refuses barriers. Such an error
+//! releases nothing. Any other unexpected reply ends the connection, and the replies since the last barrier are discarded
+//! ([`Pipeline::discard_since_barrier`]).
 
 use crate::hold::{
     BarrierWentBack, BatchId, Gate, Outbox, ReadKeys, ReleasePoint, Released, ReplyClass, ReplyKind,
@@ -27,7 +30,7 @@ use std::collections::VecDeque;
 /// The longest reply to a barrier. `INFO replication` has about 600 bytes, and a line for each replica.
 const BARRIER_BYTES_MAX: usize = 1024 * 1024;
 
-/// Identifies a client by its key and a unique id, since keys are reused.
+/// Identifies a client. The `key` alone is not enough, because a later client may reuse it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ClientKey {
     /// The client's index in the worker.
@@ -36,10 +39,10 @@ pub(super) struct ClientKey {
     pub(super) id: u64,
 }
 
-/// The server's next reply.
+/// What the server's next reply is expected to be.
 #[derive(Debug)]
 enum Expected {
-    /// A client's reply, and the bytes that replace it, if any.
+    /// The reply to a client's command. If bytes are given, the client receives those bytes instead of the server's reply.
     Reply(Sent, Option<Bytes>),
     /// The reply to the `ECHO` that ends a batch.
     Number(BatchId),
@@ -53,7 +56,7 @@ struct Sent {
     slot: ClientKey,
     ticket: Ticket,
     kind: RequestKind,
-    /// The keys that the command reads, if its reply shows nothing else.
+    /// The keys that the command reads. `None` if the reply may depend on anything other than those keys.
     reads: Option<ReadKeys>,
 }
 
@@ -73,7 +76,7 @@ pub(super) struct Piece<'a> {
     received: BootTime,
     /// The piece's bytes.
     pub(super) bytes: &'a [u8],
-    /// Whether they complete the reply.
+    /// Whether this piece is the last piece of the reply.
     pub(super) ends: bool,
 }
 
@@ -112,7 +115,7 @@ pub(super) enum OutOfStep {
     /// A reply arrived that no command asked for.
     #[error("the server answers what nobody asked")]
     Unrequested,
-    /// The reply in a barrier's place can't belong to the barrier.
+    /// The reply at a barrier's position is neither a valid reply to the barrier nor an error.
     #[error("a fence was answered with what is neither a fence nor an error")]
     NoBarrier,
 }
@@ -122,14 +125,14 @@ pub(super) enum OutOfStep {
 pub(super) struct Pipeline {
     scanner: ReplyScanner,
     expected: VecDeque<Expected>,
-    /// The bytes so far of a reply to the proxy's own command.
+    /// The bytes received so far of the reply to a barrier's `ECHO` or `INFO`.
     own_reply: BytesMut,
-    /// The error reply to the last `ECHO`, until the reply to its `INFO` has come.
+    /// If a barrier's `ECHO` got an error reply, the error is kept here until the reply to the same barrier's `INFO` arrives.
     refused: Option<Value>,
     gate: Gate,
     /// The clients that got replies in unreleased batches, oldest first.
     waiting: VecDeque<(Ticket, ClientKey)>,
-    /// The clients in `waiting` whose reads may turn out to be clean, that is, to touch no key with an uncommitted write.
+    /// The clients in `waiting` whose reads may turn out to be clean. A read is clean if none of its keys has an uncommitted write.
     reading: VecDeque<(Ticket, ClientKey)>,
     /// The number of unanswered barriers.
     barriers_in_flight: usize,
@@ -153,7 +156,8 @@ impl Pipeline {
         }
     }
 
-    /// Records that a command of `slot` is sent next. `replacement`, if given, replaces its reply.
+    /// Records that a command from the client `slot` is sent next. If `replacement` is given, the client receives it instead of the
+    /// server's reply.
     pub(super) fn send(&mut self, slot: ClientKey, replacement: Option<Bytes>) {
         let kind = if replacement.is_some() {
             RequestKind::NoData
@@ -163,12 +167,12 @@ impl Pipeline {
         self.expect(slot, replacement, None, kind);
     }
 
-    /// Records that a script of `slot` is sent next. A script can return any reply.
+    /// Records that a script from the client `slot` is sent next. A script can return any reply.
     pub(super) fn send_script(&mut self, slot: ClientKey) {
         self.expect(slot, None, None, RequestKind::Anything);
     }
 
-    /// Records that a read of `slot` is sent next, whose reply shows only `keys`.
+    /// Records that a read from the client `slot` is sent next. The read's reply depends only on `keys`.
     pub(super) fn send_read(&mut self, slot: ClientKey, keys: ReadKeys) {
         self.expect(slot, None, Some(keys), RequestKind::Command);
     }
@@ -189,8 +193,8 @@ impl Pipeline {
         self.expected.push_back(Expected::Reply(sent, replacement));
     }
 
-    /// Ends the batch, and appends the commands of its barrier to `output`. An empty batch serves to repeat the barrier for earlier
-    /// batches.
+    /// Ends the batch, and appends the commands of its barrier to `output`. To retry the barrier for earlier batches, the caller can end an
+    /// empty batch.
     pub(super) fn seal(&mut self, mark: Mark, output: &mut BytesMut) -> BatchId {
         let id = self.gate.seal_now();
         encode_command(&[b"ECHO", echo_argument(id).as_bytes()], output);
@@ -211,15 +215,17 @@ impl Pipeline {
         self.completed_batches
     }
 
-    /// Whether a completed batch has no barrier offset.
+    /// Whether another barrier is needed. That is the case if a batch's barrier was refused or lost, so that the batch has no barrier
+    /// offset.
     pub(super) fn wants_barrier(&self) -> bool {
         self.gate.barrier_end().get() < self.completed_batches
     }
 
-    /// Processes the server's bytes, which were received by `now`.
+    /// Processes the server's bytes, which were received no later than `now`.
     ///
     /// # Errors
-    /// When the replies can't be matched to commands. Earlier replies that have no barrier offset can't be trusted then either.
+    /// When the replies can't be matched to commands. In that case, the caller must also distrust the earlier replies that have no barrier
+    /// offset yet.
     pub(super) fn received(
         &mut self,
         mut bytes: &[u8],
@@ -232,7 +238,7 @@ impl Pipeline {
             bytes = rest;
             let ends = frame.is_some();
             if frame.is_some_and(|f| f.is_push()) {
-                // A push answers no command, and no shared client asks for pushes.
+                // A RESP3 push message is not the reply to any command, and no client of a shared connection asks for push messages.
                 return Err(OutOfStep::Unrequested);
             }
             match self.expected.front() {
@@ -347,12 +353,13 @@ impl Pipeline {
         self.reading.pop_front().map(|(_, slot)| slot)
     }
 
-    /// Whether a batch with replies is not released.
+    /// Whether any received reply still waits for its release.
     pub(super) fn is_holding(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Whether reads wait for the stream to be captured.
+    /// Whether a read has its barrier offset but is still held. Such a read waits until the proxy has captured the replication stream up to
+    /// that offset, because only then can the proxy see whether the read is clean.
     pub(super) fn wants_index(&self) -> bool {
         self.reading
             .front()
@@ -365,7 +372,8 @@ impl Pipeline {
         until.map(|(_, slot)| *slot).collect()
     }
 
-    /// Handles a connection that is out of step. Returns the clients that got replies since the last barrier. The caller MUST drop them.
+    /// Call this after an `OutOfStep` error. Returns the clients that got replies since the last barrier. The caller MUST drop those
+    /// clients, because their replies may belong to other clients.
     pub(super) fn discard_since_barrier(&mut self) -> Vec<ClientKey> {
         let has_barrier_offset = |(ticket, _): &(Ticket, ClientKey)| ticket.batch() < self.gate.barrier_end();
         self.reading.retain(has_barrier_offset);
@@ -384,7 +392,8 @@ impl Pipeline {
     }
 }
 
-/// Returns the argument of a batch's `ECHO`. It ends with the word that hides it from MONITOR.
+/// Returns the argument of a batch's `ECHO`. The argument ends with the word `redoubt`, which makes the proxy hide the command from
+/// MONITOR.
 fn echo_argument(id: BatchId) -> String {
     format!("{} redoubt", id.get())
 }

@@ -1,7 +1,7 @@
-//! Lists the clients of a worker that are ready to be polled.
+//! Keeps a list of the clients that a worker task needs to poll.
 //!
-//! One task serves many clients. Polling all of them at each wake-up would take time in proportion to their number. So each client has its
-//! own waker, which puts its key on a list and wakes the task.
+//! One task serves many clients. If the task polled every client at each wake-up, the cost would grow with the number of clients. So each
+//! client has its own waker, which puts the client's key on the list and wakes the task.
 
 use futures_util::task::AtomicWaker;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,7 +36,7 @@ impl ReadyList {
 }
 
 impl ClientWaker {
-    /// Creates a client's waker, and lists the client at once.
+    /// Creates a client's waker, and adds the client to the ready list at once.
     pub(super) fn new(key: usize, ready: Arc<ReadyList>) -> Arc<ClientWaker> {
         let signal = Arc::new(ClientWaker {
             key,
@@ -47,7 +47,7 @@ impl ClientWaker {
         signal
     }
 
-    /// Records that the client is being polled. Any later wake-up lists it again.
+    /// Records that the client is being polled. Any later wake-up adds the client to the ready list again.
     pub(super) fn mark_polled(&self) {
         self.listed.store(false, Ordering::Release);
     }

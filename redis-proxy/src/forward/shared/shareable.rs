@@ -1,8 +1,8 @@
 //! Decides which commands may share a connection with other clients' commands.
 //!
-//! It uses the server's command table (`COMMAND`, read when a session begins) and a command's head. A command is *plain* if it neither
-//! needs nor sets state on its connection, never blocks, and has exactly one reply. An unknown command is not plain. This module must not
-//! know a connection.
+//! The decision uses the server's command table (`COMMAND`, read when a session begins) and the command's head (its name and first
+//! arguments). A command is *plain* if it neither needs nor sets state on its connection, never blocks, and has exactly one reply. Plain
+//! commands may share a connection. An unknown command is not plain. This module does no I/O.
 
 use crate::forward::resp_version::is_plain_name;
 use crate::upstream::command_table::{Command, CommandMap};
@@ -33,18 +33,18 @@ const UNSHAREABLE_FLAGS: &[&str] = &["admin", "blocking", "module", "noscript", 
 pub enum ConnectionNeed {
     /// The command may use a shared connection.
     Plain,
-    /// The proxy must remember the client's name, library or version.
+    /// The command sets the client's name, library name or library version. The proxy must remember that value.
     Names,
     /// The connection must close.
     Quits,
-    /// A dedicated connection.
+    /// The command needs a dedicated connection.
     Needs,
 }
 
 /// The server's commands, each with the kind of connection that it needs.
 #[derive(Clone, Debug, Default)]
 pub struct ShareableCommands {
-    /// A command that has subcommands is listed only through them.
+    /// A command that has subcommands has no entry of its own. Each of its subcommands has one.
     commands: CommandMap<ConnectionNeed>,
 }
 
@@ -57,7 +57,7 @@ impl ShareableCommands {
         }
     }
 
-    /// Whether nothing is known to be plain.
+    /// Whether the table has no commands. In that case no command counts as plain.
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
@@ -97,7 +97,8 @@ fn need_of(command: &Command<'_>) -> ConnectionNeed {
     }
 }
 
-/// Whether every server accepts this `CLIENT SETNAME` or `SETINFO`. Any other form goes to the server, which may refuse it.
+/// Whether this `CLIENT SETNAME` or `CLIENT SETINFO` has a form that all servers accept. The proxy forwards any other form to the server,
+/// which may refuse it.
 fn is_valid_name_command(head: &RequestHead) -> bool {
     let value = match () {
         () if head.is(1, "setname") && head.arg_count == 3 => head.arg(2),

@@ -1,11 +1,11 @@
 //! The worker is one task that moves the bytes of all clients of a shared connection.
 //!
-//! It decides when to read and send. A client gets only replies that their batch's barrier has released. Each client's commands are
-//! executed and answered in order, even across a move to a dedicated connection. A client is dropped if the outcome of its command is
-//! unknown. A read never overtakes the same client's earlier write, because both use the same connection in order.
+//! It decides when to read and send. A client gets a reply only after the barrier of the reply's batch has released it. Each client's
+//! commands are executed and answered in order, even across a move to a dedicated connection. A client is dropped if the outcome of its
+//! command is unknown. A read never overtakes the same client's earlier write, because both use the same connection in order.
 //!
-//! The worker polls its parts in a fixed order. [`SharedConnection`] reads the server, [`ReplyReleaser`] follows the journal's progress,
-//! [`ClientTable`] writes to the clients, and [`BatchSender`] reads the clients and sends batches.
+//! The worker polls its parts in a fixed order. [`SharedConnection`] reads from the server, [`ReplyReleaser`] follows the journal's
+//! progress, [`ClientTable`] writes to the clients, and [`BatchSender`] reads from the clients and sends batches.
 
 mod blocked;
 mod clients;
@@ -38,7 +38,8 @@ use std::task::{Context, Poll};
 use timer::poll_timer;
 use tokio::sync::mpsc;
 
-/// How many times per release deadline the worker looks for overdue clients. A timer for each batch would cost more than the batch.
+/// How many times the worker looks for overdue clients within the duration of one release deadline. It checks periodically because a timer
+/// for each batch would cost more than the batch itself.
 const CHECKS_PER_DEADLINE: u32 = 16;
 
 /// Runs this thread's workers for each session, one for each RESP version. Clients reach them through `common.worker_sender`.
@@ -126,15 +127,16 @@ impl Worker {
     }
 
     /// Serves until the session is over, and then drops every client's connection. While the proxy stops, the worker keeps running even
-    /// without clients, since the other worker may still send some.
+    /// without clients, since the worker for the other RESP version may still pass clients to it.
     async fn run(mut self) {
         let session = Arc::clone(&self.session);
-        // End the session however the worker ends, so that nothing waits for the worker for ever.
+        // This guard ends the session whenever the worker ends, for any reason. So no task waits for the worker for ever.
         let end = session.end_with_guard("nobody serves those who share a connection any more");
-        // Except when the proxy stops: the worker is then dropped after its last client, while the session still has bytes to commit.
+        // The guard does not end the session while the proxy stops. In that case the worker is dropped after its last client has left, but
+        // the session still has bytes to commit.
         let _end = end.unless(self.common.draining.clone());
         if self.server.protocol == Protocol::Resp2 && self.common.env.threads() > 1 {
-            // Connect now: a thread may get its first client when the server accepts no more connections.
+            // Connect now, because the server may no longer accept connections by the time this thread gets its first client.
             self.server.open_link();
         }
         let mut session_end = pin!(session.wait_end());
@@ -152,7 +154,8 @@ impl Worker {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) {
-        // Register before taking the list, or a client that is listed in between would wake no task.
+        // Register the waker before taking the list of ready clients. In the opposite order, a client that becomes ready between the two
+        // steps would wake no task.
         self.clients.register(cx.waker());
         if !self.clients.draining && self.drain.as_mut().poll(cx).is_ready() {
             self.clients.begin_drain();

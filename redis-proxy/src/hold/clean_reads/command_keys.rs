@@ -1,8 +1,8 @@
 //! Decides which commands touch only the keys that they name.
 //!
-//! The decision uses the server's command table (`COMMAND`). A command that is not known to name all its keys is *unclear*, and counts as
-//! touching every key (H21). Examples are modules' commands, scripts, commands on a whole database, and reads with incomplete key
-//! specifications. This module must not know a connection.
+//! The decision uses the server's command table (`COMMAND`). If the table does not show that a command names all its keys, the command is
+//! *unclear* and counts as touching every key (H21). Examples are modules' commands, scripts, commands on a whole database, and reads with
+//! incomplete key specifications. This module does no I/O.
 
 use crate::upstream::command_table::{Command, CommandMap};
 use redoubt_resp::reply::Value;
@@ -23,8 +23,8 @@ pub enum Effect {
 const KEYLESS_COMMANDS: &[&str] = &[
     "exec", "multi", "ping", "publish", "replconf", "select", "spublish",
 ];
-/// Reads whose reply may show more than their keys' values. `PFCOUNT` also shows a count that the server caches, and the server writes that
-/// cache without a separate effect.
+/// Read commands whose reply may depend on more than the values of their keys. `PFCOUNT` also depends on a count that the server caches.
+/// The server updates that cache without sending a separate write in the replication stream.
 const READS_BEYOND_KEYS: &[&str] = &["pfcount"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl KeyedCommands {
         }
     }
 
-    /// Whether a client's command reads the keys that it names, and shows nothing else.
+    /// Whether a client's command is a read whose reply depends only on the keys that it names.
     pub fn reads_only_named(&self, head: &RequestHead) -> bool {
         let subcommand = (head.arg_count > 1).then(|| head.arg(1));
         self.commands.get(head.name(), subcommand) == Some(KeyAccess::Reads)

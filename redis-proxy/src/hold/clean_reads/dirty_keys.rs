@@ -1,15 +1,19 @@
-//! Indexes the keys that effects have touched, to decide whether a read can have seen uncommitted data.
+//! Indexes the keys that effects have touched, to decide whether a read may have seen uncommitted data. An *effect* is a command in the
+//! master's replication stream.
 //!
 //! A key is *dirty* if an uncommitted effect up to [`DirtyKeys::indexed`] may have touched it. The index never reports a dirty key as
-//! clean. An effect whose keys are unclear counts as touching every key (H21). This module must not know a reply, a client or a connection.
+//! clean. An effect whose keys are unclear counts as touching every key (H21). This module must not depend on replies, clients or
+//! connections.
 //!
-//! Every argument of an effect counts as a key, in every database. That needs no knowledge of key positions, and can only add keys (H21:
-//! `MOVE` and `COPY` name databases that no key specification shows). Keys are hashed into *slots*, and each slot stores where its last
-//! effect ended. Two keys in one slot count as the same key. So nothing is ever removed, memory is constant, and the only possible error is
-//! to report a clean key as dirty.
+//! Every argument of an effect counts as a key, in every database. This rule needs no knowledge of key positions, and it can only mark too
+//! many keys, never too few. Databases are ignored because `MOVE` and `COPY` can write to another database, which their key specifications
+//! do not show (H21).
 //!
-//! The index stores the end of the *transaction*, not of the command within it. Half a transaction may be on the disks of a majority and
-//! never join the journal (H3).
+//! Keys are hashed into *slots*. Each slot stores the stream offset at which the last effect on its keys ended. Two keys in one slot count
+//! as the same key. So nothing is ever removed, memory is constant, and the only possible error is to report a clean key as dirty.
+//!
+//! The stored offset is the end of the effect's whole *transaction*, not the end of the effect itself. The reason is that the first half of
+//! a transaction may be on the disks of a majority and still never become part of the journal (H3).
 
 use super::command_keys::{Effect, KeyedCommands};
 use redoubt_env::planted;
@@ -26,7 +30,8 @@ pub struct ReadKeys {
 }
 
 impl ReadKeys {
-    /// Returns the slots of a command that touches only the keys that it names. Returns `None` if `head` holds only some of the arguments.
+    /// Returns the slots of a command's arguments. The command must touch no keys other than those in its arguments. Returns `None` if
+    /// `head` holds only some of the arguments.
     pub fn of(head: &RequestHead) -> Option<Self> {
         if head.args.len() < head.arg_count {
             return None;
@@ -47,18 +52,18 @@ impl ReadKeys {
     }
 }
 
-/// The index from key slots to the end of the last transaction that touched them.
+/// An index that maps each key slot to the end of the last transaction that touched the slot.
 #[derive(Debug)]
 pub struct DirtyKeys {
     /// For each slot, the end of the last transaction that touched one of its keys.
     ends: Box<[Offset]>,
-    /// The end of the last transaction that may have touched any key.
+    /// The end of the last transaction whose keys are unclear. Such a transaction counts as touching every key.
     all_keys_end: Offset,
     indexed: Offset,
 }
 
 impl DirtyKeys {
-    /// Creates an empty index at `start`, a transaction boundary before which everything is committed.
+    /// Creates an empty index at `start`. `start` must be a transaction boundary, and everything before it must be committed.
     pub fn new(start: Offset) -> Self {
         DirtyKeys {
             ends: vec![Offset::ZERO; DIRTY_KEY_SLOTS].into(),
@@ -67,7 +72,7 @@ impl DirtyKeys {
         }
     }
 
-    /// Indexes the stream's next transaction, which ends at `end`. `bytes` is `None` if they are no longer available.
+    /// Indexes the stream's next transaction, which ends at `end`. `bytes` is `None` if the transaction's bytes are no longer available.
     pub fn index_transaction(
         &mut self,
         bytes: Option<&[u8]>,

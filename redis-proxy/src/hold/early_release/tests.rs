@@ -58,7 +58,7 @@ fn catches_a_script_that_is_believed() {
     );
 }
 
-/// A model of a server: its replies, and whether they depend on data.
+/// A model of a server. It produces the reply to each command, and reports whether the command was executed and so may have read data.
 #[derive(Default)]
 struct Server {
     busy: bool,
@@ -113,8 +113,9 @@ fn kind() -> impl Strategy<Value = RequestKind> {
 }
 
 proptest! {
-    /// If a reply counts as revealing nothing, its command was not executed. This holds for every script result, and for a busy or free
-    /// server. All replies of a busy server count as revealing nothing, except the replies to scripts outside a transaction.
+    /// If a reply is classified as revealing nothing about the data, its command was not executed. This holds whatever a script returns,
+    /// and whether or not the server is busy. All replies of a busy server must be classified as revealing nothing, except the replies to
+    /// scripts outside a transaction.
     #[test]
     fn a_reply_that_reveals_nothing_belongs_to_no_executed_command(
         steps in prop::collection::vec((kind(), any::<bool>(), any::<bool>(), 0usize..5, 0usize..4), 1..60),

@@ -2,7 +2,7 @@ use super::*;
 use crate::test_support::{at, offset};
 use proptest::prelude::*;
 
-/// Returns a gate with one batch, whose barrier returned `point` at `ms`.
+/// Returns a gate with one batch, whose barrier returned the offset `point` at the time `ms`.
 fn gate_with(committed: u64, lease_until: u64, point: u64, ms: u64) -> (Gate, BatchId) {
     let mut gate = Gate::before(ReleasePoint::new(offset(committed), at(lease_until)));
     let batch = gate.join().batch();
@@ -11,7 +11,7 @@ fn gate_with(committed: u64, lease_until: u64, point: u64, ms: u64) -> (Gate, Ba
     (gate, batch)
 }
 
-/// Records that the barrier of `batch` returned the offset `end` at `ms`.
+/// Records that the barrier of `batch` returned the offset `end` at the time `ms`.
 fn answer(gate: &mut Gate, batch: BatchId, end: u64, ms: u64) {
     let recorded = gate.on_barrier_reply(batch, offset(end), at(ms), Round::default());
     recorded.unwrap();
@@ -115,7 +115,8 @@ fn h14_a_renewal_that_ended_before_the_barrier_came_proves_nothing() {
 
 #[test]
 fn h14_the_process_may_sleep_between_the_release_and_the_write() {
-    // The reply is released during the lease, and may be delivered later. A lapse of the lease does not undo a release.
+    // The gate releases the reply while the lease is valid. The reply may still be delivered after the lease has expired, because the
+    // expiry does not undo a release.
     let (gate, batch) = gate_with(100, 1000, 100, 999);
     assert!(is_released(&gate, batch));
 }
@@ -157,7 +158,7 @@ fn a_long_outage_delays_no_clean_read() {
 enum CellEvent {
     /// A read is executed, and its barrier is answered at once.
     Read,
-    /// The lease is renewed, unless another writer has come.
+    /// The lease is renewed, unless another writer has taken over.
     Renew,
     /// A quorum round begins. It ends with the next `ConfirmRound`.
     SendRound,
@@ -166,7 +167,7 @@ enum CellEvent {
     /// Another cell asks for the lease.
     Claim,
     Time(u64),
-    /// The machine is paused, and its clock with it.
+    /// The virtual machine is paused, so its clock stops too.
     Pause(u64),
 }
 
@@ -187,11 +188,11 @@ proptest! {
         ], 0..60),
     ) {
         let mut gate = Gate::before(ReleasePoint::by_rounds(offset(0)));
-        // The real time, and how much of it the cell's clock has missed.
+        // `time` is the real time. `lost` is the total time that the cell's clock has missed during pauses.
         let (mut time, mut lost) = (1000u64, 0u64);
         let (mut lease_end, mut is_taken_over) = (time + LEASE, false);
         let mut round_sent_at: Option<BootTime> = None;
-        // Whether each batch was executed before another writer came.
+        // For each batch, whether it was executed before another writer took over.
         let mut is_current = Vec::new();
         for event in events {
             let clock = at(time - lost);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct FakeSession {
     pub(crate) is_busy: bool,
-    /// The key and the end of each indexed effect.
+    /// The key and the end offset of each indexed effect.
     effects: Vec<(u8, u64)>,
 }
 
@@ -104,9 +104,10 @@ fn an_idle_client_keeps_only_a_small_buffer() {
 enum Event {
     /// The server executes a command of this client.
     Reply(usize, Reply),
-    /// Seals the open batch: as a shared connection does if the flag is true, and otherwise as the barrier task does.
+    /// Seals the open batch. If the flag is true, the batch is sealed the way a shared connection does it. Otherwise it is sealed the way
+    /// the barrier task does it.
     Seal(bool),
-    /// The oldest barrier is answered. The flag says whether any client caches.
+    /// The oldest barrier is answered. The flag says whether any client uses client-side caching.
     BarrierReply(bool),
     /// The oldest barrier is refused or lost.
     BarrierLost,
@@ -150,7 +151,7 @@ fn event() -> impl Strategy<Value = Event> {
 
 const CLIENTS: usize = 4;
 
-/// The protocol's rule, stated for single replies and without batches.
+/// A model of the protocol's rule for releasing replies. The model decides for each reply separately, and has no batches.
 #[derive(Default)]
 struct Model {
     now: u64,
@@ -164,7 +165,8 @@ struct Model {
     is_busy: bool,
     /// Each reply, and the server's offset after its command.
     replies: Vec<(Reply, u64)>,
-    /// For each reply, the first answered barrier that was sent after it: offset, time, and the newest round of caching clients.
+    /// For each reply, the first answered barrier that was sent after the reply. An item holds the barrier's offset, the time of its
+    /// answer, and the newest round of the clients that use client-side caching.
     barriers: Vec<(u64, u64, Round)>,
 }
 
@@ -282,7 +284,7 @@ proptest! {
         let (mut crowded, mut uncrowded) = (Outbox::default(), Outbox::default());
         let crowd = CLIENT_HELD_PIECES_MAX / 2 - 1;
         for n in 0..crowd {
-            // These pieces wait for nothing. Each differs from its neighbours, so that they are not merged.
+            // These pieces can be released at once. Each piece differs from its neighbours, so that the outbox does not merge them.
             let mut kind = Reply::Invalidation(Invalidates::Surely).kind();
             kind.answered.changes = n % 2 == 0;
             crowded.receive(b"i", at(1));

@@ -1,4 +1,5 @@
-//! Lets the tasks that read clients follow the pause, and asks the server which commands a write pause covers.
+//! Reports the state of `CLIENT PAUSE` to the tasks that read from clients. This module also asks the server which commands a write pause
+//! covers.
 
 use super::{ActivePause, PauseKind, WriteCommands};
 use crate::session::Session;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
-/// Waits until every thread sees the new pause state, and then for a new barrier.
+/// Waits until every thread sees the new pause state, and then waits until a new barrier has completed.
 pub(crate) async fn propagate_pause(session: Arc<Session>, env: Env) {
     env.sleep_on_all_threads(Duration::ZERO).await;
     let mut waiter = session.hold.waiter();

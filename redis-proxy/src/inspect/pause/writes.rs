@@ -5,14 +5,14 @@ use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use std::collections::BTreeSet;
 
-/// These commands lack the `write` flag, but their effects may be replicated. Servers pause them too, by a flag that `COMMAND` does not
-/// show.
+/// These commands lack the `write` flag, but their effects may be replicated. Servers pause these commands too. Servers mark them with
+/// another flag, which `COMMAND` does not show.
 const IMPLICIT_WRITES: [&str; 6] = ["eval", "evalsha", "fcall", "pfcount", "publish", "spublish"];
 
 /// The server's commands that may write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteCommands {
-    /// The names in lower case. A subcommand follows a `|`.
+    /// The command names in lower case. A subcommand is stored as `command|subcommand`.
     names: BTreeSet<Box<[u8]>>,
 }
 

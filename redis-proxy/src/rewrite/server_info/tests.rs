@@ -20,7 +20,8 @@ fn peers() -> (Peers, [crate::inspect::protected_connections::Registered; 3]) {
     (peers, own)
 }
 
-/// Returns the redacted `reply` to `line`. It arrives between other replies, and is split in several ways.
+/// Redacts `reply` as the reply to the command `line`, and returns the result. The redactor gets `reply` between other replies. This is
+/// repeated with several chunk sizes, and all results must be equal.
 fn shown(line: &str, reply: &str) -> String {
     let (peers, _own) = peers();
     let all = format!(":1\r\n{reply}>2\r\n+a\r\n+b\r\n:2\r\n");

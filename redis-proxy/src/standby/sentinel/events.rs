@@ -1,6 +1,7 @@
-//! Builds the messages that a stock Sentinel publishes for a change, in its format and order. This module does no I/O.
+//! Builds the messages that a stock Sentinel publishes for a change, in the same format and order. This module does no I/O.
 //!
-//! The events are the difference between two views. So a slow subscriber needs no queue: it skips the states in between.
+//! A *view* is the state of the master, the replicas and the Sentinels at one time. The events are computed from the difference between two
+//! views. So a slow subscriber needs no queue: it gets the events from its last view to the current view, and skips the states in between.
 
 use super::view::{Instance, View};
 
@@ -27,8 +28,8 @@ pub(super) fn between(name: &str, old: &View, new: &View) -> Vec<Event> {
     match &old.master {
         None => (old_replicas, old_sentinels) = (&[], &[]),
         Some(former) if former.address != master.address => {
-            // node-redis does not subscribe to `+switch-master`. It relies on the `+slave` events. Without replicas there are none, so
-            // announce that the former master is down.
+            // node-redis does not subscribe to `+switch-master`, and relies on the `+slave` events to notice a switch. Without replicas
+            // there are no `+slave` events, so announce instead that the former master is down.
             if new.replicas.is_empty() {
                 events.add_master_events(describe(former), old_flags, (true, true));
             }

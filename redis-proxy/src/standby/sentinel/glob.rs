@@ -1,8 +1,9 @@
-//! Matches the patterns of `PSUBSCRIBE` as Redis does: `*`, `?`, `[a-z]`, `[^a]` and `\`. node-redis subscribes to `[-+]sdown`.
+//! Matches the patterns of `PSUBSCRIBE` as Redis does: `*`, `?`, `[a-z]`, `[^a]` and `\`. Real clients use such patterns: for example, the
+//! node-redis library subscribes to `[-+]sdown`.
 
-/// Whether `pattern` matches all of `text`. The time is at most the product of both lengths.
+/// Whether `pattern` matches all of `text`. At worst, the running time is proportional to `pattern.len() * text.len()`.
 pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
-    // The pattern after the last star, and the text that the star has not taken.
+    // Where to retry after a mismatch: the part of the pattern after the last `*`, and the text that this `*` has not matched yet.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         if let [b'*', rest @ ..] = pattern {

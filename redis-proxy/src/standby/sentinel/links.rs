@@ -1,7 +1,8 @@
-//! Keeps an idle connection to each other cell's Sentinel port, to learn at once that the cell's proxy has ended.
+//! Keeps an idle connection (a *link*) to the Sentinel port of every other cell, to learn at once when that cell's proxy ends.
 //!
-//! The journal shows a dead cell only after seconds. A stock Sentinel sets `disconnected` as soon as its link closes, and node-redis
-//! depends on that: it would connect to the dead address for ever, and block all commands meanwhile.
+//! The journal shows only after seconds that a cell is dead. A stock Sentinel sets the flag `disconnected` as soon as its link closes, and
+//! node-redis depends on that flag. Without the flag, node-redis would try to connect to the dead address for ever, and block all commands
+//! meanwhile.
 
 use super::SharedState;
 use super::view::Address;
@@ -15,8 +16,8 @@ use tokio::io::AsyncReadExt;
 /// The pause between two attempts to connect.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// One task for each pair of a Sentinel port and its down flag. A connection to a crashed host never closes, so the link is replaced
-/// whenever the flag changes.
+/// The tasks that keep the links open. A task's key is the address of a Sentinel port, together with whether that port counts as down. A
+/// connection to a crashed host never closes, so the link is replaced whenever the port's down flag changes.
 #[derive(Default)]
 pub(super) struct Links(BTreeMap<(Address, bool), Task<()>>);
 

@@ -1,7 +1,8 @@
 //! Asks the journal's leader for the cells' reports and the writer's lease.
 //!
-//! A poll is one call to one node, however many requests the Sentinel answers. The poll has its own connection, because
-//! [`Client::status`] waits for every node that its client knows, and a frozen follower must not delay it.
+//! A poll is one call to one node. The number of polls does not grow with the number of requests that the Sentinel answers. The poll uses
+//! its own client, which knows only that node. The reason is that [`Client::status`] waits for every node that its client knows, and a
+//! frozen follower must not delay the poll.
 
 use super::SharedState;
 use super::links::Links;
@@ -14,7 +15,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two polls while a client is connected. The cells report as often.
+/// The pause between two polls while a client is connected. The cells send their reports at the same interval.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The pause while no client is connected. The first reply to a new client is based on data of at most this age.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
@@ -32,14 +33,15 @@ pub(super) async fn run(common: Arc<SharedState>, client: Client, config: Client
         endpoint_index: 0,
     };
     let mut links = Links::default();
-    // When the first of the failed polls began, and why the last one failed.
+    // While polls keep failing, this holds the start time of the first failed poll and the error of the latest one.
     let mut failure = None;
     loop {
         let started_at = env.now();
         let (since, why) = failure
             .take()
             .unwrap_or_else(|| (started_at, NO_LEADER.to_owned()));
-        // A poll waits for the silent nodes one after the other, so its end may come long after `DOWN_AFTER`.
+        // A poll waits for each silent node in turn, so it may end long after `DOWN_AFTER`. So if the timeout expires, record a failure at
+        // once, and let the poll continue.
         let timeout = DOWN_AFTER.saturating_sub(started_at.since(since)).max(PAUSE);
         let mut poll = pin!(poller.poll());
         let in_time = env.timeout(timeout, &mut poll).await;
@@ -68,7 +70,7 @@ pub(super) async fn run(common: Arc<SharedState>, client: Client, config: Client
 
 struct Poller {
     env: Env,
-    /// The cell's client. It decides which cluster is ours (H26).
+    /// The cell's client. The cluster that this client reaches counts as our cluster (H26).
     client: Client,
     config: ClientConfig,
     cluster: Option<ClusterId>,
@@ -98,8 +100,8 @@ impl Poller {
         for _ in 0..self.config.endpoints.len() {
             self.endpoint_index = (self.endpoint_index + 1) % self.config.endpoints.len();
             let endpoint = self.config.endpoints[self.endpoint_index].clone();
-            // Skip the node that has just failed. Waiting twice for a frozen leader would exceed `DOWN_AFTER`, even though a new leader
-            // responds.
+            // Skip the node that has just failed. If that node is a frozen leader, a second wait for it would make the poll exceed
+            // `DOWN_AFTER`. The master would then count as down, even though a new leader responds.
             if tried.as_ref() == Some(&endpoint) {
                 continue;
             }
@@ -140,12 +142,13 @@ impl Poller {
     }
 }
 
-/// Accepts a status only from our cluster's leader, confirmed by a quorum. A node of another cluster would respond to `Status` too.
+/// Accepts a status only if it comes from our cluster's leader, and a quorum has confirmed that leader. The cluster is checked because a
+/// node of another cluster would respond to `Status` too.
 async fn confirmed_report(leader: &Client, status: NodeStatus, cluster: ClusterId) -> Option<LeaderReport> {
     let mut journal = status.description.filter(|journal| journal.cluster == cluster)?;
     let node = journal.node;
     if !journal.confirmed {
-        // `Status` waits only briefly for the quorum, and a slow journal needs longer.
+        // `Status` waits only briefly for the quorum. A slow journal needs longer, so ask again with a longer deadline.
         journal = leader.describe(RPC_DEADLINE).await.ok()?;
     }
     // The reports count only if the same node still leads.

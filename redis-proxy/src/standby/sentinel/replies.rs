@@ -25,7 +25,8 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Answers a subcommand that the session knows. `name` is the master that the client asks for.
+    /// Answers a `SENTINEL` subcommand. The caller has already checked that the subcommand is supported. `name` is the master that the
+    /// client asks for.
     pub(super) fn sentinel_reply(&self, subcommand: &str, name: &[u8]) -> Result<Reply, String> {
         let (view, is_ours) = (self.view, name == self.name.as_bytes());
         let master = || view.master.as_ref().map(|master| self.master_entry(master));

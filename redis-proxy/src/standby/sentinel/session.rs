@@ -1,4 +1,5 @@
-//! Executes one client's commands and keeps its state. This module does no I/O: a command and a view go in, and bytes come out.
+//! Executes the commands of one client of the Sentinel port, and keeps that client's state. This module does no I/O. It takes a command and
+//! the current view of the cells, and produces the bytes of the reply.
 
 #[cfg(test)]
 mod tests;
@@ -11,10 +12,10 @@ use bytes::{Bytes, BytesMut};
 use std::io;
 use std::ops::RangeInclusive;
 
-/// The most characters of a client's command that an error quotes.
+/// An error message quotes at most this many characters of a client's command.
 const QUOTED_CHARS_MAX: usize = 128;
 
-/// How many words a command has, with its name. `None` for an unknown command.
+/// Returns how many words the command may have, including its name. Returns `None` for an unknown command.
 fn arity(name: &str) -> Option<RangeInclusive<usize>> {
     Some(match name {
         "role" | "reset" | "readonly" => 1..=1,
@@ -110,7 +111,7 @@ impl Session {
         reply.write(self.resp, out);
     }
 
-    /// Writes the client's messages for an event.
+    /// Writes the messages that the client gets for `event`, according to its subscriptions.
     pub(super) fn publish(&self, event: &Event, out: &mut BytesMut) {
         for message in self.subscriptions.messages(event) {
             self.write(&message, out);
@@ -138,7 +139,7 @@ impl Session {
     }
 
     fn reply_to(&mut self, name: &str, args: &[Bytes], context: &Context<'_>) -> Result<Reply, String> {
-        // In RESP2 a subscriber can't tell a reply from a message.
+        // In RESP2 a subscriber can't distinguish a reply from a published message, so most commands are refused while it is subscribed.
         let is_resp2_subscriber = self.resp == Resp::Two && self.subscriptions.count() > 0;
         let word = |i: usize| args.get(i).cloned().unwrap_or_default();
         Ok(match name {
@@ -170,7 +171,8 @@ impl Session {
             "info" => bulk(context.info(args)),
             _ => match name.strip_prefix("sentinel|") {
                 Some(subcommand) => context.sentinel_reply(subcommand, &word(1))?,
-                // Clients send the master's login and options here too. This port has no data that a password would guard.
+                // Clients also send this port the login and the options that are meant for the master. Accept them without a check, because
+                // this port has no data that a password would protect.
                 None => ok(),
             },
         })

@@ -19,7 +19,8 @@ impl Subscriptions {
         self.channels.len() + self.patterns.len()
     }
 
-    /// Fails once the subscriptions use more bytes than one request may have. That is plenty, since Sentinel has only a few dozen events.
+    /// Fails if the names of all subscribed channels and patterns together exceed the size limit for one request. That limit is generous,
+    /// because Sentinel has only a few dozen kinds of event.
     pub(super) fn check_size(&self) -> io::Result<()> {
         let bytes: usize = self.channels.iter().chain(&self.patterns).map(Bytes::len).sum();
         match bytes > HANDSHAKE_REQUEST_BYTES_MAX {
@@ -56,7 +57,8 @@ impl Subscriptions {
         names.into_iter().map(change).collect()
     }
 
-    /// The client's messages for an event: one for the channel, and one for each pattern that matches.
+    /// Returns the messages to send to this client for an event. The client gets one message if it subscribes to the event's channel, and
+    /// one for each of its patterns that matches the channel.
     pub(super) fn messages(&self, event: &Event) -> Vec<Reply> {
         let channel = event.channel.as_bytes();
         let direct = self.channels.contains(channel).then(|| vec![bulk("message")]);

@@ -1,11 +1,12 @@
-//! Decides which instances exist, and which are down. This module is pure: the caller passes in the journal's responses and the time.
+//! Decides which instances (master, replicas and Sentinels) exist, and which are down. This module does no I/O: the caller passes in the
+//! journal's responses and the time.
 //!
 //! The Sentinels don't vote. The master is the journal's writer. It is `s_down` (subjectively down) once this cell has not seen it serve
 //! for [`DOWN_AFTER`]. It is also `o_down` (objectively down) if the journal's leader confirms that no cell serves.
 //!
-//! A replica's address is a standby's stale-reads port, never the server's own address. Once the server is promoted, a client at that
-//! address would get replies before they are committed (H27). A replica is up only while its standby has caught up and could take over
-//! (H29).
+//! The address given for a replica is the stale-reads port of a standby's proxy, never the server's own address. A client that connected
+//! directly to the server would get uncommitted replies after the server's promotion (H27). A replica is up only while its standby has
+//! caught up and could take over (H29).
 
 mod peers;
 #[cfg(test)]
@@ -19,9 +20,10 @@ use redoubt_types::{BootTime, HolderId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long no cell may serve before the master counts as down. A handover or an election is shorter.
+/// The master counts as down when no cell has served for this long. A handover or an election takes less time.
 pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
-/// How long a lost link marks its cell as down. After that time, the journal shows whether the cell is dead.
+/// When this Sentinel loses its connection to another cell's Sentinel, it shows that cell as down for this long. After that time, the
+/// journal shows whether the cell is dead.
 const LOST_LINK_AGE_MAX: Duration = DOWN_AFTER.saturating_mul(2);
 
 /// One response of the journal's leader, confirmed by a quorum.
@@ -42,13 +44,14 @@ struct Master {
     /// The cell's TLS port, once a poll has shown it.
     tls: Option<Address>,
     epoch: u64,
-    /// Since when no poll has shown a cell that serves.
+    /// The time of the first poll that found no serving cell, or `None` while a cell serves.
     not_serving_since: Option<BootTime>,
     odown_since: Option<BootTime>,
 }
 
 impl Master {
-    /// Takes the TLS port from the report of the master's own process. An earlier process may have had another port.
+    /// Takes the TLS port from the report of the proxy process that holds the lease. An earlier process of the same cell may have had
+    /// another port.
     fn find_tls(&mut self, cells: &[(Cell, Duration)]) {
         if let Some((cell, _)) = cells.iter().find(|(cell, _)| Some(cell.holder) == self.holder)
             && let Some(address) = Address::parse(&cell.tls_address)
@@ -89,7 +92,7 @@ pub(super) struct Topology {
     lost_links: BTreeMap<String, BootTime>,
     /// The node that leads, and the time since which it has answered every poll.
     leader: Option<(NodeId, BootTime)>,
-    /// Since when every poll has failed.
+    /// When the current series of failed polls began.
     failing_since: Option<BootTime>,
     no_quorum: Option<String>,
 }
@@ -141,8 +144,8 @@ impl Topology {
                 not_serving_since: None,
                 odown_since: None,
             });
-            // The view hides the new master's stale-reads port. After the next switch the port reappears, and must be down until its cell
-            // has caught up.
+            // Mark the new master's stale-reads port as down. The view hides that port while its cell is the master. When another cell
+            // becomes the master, the port reappears, and it must stay down until its own cell has caught up.
             let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
             replicas
                 .filter(|peer| peer.cell == *cell)
@@ -186,7 +189,7 @@ impl Topology {
 
     fn update_master(&mut self, writer: &Writer, now: BootTime) {
         let epoch = writer.epoch.map_or(0, |epoch| epoch.get());
-        // Ignore a poll that is older than the last writer that the nodes pushed.
+        // The nodes also push each new writer to this cell. Ignore a poll result whose epoch is older than that of the last known master.
         let Some(master) = self.master.as_mut().filter(|master| master.epoch <= epoch) else {
             return;
         };
@@ -204,11 +207,12 @@ impl Topology {
             .master
             .as_ref()
             .is_some_and(|master| master.cell == cell.address);
-        // A former master's last report still says that it could take over, so that report must not mark it as up.
+        // A former master's last report still says that its cell could take over. Such a report must not mark the cell's replica as up.
         let was_master = cell.upstream.as_ref().is_some_and(|server| server.is_master);
         let takes_over = writer.holder == Some(cell.holder) && !writer.released && !is_master;
         let is_up = cell.unfit.is_empty() && !is_master && !was_master;
-        // A standby is first listed when it is up. A standby that takes over keeps its state until the switch.
+        // A standby is not listed until it is up for the first time. While a standby takes over, its entry stays unchanged until the
+        // standby becomes the master.
         let may_be_new = is_master || (is_up && !takes_over);
         let (replicas, port) = (&mut self.replicas[ports as usize], ports.stale_reads(cell));
         if (may_be_new || replicas.knows(port))
@@ -241,8 +245,8 @@ impl Topology {
         }
     }
 
-    /// Returns the other cells' Sentinel ports, each with whether it is down. A cell's TLS port is included only if it has no working plain
-    /// port.
+    /// Returns the other cells' Sentinel ports, each with a flag that is true if the port is down. A cell's TLS port is included only if
+    /// the cell has no working plain port.
     pub(super) fn sentinel_ports(&self) -> Vec<(Address, bool)> {
         let [plain, tls] = &self.sentinels;
         let works = |peer: &&Peer| !peer.instance.is_down();

@@ -6,7 +6,7 @@ use redoubt_types::BootTime;
 use std::fmt;
 use std::hash::Hasher;
 
-/// An address in the two parts that Sentinel's replies have.
+/// An address, split into host and port as in Sentinel's replies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Address {
     pub(super) host: String,
@@ -29,7 +29,7 @@ impl Address {
     }
 }
 
-/// Formats the address as Sentinel names a replica.
+/// Formats the address as `host:port`, which Sentinel uses as the name of a replica.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host.contains(':') {
@@ -75,7 +75,7 @@ pub(super) struct Instance {
     pub(super) offset: u64,
     /// When the instance was last known to work.
     pub(super) last_up: BootTime,
-    /// Since when it has the flag `s_down`.
+    /// The time at which the instance got the flag `s_down`, if it has that flag.
     pub(super) down_since: Option<BootTime>,
 }
 
@@ -88,17 +88,17 @@ impl Instance {
 /// The state from which replies and events are built.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct View {
-    /// The cell that serves, or served last.
+    /// The cell that is serving now, or else the cell that served most recently.
     pub(super) master: Option<Instance>,
     /// The master's epoch.
     pub(super) epoch: u64,
-    /// Since when the master has the flag `o_down`.
+    /// The time at which the master got the flag `o_down`, if it has that flag.
     pub(super) odown_since: Option<BootTime>,
     /// Whether the link to the master's cell is lost.
     pub(super) is_master_disconnected: bool,
     pub(super) replicas: Vec<Instance>,
     pub(super) sentinels: Vec<Instance>,
-    /// Why no quorum of the journal answers.
+    /// If no quorum of the journal nodes answers, this is the reason.
     pub(super) no_quorum: Option<String>,
 }
 

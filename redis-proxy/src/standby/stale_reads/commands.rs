@@ -9,7 +9,8 @@ use redoubt_types::limits::{ACCEPT_PAUSE, PROVE_DEADLINE};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// The server flags these scripts as read-only, but a long script would keep it from taking over.
+/// The server flags these script commands as read-only, but this port refuses them. A long script would keep the server busy, and this cell
+/// could not take over meanwhile.
 const SCRIPTS: [&str; 3] = ["eval_ro", "evalsha_ro", "fcall_ro"];
 /// These commands show the server's role, offsets, key counts or channels, so they count as reads.
 const STATUS_COMMANDS: [&str; 3] = ["info", "role", "pubsub"];
@@ -37,7 +38,7 @@ const CONNECTION_COMMANDS: [&str; 13] = [
 pub(super) enum Kind {
     Read,
     Connection,
-    /// `READONLY` or `READWRITE`. Clients of replicas send them, and Redis knows them only in cluster mode.
+    /// `READONLY` or `READWRITE`. Clients send these commands when they read from a replica, but Redis accepts them only in cluster mode.
     Mode,
     Subscribe,
     Unsubscribe,
@@ -79,7 +80,8 @@ pub(super) async fn fetch_read_commands(
     }
 }
 
-/// Returns the read-only commands and subcommands (`object|encoding`) in the reply to `COMMAND`, except scripts.
+/// Returns the read-only commands and subcommands (such as `object|encoding`) that the reply to `COMMAND` lists. The commands in `SCRIPTS`
+/// are left out.
 fn read_commands(reply: &Value) -> BTreeSet<String> {
     let reads = commands(reply).filter(|command| command.has_any_flag(&["readonly"]));
     let names = reads.map(|command| command.name);

@@ -25,7 +25,8 @@ use tokio::sync::watch;
 /// How long to wait for a reply that the client no longer needs.
 const UNWANTED_MAX: Duration = Duration::from_secs(1);
 
-/// Serves a client until it leaves, or until this cell starts or stops serving. A client that stayed longer could see an uncommitted write.
+/// Serves a client until it leaves, or until this cell starts or stops serving as the primary. A master holds uncommitted writes, so a
+/// client that stayed connected across that change could see one.
 pub(super) async fn serve(common: Arc<SharedState>, client: Box<dyn Conn>) -> io::Result<()> {
     let mut serving = common.serving.clone();
     serving.mark_unchanged();
@@ -65,14 +66,15 @@ struct Connection<'a> {
     command: Option<Command>,
     server: Option<Server>,
     replies: Replies,
-    /// The status for subscribers, and its `closings` count at the time when the client subscribed. `None` until the client subscribes.
+    /// The status that applies to all subscribers, and the value that its `closings` counter had when this client subscribed. The client is
+    /// closed when the counter changes. `None` until the client subscribes.
     subscription: Option<(watch::Receiver<SubscriberStatus>, u64)>,
     unwanted_since: Option<BootTime>,
 }
 
 enum Command {
     Dropped,
-    /// The command is forwarded, after these bytes.
+    /// The command is forwarded to the server. The buffer holds the bytes that must be sent before the command.
     Forwarded(BytesMut),
 }
 
@@ -121,7 +123,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Answers a command here, or prepares the server's connection for it.
+    /// Answers a command without the server, or prepares the server connection for the command.
     async fn begin_command(&mut self, head: &RequestHead) -> io::Result<Command> {
         let kind = Kind::classify(head, &self.common.read_commands.borrow());
         let own_reply = match kind {
@@ -155,8 +157,8 @@ impl Connection<'_> {
         Ok(Command::Forwarded(prefix))
     }
 
-    /// Waits until the server has caught up, or returns why it has not. Waiting is better than an error, because few client libraries
-    /// subscribe again after an error.
+    /// Waits until the server has caught up. If the server does not catch up, returns the reason. Waiting is better than an error, because
+    /// few client libraries subscribe again after an error.
     async fn wait_until_fresh(&mut self) -> Option<String> {
         if self.subscription.is_some() {
             return None;
@@ -186,7 +188,8 @@ impl Connection<'_> {
             if is_last && self.replies.awaited == Awaited::Marker {
                 encode_command(&[self.common.marker.as_bytes()], &mut all);
             }
-            // A server closes the connection after it has refused a long argument. The next read finds its error and the close.
+            // Ignore a failed write. A server closes the connection after it has refused an argument that is too long. The next read gets
+            // the server's error reply, and then sees that the connection is closed.
             let _ = server.conn.write_all(&all).await;
         }
         if is_last {
@@ -194,7 +197,8 @@ impl Connection<'_> {
         }
     }
 
-    /// Waits for bytes from either side, and delivers the server's. Returns false if the connection must end.
+    /// Waits for bytes from the client or the server, and passes the server's replies on to the client. Returns false if the connection
+    /// must end.
     async fn read(&mut self) -> io::Result<bool> {
         let env = &self.common.env;
         let is_unwanted = self.replies.awaited == Awaited::Discarded || !self.is_sending;

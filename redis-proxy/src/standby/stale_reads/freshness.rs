@@ -1,11 +1,12 @@
-//! Decides whether the server is recent enough to be read.
+//! Decides whether the server's data is recent enough to be read.
 //!
-//! The age of its data follows from two values: the journal's tail, which a quorum confirms, and the server's offset. A server that has
-//! reached a tail has every write that was acknowledged before the proxy asked for that tail.
+//! The age of the data follows from two values: the journal's tail, which a quorum confirms, and the server's offset. Suppose that the
+//! proxy asked for the tail at time T. Once the server's offset has reached that tail, the server has every write that was acknowledged
+//! before T.
 //!
-//! The proxy sends `INFO replication` together with each read, and checks that reply. A published message has no request, so the proxy
-//! polls the server while there are subscribers. A server that is catching up delivers old messages again, so no client may subscribe until
-//! it has finished.
+//! The proxy sends `INFO replication` together with each read, and checks that reply. A published message reaches a subscriber without any
+//! request, so the proxy polls the server while there are subscribers. A server that is catching up delivers old messages again, so no
+//! client may subscribe until the server has caught up.
 
 use super::SharedState;
 use super::connection::connect_as_proxy;
@@ -23,13 +24,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How many times the tail is sampled within the age limit.
+/// How many times the proxy asks for the tail within `age_max`, the maximum age of the data.
 const TAIL_SAMPLES: u32 = 16;
 /// The longest pause between two requests to the journal. After a takeover, reads are refused until the new replid is known.
 const LINEAGE_EVERY: Duration = Duration::from_millis(100);
 /// The pause between two checks of the server on behalf of subscribers.
 const STATUS_EVERY: Duration = Duration::from_millis(50);
-/// How long the server may be stale before its subscribers are closed. An election or a takeover is shorter.
+/// How long the server may be stale before its subscribers are disconnected. An election or a takeover takes less time, so it does not
+/// disconnect them.
 const SUBSCRIBER_GRACE: Duration = Duration::from_secs(5);
 pub(super) const IS_MASTER: &str = "STALE this cell's server is the master: connect to the proxy's own port";
 
@@ -56,12 +58,13 @@ pub(super) struct Freshness {
 pub(super) struct SubscriberStatus {
     /// The error for a client that wants to subscribe.
     pub(super) refusal: Option<String>,
-    /// How many times all subscribers had to be closed.
+    /// How many times the proxy has had to disconnect all subscribers.
     pub(super) closings: u64,
 }
 
 impl Freshness {
-    /// Returns the error for a client if the process `run_id` may not be read. `reply` is its reply to `INFO replication`.
+    /// Returns the error that a client gets if it may not read from the server process `run_id`. `reply` is that server's reply to `INFO
+    /// replication`.
     pub(super) fn refusal_reason(&self, run_id: RunId, reply: &Value) -> Option<String> {
         if let Some(error) = reply.as_error() {
             return Some(error.to_owned());
@@ -141,7 +144,8 @@ async fn check_while_subscribed(common: &SharedState) -> io::Result<()> {
             fresh_at = common.env.now();
         }
         let replication = reply.as_bytes().and_then(|text| parse_replication(text).ok());
-        // A full sync begins at a base, and repeats the messages after it.
+        // A full sync takes the server back to a base. The server then delivers the messages that were published after that base a second
+        // time.
         let reloads = replication.is_some_and(|replication| {
             replication.offset < std::mem::replace(&mut offset, replication.offset)
                 || replication.sync_in_progress

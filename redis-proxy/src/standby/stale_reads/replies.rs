@@ -1,14 +1,14 @@
-//! Picks a client's replies from the server's bytes on the stale-reads port. It does no I/O.
+//! Decides which of the server's bytes go to a client of the stale-reads port. This module does no I/O.
 //!
 //! One command is in flight at a time. The proxy adds commands of its own, and removes their replies:
 //!
 //! | the client sends | the server gets | why |
 //! |---|---|---|
-//! | a read | `INFO replication`, then the read | The offset decides whether the read's reply is shown |
-//! | a command with any number of replies | that command, then an unknown command: the *marker* | The marker's error ends the replies |
+//! | a read | `INFO replication`, then the read | The offset decides whether the client gets the read's reply |
+//! | a command with any number of replies | that command, then an unknown command: the *marker* | The marker's error follows the last reply |
 //!
-//! Published messages may come at any time, and go to the client. In RESP3 they are pushes. In RESP2 they are arrays, which can't be
-//! mistaken for replies because the server answers a subscriber's reads only with errors.
+//! Published messages may come at any time, and go to the client. In RESP3 they are pushes. In RESP2 they are arrays. Such an array can't
+//! be mistaken for a reply, because in RESP2 the server answers a subscriber's reads only with errors.
 
 use bytes::BytesMut;
 use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
@@ -40,7 +40,8 @@ pub(super) struct Replies {
     scanner: ReplyScanner,
     /// While a frame has only partly arrived: whether that frame is the awaited reply.
     partial_frame_is_awaited: Option<bool>,
-    /// Whether the command before the awaited marker has got an error or a simple reply.
+    /// Whether the server has answered the client's command with an error or a simple string. It is set only while the proxy waits for the
+    /// marker.
     is_answered: bool,
 }
 
@@ -60,8 +61,8 @@ impl Replies {
         self.awaited == Awaited::Nothing && self.partial_frame_is_awaited.is_none()
     }
 
-    /// Moves the client's part of `input` to `output`. `refusal_reason` gets the reply to `INFO`, and returns an error if the server is
-    /// stale.
+    /// Moves the bytes that the client should get from `input` to `output`. `refusal_reason` is called with the reply to `INFO`, and
+    /// returns an error text if the server is stale.
     pub(super) fn filter(
         &mut self,
         input: &mut BytesMut,
@@ -97,7 +98,7 @@ impl Replies {
         Ok(())
     }
 
-    /// Handles the reply to `INFO`, or an error that may be the marker's.
+    /// Handles the reply to `INFO`, or an error that may be the reply to the marker.
     fn handle_proxy_reply(
         &mut self,
         value: &Value,
@@ -106,7 +107,8 @@ impl Replies {
         refusal_reason: impl Fn(&Value) -> Option<String>,
     ) {
         let error = value.as_error().unwrap_or_default();
-        // Valkey also replies `NOAUTH` to an unknown command such as the marker, and that error does not name the command.
+        // If the client is not authenticated, Valkey replies `NOAUTH` even to an unknown command such as the marker. That error does not
+        // name the command. So a `NOAUTH` counts as the reply to the marker if the client's command has already been answered.
         let is_marker = error.contains(&self.marker) || (self.is_answered && error.starts_with("NOAUTH"));
         self.is_answered = self.awaited == Awaited::Marker && !is_marker;
         self.awaited = match self.awaited {

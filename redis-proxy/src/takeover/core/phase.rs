@@ -5,11 +5,11 @@ use crate::takeover::server_state::{LastWriter, Promotion, ServerState};
 use redoubt_client::Grant;
 use redoubt_types::{BootTime, Offset, ReplId, RunId};
 
-/// An epoch that is held and does not serve yet.
+/// An epoch that this cell has been granted, but in which the cell does not serve clients yet.
 #[derive(Clone, Debug)]
 pub(super) struct HeldEpoch {
     pub(super) grant: Grant,
-    /// The journal's state from the grant's response. It decides whether to resume.
+    /// The journal's state, from the grant's response. The takeover uses it to decide whether to resume a live master.
     pub(super) last_writer: LastWriter,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct FeedProgress {
 }
 
 impl FeedProgress {
-    /// Returns the progress of feeding that begins at `since`.
+    /// Returns the initial progress, when the cell begins at `since` to feed the journal's stream to the server.
     pub(super) fn starting(since: BootTime) -> Self {
         FeedProgress { at: None, since }
     }
@@ -68,7 +68,7 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// Whether the cell holds an epoch that serves or is about to.
+    /// Whether the cell holds an epoch, and serves or is about to serve in that epoch.
     pub(super) fn holds_epoch(&self) -> bool {
         let is_before_grant = matches!(
             self,

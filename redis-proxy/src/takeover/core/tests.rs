@@ -23,7 +23,8 @@ fn epoch(n: u64) -> Epoch {
     Epoch::new(n).unwrap()
 }
 
-/// Returns the state of a replica of the replay. Its process is `run`, and it was fed to `offset` under the replid `fed`.
+/// Returns the state of a server that replicates from the replay. `run` determines the server's run_id. The server has received the stream
+/// up to `offset`, under the replid `fed`.
 fn replica(run: u8, fed: u8, offset: u64) -> ServerState {
     ServerState {
         server: ServerInfo {
@@ -60,7 +61,8 @@ fn replica(run: u8, fed: u8, offset: u64) -> ServerState {
     }
 }
 
-/// Returns a master in process `run` that writes under `replid`. `second` is its previous replid and the offset of its promotion.
+/// Returns the state of a master that writes under `replid`. `run` determines its run_id. `second` holds its previous replid, and the
+/// offset at which it was promoted.
 fn master(run: u8, replid: u8, second: Option<(u8, u64)>, offset: u64) -> ServerState {
     let mut state = replica(run, replid, offset);
     let r = &mut state.replication;
@@ -106,7 +108,7 @@ fn last_writer(session: Option<SessionRecord>, steps: &[(u8, u64)], tail: u64) -
     }
 }
 
-/// Returns a journal whose epoch 1 was served by process `run`, under replid 2 and up to the tail 500.
+/// Returns the state of a journal whose tail is at offset 500. The server process `run` served epoch 1, under replid 2.
 fn served_by(run: u8) -> LastWriter {
     last_writer(record(1, run, 0), &[(1, 0), (2, 0)], 500)
 }
@@ -171,7 +173,8 @@ fn summarize(action: &Action) -> String {
 }
 
 impl Takeover {
-    /// Plays a table with a frozen clock. Each "wait" and "begin again" needs a `Done` line after it.
+    /// Feeds each event of `table` to the takeover, and checks the resulting action. The clock does not advance. Each row that expects
+    /// "wait" or "begin again" needs a `Done` row after it.
     fn play(&mut self, table: &[(Event, &str)]) {
         let wall = WallTime::from_ms(1_000_000);
         for (n, (event, want)) in table.iter().enumerate() {
@@ -188,7 +191,7 @@ fn second(s: u64) -> Moment {
     Moment { now, wall }
 }
 
-/// Returns the reason of an action that must be a refusal.
+/// Returns the reason that a refusal gives. Panics if `action` is not a refusal.
 fn refusal(action: Action) -> String {
     match action {
         Action::Wait { why, refused, .. } if refused => why,
@@ -200,7 +203,7 @@ fn core() -> Takeover {
     Takeover::new(REPLAY.to_owned())
 }
 
-/// Returns the table of a takeover at an empty journal, up to serving epoch 1 under replid 2.
+/// Returns the table for the takeover of an empty journal. In its last row, the proxy starts to serve epoch 1 under replid 2.
 fn first_start() -> Vec<(Event, &'static str)> {
     let empty = || last_writer(None, &[(1, 0)], 0);
     vec![
@@ -296,7 +299,8 @@ fn a_proxy_killed_before_the_lineage_record_resumes_by_the_second_replid() {
 
 #[test]
 fn resuming_is_decided_by_the_grants_own_record() {
-    // Another cell took over between the description and the grant, so the record names that cell's server.
+    // Another cell took over after this proxy read the journal's description, and before this proxy got the lease. So the session record in
+    // the grant names the other cell's server.
     let before = served_by(50);
     let after = last_writer(record(2, 60, 500), &[(1, 0), (2, 0), (9, 500)], 700);
     core().play(&[

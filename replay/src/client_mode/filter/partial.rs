@@ -1,9 +1,9 @@
 //! Reduces a command to its effect on the keys that the filter includes.
 //!
-//! The included keys always hold the same data as on the master. A command with only included keys stays unchanged, and a command with only
-//! excluded keys is dropped. A command with both is rewritten if its effect on the included keys is independent of the others. If an
-//! included key's new value depends on an excluded key, no correct rewrite exists, and the replay stops before the command. This module is
-//! pure.
+//! The included keys always hold the same data as on the master. A command that names only included keys stays unchanged, and a command
+//! that names only excluded keys is dropped. A command that names both kinds is rewritten, if its effect on the included keys does not
+//! depend on the excluded keys. If an included key's new value depends on an excluded key, no correct rewrite exists, and the replay stops
+//! before the command. This module is pure.
 
 use crate::client_mode::keys::Key;
 use std::borrow::Cow;
@@ -23,8 +23,8 @@ pub(crate) enum Narrowed<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DependsOnExcludedKey;
 
-/// Reduces the command `args`, which names `keys`, to the keys that `is_included` includes. It relies on the command having succeeded on
-/// the master, as every effect in the stream has.
+/// Reduces the command `args` to its effect on the keys for which `is_included` returns true. `keys` lists all keys that the command names.
+/// The command must have succeeded on the master, which is true of every command in the replication stream.
 ///
 /// # Errors
 /// When an included key's new value depends on an excluded key.
@@ -66,7 +66,8 @@ pub(crate) fn narrowed<'a>(
                 [Cow::Borrowed(args[0]), count].into_iter().chain(kept).collect(),
             ));
         }
-        // Removing data from an included key does not depend on the excluded key. Adding a member that the command names does not either.
+        // These commands move data between an included key and an excluded key. Removing the data from the included key does not depend on
+        // the excluded key. SMOVE can also be rewritten when it adds to the included key, because the command names the member.
         b"RENAME" | b"RENAMENX" if first_is_included => vec![b"DEL", first],
         b"RPOPLPUSH" | b"BRPOPLPUSH" if first_is_included => vec![b"RPOP", first],
         b"LMOVE" | b"BLMOVE" if first_is_included => {

@@ -1,10 +1,11 @@
-//! Rewrites effects that a server accepts only from its master, so that an ordinary client may send them.
+//! Rewrites replicated commands that a server accepts only from its master, so that an ordinary client may send them.
 //!
 //! `XADD s MAXLEN ~ 100 LIMIT 50 * f v` trims whole nodes of a stream, so the number of removed entries depends on the server. A master
-//! therefore replicates the exact remaining length, as `MAXLEN = 130 LIMIT 50`, and a replica ignores the limit. An ordinary client may use
-//! a limit only with approximate trimming. Without the limit, the command has the same effect on every server.
+//! therefore replicates the exact remaining length, as `MAXLEN = 130 LIMIT 50`, and a replica ignores the `LIMIT`. An ordinary client may
+//! use `LIMIT` only with approximate trimming (`~`). So this module removes the `LIMIT`, and the command then has the same effect on every
+//! server.
 //!
-//! A master's other privileges can't be replaced by rewriting commands; docs/guides/client-mode.md lists them. This module is pure.
+//! A master has other privileges that no rewrite can give to a client. docs/guides/client-mode.md lists them. This module does no I/O.
 
 /// Returns `args` in a form that an ordinary client may send, or `None` if no change is needed.
 pub(crate) fn as_client_command<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {

@@ -1,7 +1,8 @@
-//! Handles a `RESTORE` in the stream whose value is a hash with expiring fields.
+//! Handles a `RESTORE` command in the stream, if the restored value is a hash with expiring fields.
 //!
-//! The fields' expiry times are inside the serialized value, and must be deferred like all others (`expiry`). So the hash is sent field by
-//! field, like a hash in a base. To reuse the code for bases, this module wraps the value in an RDB. It is pure.
+//! The replay must defer all expiry times (see the module `expiry`), but the fields' times are inside the serialized value. So the replay
+//! sends the hash field by field, as it does for a hash in a base (an RDB snapshot). To reuse the code for bases, this module wraps the
+//! value in an RDB. This module does no I/O.
 
 use crate::client_mode::expiry::HASHES_WITH_TIMES;
 use redoubt_rdb::single_key_rdb;
@@ -10,7 +11,7 @@ use redoubt_types::Db;
 /// The size of a serialized value's footer: the format's version and a checksum.
 const FOOTER_BYTES: usize = 10;
 
-/// A hash with expiring fields, as the arguments of a `RESTORE` give it.
+/// A hash with expiring fields, parsed from the arguments of a `RESTORE` command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RestoredHash<'a> {
     pub(crate) db: Db,

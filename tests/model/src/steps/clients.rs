@@ -1,8 +1,8 @@
-//! Lists the steps of a client's request. It goes to a cell, which may forward it to the serving cell, and then to that cell's server. The
-//! proxy holds the reply until it is safe to send.
+//! Lists the steps of a client's request. The request goes to any cell, which may forward it to the serving cell. The serving cell's proxy
+//! sends the request to its server, and holds the reply until the reply is safe to send.
 //!
-//! A released reply reaches its client at once. Delaying or forwarding the reply would change nothing, because the writes that it must show
-//! were fixed when the request was sent.
+//! In the model, a released reply reaches its client at once. Delaying or forwarding the reply would change nothing: the set of writes that
+//! the reply must reflect was already determined when the request was sent.
 
 use super::servers::SERVER_BYTES_MAX;
 use super::{Actor, Steps};
@@ -32,7 +32,8 @@ impl Steps<'_> {
         self.add(Actor::Client(at), description, next);
     }
 
-    /// Sends a request to any cell. Requests of one kind are interchangeable, so they are sent in order.
+    /// Sends a request to any cell. All writes are interchangeable, and so are all reads, so the model sends the requests of each kind in
+    /// one fixed order.
     fn send_request(&mut self, at: usize) {
         let is_first = at == 0 || at == self.config.writes as usize;
         if !is_first && self.state.requests[at - 1].progress == Progress::NotSent {
@@ -66,8 +67,8 @@ impl Steps<'_> {
         }
     }
 
-    /// Answers a read from a client's cache. Invalidations keep the cache as new as its cell's last commit. The cell closes the client's
-    /// connection when the lease lapses (H30).
+    /// Answers a read from a client's cache. Invalidation messages keep the cache up to date with the last commit of the client's cell. The
+    /// cell closes the client's connection when the lease lapses (H30).
     fn read_cache(&mut self, at: usize, request: Request) {
         for proxy in self.state.proxies.iter() {
             if proxy.serves() && (proxy.lease > 0 || self.config.has(Bug::KeepsCachingClients)) {
@@ -120,7 +121,8 @@ impl Steps<'_> {
         self.forward(at, standby);
     }
 
-    /// Forwards a request to the writer that this cell last heard of. That may be any cell that ever was the writer.
+    /// Forwards a request to the cell that the forwarding cell believes to be the writer. This belief may be outdated, so the target may be
+    /// any cell that has ever been the writer.
     fn forward(&mut self, at: usize, from: usize) {
         let request = self.state.requests[at];
         for to in 0..self.state.proxies.len() {
@@ -196,7 +198,8 @@ impl Steps<'_> {
         self.add(Actor::Client(at), "is executed", next);
     }
 
-    /// Answers the barrier. The request's reply has arrived, and a single reply of the server gives its role, replid and offset.
+    /// Lets the server answer the barrier that follows the request. The request's own reply has already arrived. The barrier's reply gives
+    /// the server's role, replid and offset together.
     fn reply_to_barrier(&mut self, at: usize) {
         let cell = self.state.requests[at].proxy as usize;
         let (proxy, server) = (self.state.proxies[cell], *self.state.server_of(cell));

@@ -30,7 +30,7 @@ impl Steps<'_> {
         self.commit();
     }
 
-    /// Changes the leader. The new leader keeps any prefix of the uncommitted entries.
+    /// Changes the leader. The new leader may keep only a prefix of the uncommitted entries, so there is one step for each possible prefix.
     fn change_leader(&mut self) {
         for kept in 0..=self.state.log.len() {
             let Some(mut next) = self.fault(Fault::LeaderChange) else {
@@ -57,7 +57,8 @@ impl Steps<'_> {
         if !self.config.has(Bug::AdmitsAtProposal) {
             return true;
         }
-        // With this bug, this is the only check of an entry. It uses the journal as it would be with all proposals applied.
+        // With the bug `AdmitsAtProposal`, an entry is checked only here. The check uses the state that the journal would have after all
+        // proposals are applied.
         let mut expected = *journal;
         for entry in log.iter() {
             expected.apply(entry, self.config);

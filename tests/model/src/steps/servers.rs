@@ -1,4 +1,4 @@
-//! Lists the steps of servers, and of the replays that feed the replicas.
+//! Lists the steps that servers can take in the model. This includes the steps of the replays that feed the replicas.
 
 use super::{Actor, Steps};
 use crate::config::Fault;
@@ -61,8 +61,8 @@ impl Steps<'_> {
         self.outsider_faults(at);
     }
 
-    /// Adds a replica's next step. The replica's replay answers a PSYNC with the newest replid and sends the stream. It closes the link at
-    /// the offset where a newer replid begins (H15).
+    /// Adds a replica's next step. The replica's replay answers a PSYNC with the newest replid and sends the stream. The replay closes the
+    /// link at the offset where a newer replid begins (H15).
     fn replica(&mut self, at: usize) {
         let (server, journal) = (self.state.servers[at], &self.state.journal);
         if server.is_unfed {

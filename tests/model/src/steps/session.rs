@@ -20,7 +20,7 @@ impl Steps<'_> {
             self.pause(at);
         }
         let may_end = match proxy.phase {
-            // The session may end at any time. It then abandons the replies that are held and the bytes that are not committed.
+            // The session may end at any time. It then abandons the held replies and the uncommitted bytes.
             Phase::Leaving | Phase::Closing if !self.config.is_calm => true,
             Phase::Leaving | Phase::Closing => {
                 let is_paused = self.state.server_of(at).is_paused;
@@ -133,7 +133,7 @@ impl Steps<'_> {
         }
     }
 
-    /// Begins a handover to another cell. The proxy accepts no new requests, and answers those that it has.
+    /// Begins a handover to another cell. The proxy accepts no new requests, but still answers the requests that it has already accepted.
     fn hand_over(&mut self, at: usize) {
         let Proxy { phase, epoch, .. } = self.state.proxies[at];
         if phase != Phase::Serving {
@@ -180,7 +180,7 @@ impl Steps<'_> {
     }
 }
 
-/// Sends a release. No proxy waits for the response, because the lease lapses anyway if the release is lost.
+/// Sends the message that releases the lease. No proxy waits for the response, because the lease lapses anyway if the message is lost.
 fn push_release(next: &mut World, epoch: u8) {
     next.network.push(Message {
         proxy: NO_PROXY,

@@ -9,8 +9,8 @@ use crate::config::{Bug, Config, Fault};
 use crate::message::Body;
 use crate::state::{Phase, Proxy, Server, World};
 
-/// Whether a running master may continue as master. The last session record must name its process (`run`). Its replid must be the journal's
-/// last replid, or must have replaced that replid exactly at the tail.
+/// Whether a running master may continue as master. The last session record must name the master's process (`run`). The master's replid
+/// must be the journal's last replid, or the master must have switched from that replid to a new one exactly at the journal's tail.
 fn may_resume(server: &Server, run: u8, replid: u8, tail: u8, config: &Config) -> bool {
     let is_recorded = run == server.run || config.has(Bug::ResumesAnyProcess);
     let is_next = server.second_replid == replid && server.second_end == tail;
@@ -64,8 +64,8 @@ impl Steps<'_> {
         }
     }
 
-    /// Adds the fault in which a restarted proxy first reaches another cluster. A process keeps its cluster id for life, so it accepts only
-    /// an id that a quorum has confirmed (H26).
+    /// Adds the fault in which a restarted proxy first reaches a node of another cluster. A process never changes its cluster id once it
+    /// has accepted one, so it accepts only an id that a quorum has confirmed (H26).
     fn meet_other_cluster(&mut self, at: usize) {
         let Some(mut next) = self.fault(Fault::NodeOfOtherCluster) else {
             return;
@@ -97,7 +97,7 @@ impl Steps<'_> {
         }
     }
 
-    /// Decides what to do with the server. The proxy has the epoch, so the tail is final.
+    /// Decides what to do with the server. The proxy holds the newest epoch, so no other writer can move the journal's tail.
     fn choose(&mut self, at: usize) {
         let (server, mut next) = (*self.state.server_of(at), *self.state);
         let proxy = &mut next.proxies[at];
@@ -165,7 +165,7 @@ impl Steps<'_> {
         self.add(Actor::Cell(at), "promotes its server", next);
     }
 
-    /// Begins capture with `PSYNC X N+1`, and accepts only `+CONTINUE`.
+    /// Begins capture with `PSYNC X N+1`, where X is a replid and N is the journal's tail. Accepts only the reply `+CONTINUE`.
     fn begin_capture(&mut self, at: usize) {
         let (proxy, server) = (self.state.proxies[at], *self.state.server_of(at));
         let (tail, resumes) = (proxy.base.len(), proxy.phase == Phase::Resuming);

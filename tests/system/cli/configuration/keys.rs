@@ -2,7 +2,7 @@
 
 use super::{PROGRAMS, run, sample, uncomment_keys, write_config};
 
-/// A key that ends in one of these words takes a name or a path, so any text is valid.
+/// If a configuration key ends in one of these words, its value is a name or a path. Any text is then a valid value.
 const FREE_TEXT: [&str; 17] = [
     "name",
     "user",

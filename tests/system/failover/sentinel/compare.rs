@@ -1,5 +1,5 @@
-//! Compares the shape of every reply and event (its text without numbers and run ids) with that of a stock Sentinel. A table in the manual
-//! lists the differences, and this test checks that the table is exact.
+//! Compares the replies and events of Redoubt's Sentinel with those of a stock Sentinel. The test compares only their *shapes*. A shape is
+//! the text without its numbers and run ids. A table in the manual lists the differences, and this test checks that the table is exact.
 
 use super::TIMEOUT;
 use super::resp_client::RespClient;
@@ -58,7 +58,7 @@ fn normalize(text: &str) -> String {
     parts.collect()
 }
 
-/// Returns a reply's types, counts and words. Keeps the number of subscriptions, and replaces other numbers by `#`.
+/// Returns the shape of a reply: its types, element counts and words. Keeps the number of subscriptions, and replaces other numbers by `#`.
 fn shape(reply: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let is_down = reply.contains("s_down");
@@ -92,8 +92,8 @@ fn documented_terms() -> BTreeSet<&'static str> {
         .collect()
 }
 
-/// Returns the term in the manual's table that covers `command`. A term covers all commands that begin with it, except for `AUTH password`
-/// and `INFO`.
+/// Returns the term in the manual's table that covers `command`. A term covers all commands that begin with that term. There are two
+/// exceptions: the term `AUTH password` covers only `AUTH x`, and the term `INFO` covers only `INFO` without arguments.
 fn term_for(command: &str) -> Option<&'static str> {
     let words: Vec<_> = command.split(' ').collect();
     let matches_command = |term: &&str| match *term {
@@ -107,7 +107,7 @@ fn term_for(command: &str) -> Option<&'static str> {
 struct Pair {
     site: Site,
     stock: Stock,
-    /// The terms of the manual that have explained a difference.
+    /// The terms from the manual's table for which the test has seen a difference so far.
     explained: RefCell<BTreeSet<&'static str>>,
 }
 
@@ -153,7 +153,7 @@ impl Pair {
     }
 }
 
-/// Reads events until each of `wanted` has come, and adds their shapes to `shapes`.
+/// Reads events until each prefix in `wanted` has matched an event. Adds the shapes of all the events to `shapes`.
 async fn collect_events(subscriber: &mut RespClient, wanted: &[&str], shapes: &mut BTreeSet<String>) {
     let mut missing = wanted.to_vec();
     while !missing.is_empty() {
@@ -164,7 +164,7 @@ async fn collect_events(subscriber: &mut RespClient, wanted: &[&str], shapes: &m
     }
 }
 
-/// Takes about 20 s, because both Sentinels wait 3 s before they call an instance down.
+/// Takes about 20 s, because both Sentinels wait 3 s before they report that an instance is down.
 #[tokio::test]
 async fn replies_and_events_have_the_shapes_of_a_stock_sentinel() {
     let (site, stock) = tokio::join!(Site::start(|_| String::new()), Stock::start());
@@ -185,7 +185,7 @@ async fn replies_and_events_have_the_shapes_of_a_stock_sentinel() {
         collect_events(&mut ours, expected_events(step), &mut our_events).await;
         collect_events(&mut stock, expected_events(step), &mut stock_events).await;
         if matches!(step, Step::Start | Step::Handover | Step::ReturningCell) {
-            // The next event needs a replica that works.
+            // The next step needs a working replica, so wait until a replica's link is up.
             for mut client in pair.connect(2).await {
                 client
                     .ask_until("SENTINEL replicas mymaster", "master-link-status\r\n$2\r\nok")

@@ -1,20 +1,20 @@
 //! Runs the Sentinel clients of other languages through all test steps, with reads from the replica.
 //!
-//! A program in `tests/clients/` gets both Sentinels' addresses, and a CA file if it must use TLS. It keeps its clients for the whole test.
-//! The test sends it lines, and it answers each line with `ok` once it has done the following:
+//! A program in `tests/clients/` gets both Sentinels' addresses, and a CA file if it must use TLS. The program keeps its clients for the
+//! whole test. The test sends lines to the program. The program answers each line with `ok` once it has done the following:
 //!
-//! | line | the program |
+//! | line | what the program does |
 //! |---|---|
-//! | `HOST` | increments a counter, which must never decrease, and finds the master at this host if its library reports the host |
-//! | `HOST replica` | also reads the new value from a replica |
-//! | `down` | finds that the master is down, if its library reports that |
+//! | `HOST` | It increments a counter, which must never decrease. If its library reports the master's host, it checks that this host is `HOST`. |
+//! | `HOST replica` | It does the same, and also reads the new value from a replica. |
+//! | `down` | If its library can report that the master is down, it checks that the library does so. |
 
 use super::TIMEOUT;
 use super::resp_client::RespClient;
 use super::site::{HOSTS, STEPS, Site, Step};
 use redoubt_tests::ClientProgram;
 
-/// `make sentinel-clients` names other programs in `SENTINEL_CLIENTS`.
+/// The programs that run by default. `make sentinel-clients` selects other programs with the variable `SENTINEL_CLIENTS`.
 const PROGRAMS: &str =
     "sentinel_redis_py.py sentinel_ioredis.cjs sentinel_ioredis.cjs,tls sentinel_node_redis.cjs";
 
@@ -32,7 +32,7 @@ async fn client_libraries_follow_the_master_and_the_replica() {
             Some(name) => (name, site.tls.sentinel, Some(site.authority.ca())),
             None => (program, site.plain.sentinel, None),
         };
-        // List first the Sentinel that the test will kill.
+        // The Sentinel that the test will kill comes first in the arguments.
         let [second, first] = HOSTS.map(|host| format!("{host}:{port}"));
         let args: Vec<&str> = [&*first, &*second].into_iter().chain(ca.as_deref()).collect();
         ClientProgram::start(name, &args)

@@ -7,7 +7,7 @@ use tokio::process::{Child, Command};
 
 use super::TIMEOUT;
 
-/// The first cell's Sentinel survives every event.
+/// The addresses of the two cells. No `Step` kills the first cell's Sentinel.
 pub(super) const HOSTS: [&str; 2] = ["127.0.0.2", "127.0.0.3"];
 
 /// Starts a stock server or Sentinel in `dir`. Dropping the returned handle kills the process.
@@ -73,7 +73,8 @@ pub(super) struct Site {
     backend_ports: [(u16, u16); 2],
     servers: [Option<Child>; 2],
     programs: [Vec<Program>; 2],
-    // This field must be dropped last, because the programs of a failed test print their logs from its directory.
+    // This field must be dropped last, because it owns the directory with the log files. When a test fails, each `Program` prints its log
+    // from there.
     pub(super) nodes: NodeSet,
 }
 

@@ -1,4 +1,4 @@
-//! Two stock servers with two stock Sentinels, which go through the same events as the cells.
+//! Runs two stock Redis servers with two stock Sentinels. A test puts them through the same events as Redoubt's cells.
 
 use super::resp_client::RespClient;
 use super::site::{Step, redis_server};

@@ -1,4 +1,5 @@
-//! Creates and deletes journals and their copies. A new journal or copy is never mistaken for its predecessor of the same name.
+//! Tests the creation and deletion of journals and of their copies on the nodes. A new journal or copy must never be mistaken for an
+//! earlier one of the same name.
 
 use super::ledger::payload;
 use super::load::{append, new_writer};

@@ -14,7 +14,8 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
     standby.wait_until_serving().await;
 
     for journal in ["order", "default"] {
-        // Simulate a dead writer of an earlier release. Its recorded address is the address at which `orders` now serves.
+        // Simulate a dead writer that ran an earlier release. The journal records an address for that writer, but a cell of `orders` now
+        // serves at that address.
         let (address, holder) = (format!("127.0.0.1:{}", serving.port), HolderId::new(1).unwrap());
         let writer = nodes.client(journal);
         let grant = writer

@@ -1,4 +1,4 @@
-//! Nodes are killed, paused and replaced while every journal is written to. `make journals` runs this at full size.
+//! Kills, pauses and replaces nodes while clients write to every journal. `make journals` runs this test at full size.
 
 use super::load::{Load, WriteSettings};
 use super::{SOON, names};
@@ -14,8 +14,9 @@ use std::time::{Duration, Instant};
 /// Editlogs are small and no history is retained. Compaction therefore trims the log, and a new node needs a snapshot and a base.
 const FLAGS: &str = "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --retain-seconds 0 --retain-bytes 0 \
     --merge-bytes 256KiB --merge-every 1s";
-/// The number and size of the writes that fill the editlogs. A node trims only whole files. Together these writes exceed `--merge-bytes`,
-/// so at least one file ends before the next base. Each write fits into one entry, because a log can't begin inside a transaction.
+/// The number and size of the writes that fill the editlogs. A node trims only whole files, so at least one file must end before the next
+/// base. These writes ensure that, because together they exceed `--merge-bytes`. Each write fits into one entry, because a log can't begin
+/// inside a transaction.
 const FILLERS: usize = 10;
 const FILLER_BYTES: usize = 40_000;
 
@@ -57,7 +58,8 @@ impl CellLoad {
         }
     }
 
-    /// Fills a few editlogs, lets the nodes merge them, compacts, and waits until no node has the journal's first byte.
+    /// Fills a few editlogs, lets the nodes merge them, and runs a compaction. Then waits until every node has trimmed the start of its
+    /// log.
     async fn compact(&self, nodes: &NodeSet) {
         let mut fill = redis::cmd("SET");
         fill.arg(format!("filler:{}", self.journal))
@@ -120,7 +122,7 @@ impl CellLoad {
     }
 }
 
-/// Each merged file has a `contents-` file beside it.
+/// Succeeds if `dir` contains a merged file. A merged file is recognized by the `contents-` file that is stored with it.
 fn find_merged_file(dir: &Path) -> Result<(), String> {
     let files = std::fs::read_dir(dir).unwrap().flatten();
     let names: Vec<_> = files
@@ -145,12 +147,13 @@ impl Trial {
         let mut all = names(1..journals);
         nodes.create(&all).await;
         eventually("all copies", SOON, || nodes.all_copies_vote()).await;
-        // `default` gets a cell, so that a new node learns the catalog from a snapshot.
+        // `default` gets a cell, so that its log is compacted and trimmed. A new node must then learn the catalog (the list of journals)
+        // from a snapshot.
         all.insert(0, "default".to_owned());
         let (with_cells, plain) = all.split_at(2 + all.len() / 100);
         let cells = join_all(with_cells.iter().map(|journal| CellLoad::start(&nodes, journal))).await;
-        // Half of the writers retry a write that gets no response. The others abandon it. If a reader received such a write before its
-        // commit, the final check then finds that write missing.
+        // Half of the writers retry a write that gets no response. The others abandon the write, so it may never be committed. If a node
+        // wrongly sent such a write to a reader before the commit, the final check finds that the journal lacks a write that was read.
         let give_up_times = [Duration::MAX, Duration::from_secs(1)].into_iter().cycle();
         let pause = Duration::from_millis(50 + 4 * journals);
         let start = |(journal, give_up_after): (&String, _)| {
@@ -210,8 +213,8 @@ impl Trial {
         }
     }
 
-    /// Wipes a node and replaces it. Kills the first `member replace` command while it runs, kills one node too, and then repeats the
-    /// command.
+    /// Wipes a node and replaces it. While the first `member replace` command runs, this function kills that command and one random node.
+    /// It then restarts the killed node and repeats the command.
     async fn replace(&mut self, node: usize, moves: bool) {
         join_all(self.cells.iter().map(|cell| cell.compact(&self.nodes))).await;
         self.nodes.kill(node).await;

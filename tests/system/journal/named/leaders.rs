@@ -6,7 +6,8 @@ use futures_util::future::join_all;
 use redoubt_tests::{NodeSet, Scrape, Usage, ensure, eventually};
 use std::time::Duration;
 
-/// As long as many election timeouts. A journal that mistook idleness for a dead leader would hold an election in this time.
+/// This time is many times longer than the election timeout. If a journal mistook idleness for a dead leader, it would hold an election
+/// within this time.
 const IDLE_TIME: Duration = Duration::from_secs(6);
 
 #[tokio::test]
@@ -102,8 +103,8 @@ async fn idle_journals_hold_no_threads_and_no_open_files() {
             .await
             .unwrap();
     }
-    // These margins are too small for one thread or one file per journal. They allow for the nine threads that the metadata stores start at
-    // their first use.
+    // If each new journal kept one thread or one file, the nodes would exceed these margins. The margins allow for the nine threads that
+    // the metadata stores start when they are first used.
     let (more_threads, more_files) = (12, 6);
     eventually("nodes at rest", SOON, || async {
         let now = usage();

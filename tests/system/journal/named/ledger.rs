@@ -1,7 +1,7 @@
 //! Compares a journal's content with the writes that were acknowledged and with the bytes that a reader received. This module does no I/O.
 //!
-//! Every write is `SET JOURNAL "JOURNAL#SEQUENCE#padding"`. A writer never uses a sequence number twice. It may give up on a write, so the
-//! stream may lack numbers that were not acknowledged.
+//! Every write is `SET JOURNAL "JOURNAL#SEQUENCE#padding"`. A writer never uses a sequence number twice. The writer may give up on a write,
+//! so the sequence numbers of unacknowledged writes may be missing from the stream.
 
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::stream::encode_command;
@@ -23,7 +23,7 @@ pub(super) struct Ledger {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Violation {
-    /// The start of a command that this journal's writer never sent.
+    /// The stream contains a command that this journal's writer never sent. The string holds the first bytes of that command.
     Foreign(String),
     RepeatedOrReordered(u64),
     Lost(u64),

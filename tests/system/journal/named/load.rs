@@ -74,7 +74,7 @@ impl Load {
         );
     }
 
-    /// Waits until a write that is sent after this call is acknowledged, and the tail has received more.
+    /// Waits until two things have happened: a write that was sent after this call is acknowledged, and the tail has received more bytes.
     pub(super) async fn progress(&self) {
         let counts = || (self.acknowledged(), self.ledger.lock().unwrap().seen.len());
         let before = counts();

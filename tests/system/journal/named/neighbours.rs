@@ -1,4 +1,4 @@
-//! A journal in trouble delays no other journal.
+//! Tests that problems in one journal do not delay the other journals on the same nodes.
 
 use super::load::{Load, WriteSettings};
 use super::{SMALL_FILES, SOON};
@@ -12,8 +12,8 @@ use tonic::Streaming;
 
 const BYSTANDER: &str = "bystander";
 
-/// A healthy journal under steady load, with a raw gRPC tail stream from each node. The streams bypass the client library, which would hide
-/// a stream that breaks.
+/// A healthy journal under steady load, with a raw gRPC tail stream from each node. The streams bypass the client library, because the
+/// library would reconnect and so hide a broken stream.
 struct Bystander {
     load: Load,
     tails: Vec<Streaming<v1::TailResponse>>,
@@ -129,7 +129,7 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     wait_until_full(&nodes, "full", &flood, raised).await;
     flood.assert_kept(&nodes).await;
 
-    // A cell with a replica can compact. It must do so because of the quota alone: no command requests a compaction, and the default
+    // A cell with a replica can compact the journal. Only the quota can trigger this compaction: no command requests one, and the default
     // retention would keep everything.
     let cell = Cell::start(&nodes, "full").await;
     let _replica = cell.start_replica().await;
@@ -148,7 +148,7 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     .await;
     bystander.assert_undisturbed(&nodes).await;
 
-    // A slow machine writes less, so it can't fail this check. The extra seconds allow for the first burst.
+    // A slow machine writes less, so slowness can't make this check fail. The 10 extra seconds allow for the first burst of writes.
     let written = (limited.acknowledged() * WriteSettings::FLOOD.padding_bytes) as u64;
     let allowed = rate * (began.elapsed().as_secs() + 10);
     assert!(
@@ -168,7 +168,7 @@ async fn a_rotten_or_unopenable_journal_holds_up_no_other() {
     let closed = Load::start(&nodes, "closed", WriteSettings::STEADY);
     closed.progress().await;
 
-    // A directory in the place of its identity file keeps one copy from opening.
+    // Replace the identity file of one copy with a directory, so that the node can't open this copy.
     let (identity, saved) = (
         nodes.copy_dir(1, "closed").await.join("identity"),
         nodes.dir().join("saved"),

@@ -1,4 +1,5 @@
-//! The Helm chart passes Kubernetes' schemas, and its pods make a cluster with the certificates of docs/setup/deploy.md.
+//! Tests that the Helm chart is valid against the Kubernetes schemas. Also tests that the chart's pods form a cluster when they use the
+//! certificates from docs/setup/deploy.md.
 
 use super::containers::{Container, Engine, MODULE, as_text, check, documents, tool};
 use super::elements;
@@ -11,13 +12,13 @@ const CHART: &str = "packaging/helm/redoubt";
 const NO_CLUSTER: &str = "kubectl needs a Kubernetes cluster";
 /// A shell expression that reads the password on the test machine.
 const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
-/// Helm values that make the templates take the branches that the defaults skip.
+/// Helm values that enable the template branches that the default values skip.
 const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
     ipv6=true,journal.tcpProbe=true,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
     --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
 
-/// Returns the YAML that the page's `helm install` would send to a cluster.
+/// Returns the YAML that the `helm install` command in docs/setup/deploy.md would send to a cluster.
 fn render(install: &Block, values: &str) -> String {
     let line = format!(
         "{} {values}",
@@ -215,7 +216,7 @@ async fn the_charts_pods_form_a_cluster_with_tls() {
     let engine = Engine::boot(containers);
     engine.assert_tls();
     certificates.run(&engine.machine);
-    // Each Secret becomes a directory, as a pod sees it.
+    // Create a directory for each Secret, because a pod sees a mounted Secret as a directory.
     for line in secrets.text.lines() {
         let secret = line
             .strip_prefix("kubectl create secret generic ")

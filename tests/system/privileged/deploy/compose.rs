@@ -57,7 +57,8 @@ async fn the_compose_services_form_a_cluster_with_tls() {
             }
         });
     let engine = Engine::boot(containers.collect());
-    // Like the Redis image's entrypoint, this script takes the server's name or only its flags, and adds the image's modules.
+    // This script imitates the Redis image's entrypoint. Its arguments are the server's flags, with or without `redis-server` before them.
+    // It adds the image's modules.
     let entrypoint = "/usr/bin/docker-entrypoint.sh";
     let script = format!(
         "#!/bin/sh\n[ $1 != redis-server ] || shift\nexec redis-server \"$@\" --loadmodule {MODULE}\n"
@@ -65,7 +66,7 @@ async fn the_compose_services_form_a_cluster_with_tls() {
     engine.machine.write(entrypoint, &script);
     engine.machine.run(&format!("chmod 755 {entrypoint}"));
     engine.assert_tls();
-    // Every `up` runs this container, so it must work on volumes that it has already filled.
+    // Every `docker compose up` runs this container, so the container must also succeed when an earlier run has already filled its volumes.
     for _ in 0..2 {
         engine.run_to_completion("sh -c 'redoubt certs", "");
     }

@@ -47,7 +47,7 @@ pub(super) struct Container {
     pub(super) command: String,
     /// Environment variables, as NAME=value.
     pub(super) variables: Vec<String>,
-    /// A directory below /volumes, and where the container sees it.
+    /// The mounts. Each pair holds a directory below /volumes, and the path at which the container sees that directory.
     pub(super) mounts: Vec<(String, String)>,
 }
 

@@ -88,7 +88,8 @@ impl Site {
         &self.0[HOSTS.iter().position(|host| *host == name).unwrap()]
     }
 
-    /// Runs a block of commands from the page on the hosts that the block's first line names. Returns their output.
+    /// Runs a block of commands from docs/setup/deploy.md. The block's first line names the hosts to run it on. Returns the output of all
+    /// these hosts.
     pub(super) fn run_block(&self, block: &Block) -> String {
         let hosts: &[&str] = match block.text.lines().next().unwrap() {
             "# On every host" => &HOSTS,
@@ -118,8 +119,8 @@ impl Site {
         .await
     }
 
-    /// Starts a stand-in for S3 with the bucket `archive`. Each cell reaches it on its own loopback address, through a Unix socket, until
-    /// the caller drops the result.
+    /// Starts a stand-in for S3 with the bucket `archive`. Each cell reaches the store at the cell's own loopback address, from which a
+    /// Unix socket relays the connections. The store runs until the caller drops the result.
     pub(super) async fn object_store(&self) -> (ClientProgram, oneshot::Sender<()>) {
         let mut s3 = ClientProgram::start("s3.py", &[]);
         let port: u16 = s3

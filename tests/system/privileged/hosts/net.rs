@@ -1,4 +1,5 @@
-//! Simulates hosts with network namespaces on a bridge. A test can disconnect them, drop packets between them, or slow them down.
+//! Simulates hosts with network namespaces on a bridge. A test can disconnect a host, drop packets between hosts, or slow down a host's
+//! network.
 
 use std::process::Command;
 

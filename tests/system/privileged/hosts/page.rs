@@ -1,4 +1,4 @@
-//! Follows docs/setup/high-availability.md word for word on five hosts, and kills the host that serves.
+//! Runs the commands of docs/setup/high-availability.md as written, on five hosts. Then it kills the host that serves the clients.
 
 use super::net::{self, CELLS, Host, IP, NODES, all};
 use super::programs::wait_until_healthy;
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// Returns the page's command that begins with `words`, without its comment and with the test's addresses.
+/// Finds the command in docs/setup/high-availability.md that begins with `words`. Returns the command without its comment, and with the
+/// test's addresses in place of the documented ones.
 fn page_command(words: &str, change: &[(&str, &str)]) -> String {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/setup/high-availability.md");
     let page = std::fs::read_to_string(page).unwrap();

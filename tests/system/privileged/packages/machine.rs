@@ -75,13 +75,13 @@ impl System {
         for file in ["etc/apt/sources.list", "etc/resolv.conf"] {
             std::fs::write(root.path().join(file), "").unwrap();
         }
-        // The kernel is shared, so the machine must not change its settings.
+        // The machine shares the host's kernel, so the machine must not change the kernel's settings.
         let sysctl = root.path().join("etc/systemd/system/systemd-sysctl.service");
         std::os::unix::fs::symlink("/dev/null", sysctl).unwrap();
         System(Rc::new(root))
     }
 
-    /// Returns the path for a file that all machines should have. Write it before the first machine boots.
+    /// Returns the path for a file that all machines should have. Write the file before the first machine boots.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.0.path().join(path.trim_start_matches('/'))
     }

@@ -1,4 +1,5 @@
-//! Reads the commands of a page in docs/. A test takes them heading by heading, and fails if the page has an unexpected command.
+//! Reads the blocks of commands from a page in docs/. A test takes the blocks of one heading at a time, and fails if the page has a command
+//! that the test does not expect.
 
 use super::machine::Machine;
 use super::repository;

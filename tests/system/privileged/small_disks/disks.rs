@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The variable that names the file system type inside the mount namespace.
+/// The environment variable that passes the file system type to the test's second run, inside the mount namespace.
 const FILE_SYSTEM_VARIABLE: &str = "REDOUBT_SMALL_DISKS";
 /// The file that stands for other programs' data on a node's disk.
 const FILLER_FILE: &str = "lost+found/others";
@@ -22,8 +22,8 @@ fn run(program: &str, args: &[&str]) -> Result<(), String> {
     )
 }
 
-/// Runs the calling test again in a private mount namespace, whose mounts vanish when it ends. Returns `true` only inside that second
-/// run. The disks are ext4 images, or tmpfs of the same size if this user may not mount ext4.
+/// Runs the calling test again in a private mount namespace, so that the mounts vanish when that run ends. Returns `true` only inside that
+/// second run. The disks are ext4 images, or tmpfs of the same size if this user may not mount ext4.
 pub(super) fn rerun_with_small_disks() -> bool {
     run_again(mount_namespace).is_some()
 }
@@ -67,7 +67,8 @@ pub(super) fn data(cluster: &DevCluster, node: &str) -> PathBuf {
     cluster.dir.join(node).join("data")
 }
 
-/// Moves a node to its own disk of `mib` MiB. The node's spare files are not copied, as in any other copy of a data directory.
+/// Moves a node to its own disk of `mib` MiB. The node's spare files are not copied, because a copy of a data directory always leaves them
+/// out.
 pub(super) async fn move_to_small_disk(cluster: &DevCluster, node: &str, mib: u32) {
     cluster.dev("stop", node).await;
     let (data, old) = (data(cluster, node), cluster.dir.join(format!("{node}.old")));
@@ -107,7 +108,8 @@ pub(super) fn free(dir: &Path) -> u64 {
     stats.f_bavail * stats.f_frsize
 }
 
-/// Fills a node's disk, as another program would, until `bytes_left` bytes are free. With 0, it also takes the space reserved for root.
+/// Fills a node's disk, as another program would, until `bytes_left` bytes are free. If `bytes_left` is 0, the function also fills the
+/// space reserved for root.
 pub(super) fn fill(cluster: &DevCluster, node: &str, bytes_left: u64) {
     let dir = data(cluster, node);
     let mut filler = std::fs::OpenOptions::new();

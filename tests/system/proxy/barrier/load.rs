@@ -3,12 +3,13 @@
 use super::wire::encode_args;
 use bytes::BytesMut;
 
-/// An effect, identified by a command name and a token in its arguments. Some effects have different names in different versions.
+/// An effect is a command that the server writes to its replication stream. The test identifies it by the command's name and by a token in
+/// its arguments. For some effects, the name depends on the server's version.
 #[derive(Clone, Debug)]
 pub struct Effect {
     /// The possible command names.
     pub names: &'static [&'static str],
-    /// A token that appears in this effect, and in no other effect with one of these names.
+    /// A token that appears in this effect's arguments. No other effect with one of `names` contains the same token.
     pub token: String,
 }
 
@@ -80,8 +81,8 @@ impl Batch {
         self.add_with_effect(args, RevealingReply::Success, names, token);
     }
 
-    /// Adds the commands of the `n`th kind, with `token` in everything that they write. `old` is the token of an expiring key that was
-    /// written much earlier, if there is one.
+    /// Adds the commands of kind number `n % KINDS`. Everything that they write contains `token`. `old`, if given, is the token of a much
+    /// earlier write that created a key with an expiry time.
     pub fn add(&mut self, n: u64, token: &str, old: Option<&str>) {
         let key = |kind: &str| format!("{kind}:{token}");
         let (a, b) = (key("a"), key("b"));
@@ -167,7 +168,8 @@ impl Batch {
         }
     }
 
-    /// Returns a command and its effect. The command blocks until the command of kind 5 pushes an element for `token`.
+    /// Returns a `BLPOP` command and its effect. The command blocks until `add` with kind number 5 and the same `token` has supplied an
+    /// element.
     pub fn blocking_pop(token: &str) -> (BytesMut, Effect) {
         let mut bytes = BytesMut::new();
         encode_args(&["BLPOP", &format!("queue:{token}"), "0"], &mut bytes);
@@ -181,12 +183,12 @@ impl Batch {
         )
     }
 
-    /// Whether the `n`th kind pushes an element that a blocked client waits for.
+    /// Whether the commands that `add` generates for `n` push an element that a blocked client waits for.
     pub fn is_awaited(n: u64) -> bool {
         n % KINDS == 5
     }
 
-    /// Whether the `n`th kind writes a key that expires almost at once.
+    /// Whether the commands that `add` generates for `n` write a key that expires almost at once.
     pub fn expires(n: u64) -> bool {
         n % KINDS == 1
     }

@@ -70,7 +70,7 @@ pub(crate) async fn target(env: &Env, server: &Server) -> Target {
 pub(crate) struct CaptureSetup {
     pub(crate) env: Env,
     pub(crate) server: Server,
-    /// The server's stream from the session's beginning.
+    /// Identifies the server's replication stream and the offset at which the session begins.
     pub(crate) target: Target,
     pub(crate) client: Client,
     pub(crate) session: Arc<Session>,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// The commands that are not sent. The first four would end the script or the server, or get no reply from either side. The proxy answers
-/// the last two with `-BUSY` for new clients (docs/reference/semantics.md).
+/// The commands that are not sent. Each of the first four would end the script, end the server, or get no reply at all. The last two differ
+/// on purpose: the proxy answers them with `-BUSY` for new clients (docs/reference/semantics.md).
 const SKIPPED_COMMANDS: [&str; 6] = [
     "script|kill",
     "function|kill",
@@ -85,7 +85,7 @@ pub(crate) async fn compare(commands: &[(String, usize)], plain: u16, (proxy, ma
             client.send(&args).await;
             let reply = client.read(SOON).await;
             let reply = reply.unwrap_or_else(|| panic!("{name} is not answered at port {port}"));
-            // The reply to HELLO contains the connection's id.
+            // The reply to HELLO contains the connection's id, which differs, so compare only the first byte.
             let len = if name == "hello" { 1 } else { reply.len() };
             replies.push(String::from_utf8_lossy(&reply[..len]).into_owned());
         }

@@ -1,7 +1,7 @@
-//! Sends one program, which is a sequence of steps, to a plain server and through the proxy, and compares the replies.
+//! Sends the same sequence of steps to a plain server and through the proxy, and compares the replies.
 //!
 //! In a step, one connection sends some commands and then a *sentinel*: a `PING` or `ECHO` that marks the end. Commands of different
-//! connections never run concurrently. A step ends when, on both sides, all its replies have arrived or its client is blocked. The plain
+//! connections never run concurrently. A step ends when each side has either delivered all replies or blocked the client. The plain
 //! server's replies determine how many replies to expect from the proxy.
 
 use super::frame::{self, Frame};
@@ -385,7 +385,8 @@ fn wait_for_outcome(
                 .then_some(StepOutcome::Executed),
         };
         if let Some(outcome) = outcome {
-            // By the time the server answers again, it has written all replies of its previous loop iteration.
+            // Query the server once more. When it answers, it has already written all replies from the previous iteration of its event
+            // loop.
             plain.client_view(c);
             while plain.connections[c].fill(Duration::from_micros(100)) {}
             match plain.connections[c].received.ends_with(last.as_bytes()) {

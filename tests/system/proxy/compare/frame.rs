@@ -1,9 +1,10 @@
-//! Parses replies into trees without losing any content. This parser is independent of Redoubt's.
+//! Parses replies into trees without losing any content. This parser shares no code with Redoubt's own parser.
 
 /// One reply or push.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Frame {
-    /// The type byte and the content, which is a line or a string. A null has the type `_`, or the type `$` or `*` and no content.
+    /// The type byte and the content, which is a line or a string. A null has one of two forms: the type `_`, or the type `$` or `*` with
+    /// `None` as its content.
     Leaf(u8, Option<Vec<u8>>),
     /// The type byte and the elements; a map's keys and values alternate.
     Aggregate(u8, Vec<Frame>),
@@ -102,7 +103,8 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<(Frame, usize)> {
             let mut counted = 0;
             while counted < count {
                 let (item, len) = parse(&bytes[at..])?;
-                // Redis 7.0 puts the messages that a transaction publishes among its replies, but leaves them out of the array's length.
+                // If a transaction publishes messages, Redis 7.0 puts them among the transaction's replies. The array's length does not
+                // count these messages.
                 counted += usize::from(!item.is_message());
                 items.push(item);
                 at += len;

@@ -13,7 +13,7 @@ pub(crate) struct SentCommand {
     /// The command's name in the server's table. It is empty for malformed input.
     pub(crate) name: String,
     pub(crate) args: Vec<Vec<u8>>,
-    /// If the proxy refuses this command, the name that its error message gives the command.
+    /// If the proxy refuses this command, this is the command's name in the proxy's error message.
     pub(crate) refused: Option<&'static str>,
     /// Whether CLIENT REPLY suppresses its reply.
     pub(crate) silent: bool,
@@ -67,8 +67,8 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    /// Returns a step in which the first connection unblocks the connection `blocked`. `state` is the first connection's state. If a
-    /// transaction is open there, the step discards it first, because it would queue the command.
+    /// Returns a step in which the first connection unblocks the connection `blocked`. `state` is the first connection's state. If that
+    /// connection has an open transaction, the step first sends DISCARD. Otherwise the server would only queue the CLIENT UNBLOCK.
     pub(crate) fn unblock(blocked: usize, state: ConnectionState) -> Step {
         let args = vec![
             b"CLIENT".to_vec(),
@@ -88,7 +88,7 @@ impl Step {
 }
 
 impl Generator {
-    /// Returns a `CLIENT KILL` of another client, the sender, no client, or all subscribers.
+    /// Returns a `CLIENT KILL` whose target is another client, the sender itself, a client that does not exist, or all subscribers.
     pub(crate) fn kill(&mut self) -> Step {
         let mut args: Vec<Vec<u8>> = ["CLIENT", "KILL"].map(|w| w.as_bytes().to_vec()).into();
         let mut push_words = |words: &str| args.extend(words.split(' ').map(|w| w.as_bytes().to_vec()));
@@ -270,8 +270,8 @@ impl Generator {
                 here
             });
             let (command, _) = found.expect("weights add up");
-            // Only the subscribing connections may subscribe, and never in a transaction, because one command can yield several
-            // confirmations.
+            // Only the connections from index `SUBSCRIBERS` on may subscribe. No connection may subscribe in a transaction, because one
+            // command can yield several confirmations.
             let subscribes = command.category == "pubsub" && command.name.ends_with("subscribe");
             if !(subscribes && connection < SUBSCRIBERS) {
                 return command.clone();
@@ -470,7 +470,8 @@ impl Generator {
     }
 }
 
-/// Adds a command. After `SPOP`, which picks at random, it adds a `DEL` that makes both servers equal again.
+/// Adds a command. `SPOP` removes random members, so the two compared servers may differ afterwards. This function therefore adds a `DEL`
+/// of the key after each `SPOP`.
 fn push(sent: SentCommand, out: &mut Vec<SentCommand>) {
     let drawn_from = (sent.name == "spop").then(|| sent.args.get(1).cloned()).flatten();
     out.push(sent);

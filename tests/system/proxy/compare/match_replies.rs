@@ -1,4 +1,5 @@
-//! Matches replies to commands. The replies of the plain server, which has no proxy, decide which command each reply belongs to.
+//! Matches replies to commands. The test sends the same commands to a *plain* server, which has no proxy, and to a server behind the proxy.
+//! Only the plain server's replies are used to work out which command each reply belongs to.
 
 use super::frame::Frame;
 use super::generate::{ConnectionState, SentCommand};
@@ -27,7 +28,8 @@ impl ReplyMatcher {
         }
     }
 
-    /// Returns the next sentinel for this connection. A sentinel is a command that only marks the end of a step.
+    /// Returns the name of the next sentinel for this connection. In this test, a *sentinel* is a `PING` or `ECHO` that only marks the end
+    /// of a test step. It has nothing to do with Redis Sentinel.
     pub(crate) fn next_sentinel(&mut self) -> &'static str {
         self.sentinels += 1;
         if self.sentinels.is_multiple_of(2) {
@@ -204,11 +206,12 @@ impl ReplyMatcher {
     }
 }
 
-/// Whether two pushes, or two confirmations of unsubscribing from all channels, are equivalent.
+/// Whether two frames are equivalent. The frames are either pushes, or confirmations of an unsubscribe command that names no channel.
 fn are_pushes_equivalent(a: &Frame, b: &Frame) -> bool {
     // This push contains a connection id, which differs between the servers.
     let broken = |f: &Frame| f.items().len() == 2 && f.items()[0].has_text("tracking-redir-broken");
-    // Unsubscribing from all channels confirms them in hash table order.
+    // When a client unsubscribes from all channels, each server confirms the channels in the order of its own hash table. So the channel
+    // names are not compared.
     let left = |f: &Frame| {
         let [word, channel, rest] = f.items() else {
             return None;
@@ -219,11 +222,13 @@ fn are_pushes_equivalent(a: &Frame, b: &Frame) -> bool {
     a == b || (broken(a) && broken(b)) || (left(a).is_some() && left(a) == left(b))
 }
 
-/// Sorts the frames whose order may differ between servers.
+/// Sorts the frames whose order may differ between servers. There are two cases:
 ///
-/// A subscriber gets a message once for each of its patterns that matches, in hash table order. After a flush, a connection gets one
-/// invalidation for each client that redirects to it, in the order of the server's connections. Each invalidation contains the null of that
-/// client's protocol.
+/// - If several patterns of a subscriber match a message, the subscriber gets the message once for each pattern. The order depends on the
+///   server's hash table.
+/// - After a flush, a connection gets one invalidation for each client that redirects its invalidations to that connection. The order
+///   depends on the server's list of connections. These invalidations can differ, because each contains a null that is encoded in its
+///   client's RESP version.
 fn in_fixed_order(frames: &[Frame]) -> Vec<Frame> {
     let mut frames = frames.to_vec();
     let same = |a: &Frame, b: &Frame| (is_pattern(a) && is_pattern(b)) || (is_flush(a) && is_flush(b));

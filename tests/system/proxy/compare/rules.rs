@@ -9,7 +9,8 @@ use super::frame::Frame;
 pub(crate) enum MatchRule {
     /// No difference is allowed.
     Same,
-    /// The same elements, in any order: hash tables of two servers have different seeds.
+    /// The replies must have the same elements, in any order. The order may differ because the two servers' hash tables have different
+    /// seeds.
     AnyOrder,
     /// The same type and number of elements.
     Shape,
@@ -17,18 +18,19 @@ pub(crate) enum MatchRule {
     NestedShape,
     /// The same type.
     Type,
-    /// Times that may differ by the duration of a request.
+    /// The replies are times, which may differ by the duration of a request.
     Clock,
     /// Like [`MatchRule::Same`], except for the values of these fields.
     Except(&'static [&'static str]),
-    /// One step of a scan. If it completes the scan on both servers, the elements must be the same.
+    /// Each reply is one step of a scan. If this step completes the scan on both servers, the elements must be the same.
     Scan,
-    /// XPENDING's list, except for the idle time in its third column.
+    /// The replies are XPENDING lists. They must be equal, except for the idle time in the third column.
     Pending,
-    /// The same type. If both sides refuse the command because the client is a subscriber, the errors may differ: the proxy's error may
-    /// name the command that the proxy sent in its place.
+    /// The replies must have the same type. If both sides refuse the command because the client is a subscriber, the errors may differ. The
+    /// proxy may send the server a substitute command, and the error then names that substitute.
     TypeOrSubscriberError,
-    /// A DUMP payload of the same length. Its content is in hash table order.
+    /// The replies are DUMP payloads, which must have the same length. Their bytes may differ, because the elements are in hash table
+    /// order.
     Payload,
 }
 
@@ -83,7 +85,8 @@ pub(crate) fn rule_for(command: &str) -> (MatchRule, &'static str) {
         ),
         "hello" => (MatchRule::Except(&["id"]), "but for the connection's id"),
         "client|id" | "client|getredir" => (MatchRule::Type, SERVER_SPECIFIC),
-        // The count is internal. After a script's SET in a transaction, it was 1 on one server and 2 on the other.
+        // The reference count is internal to the server. For example, after a script's SET in a transaction, the count was 1 on one server
+        // and 2 on the other.
         "object|refcount" => (MatchRule::Type, SERVER_SPECIFIC),
         "client|trackinginfo" => (MatchRule::Except(&["redirect"]), "but for the connection's id"),
         "role" => (
@@ -277,8 +280,8 @@ fn is_protected_parameter(parameter: &[Vec<u8>]) -> bool {
         || (name == b"client-output-buffer-limit" && is_replica_class)
 }
 
-/// Whether a `CLIENT KILL` with these arguments is valid and could close the proxy's own connections. It knows only the arguments that the
-/// generator uses.
+/// Whether a `CLIENT KILL` with these arguments is valid and could close the proxy's own connections. This function recognizes only the
+/// arguments that the test's command generator uses.
 fn may_kill_proxy_connections(args: &[Vec<u8>]) -> bool {
     let pairs: Vec<(String, String)> = args
         .chunks_exact(2)

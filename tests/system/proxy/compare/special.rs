@@ -27,7 +27,8 @@ pub(crate) fn parse_id_placeholder(arg: &[u8]) -> Option<usize> {
         .ok()
 }
 
-/// Returns all arguments for a command that is not generated from its grammar, or `None` for other commands.
+/// Returns all arguments for a command that needs hand-written arguments. Returns `None` if the command's arguments can be generated from
+/// its grammar.
 pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<Vec<u8>>> {
     let rng = &mut generator.rng;
     let words = match command {
@@ -129,7 +130,7 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
         "module|load" | "module|loadex" => "/nosuch.so",
         "module|unload" => "nosuch",
         "shutdown" => rng.pick(&["", "NOSAVE", "SAVE", "ABORT"]),
-        // No variant waits for long, because the plain server has no replica.
+        // No variant may wait for long. The reference server, which runs without a proxy, has no replica that could end the wait.
         "wait" => rng.pick(&["0 0", "0 10", "-1 0", "x 1", "0 x", "0 -1", "1"]),
         "replicaof" | "slaveof" => rng.pick(&["NO ONE", "127.0.0.1 1"]),
         "client|tracking" => return Some(tracking(rng)),
@@ -226,7 +227,8 @@ pub(crate) fn set_timeout(args: &mut [Vec<u8>], seconds: &str) {
     args[at] = seconds.as_bytes().to_vec();
 }
 
-/// Gives an XADD an entry id that is the same on both servers, so never `*`, which reads the clock. The stream usually accepts the id.
+/// Gives an XADD an entry id that is the same on both servers. The id is never `*`, because each server would derive that id from its own
+/// clock. The stream usually accepts the new id.
 pub(crate) fn fix_entry_id(rng: &mut Random, n: u64, args: &mut [Vec<u8>]) {
     let mut at = 2;
     while let Some(arg) = args.get(at) {

@@ -14,7 +14,7 @@ pub(crate) struct ServerValues {
     pub(crate) digests: Vec<Vec<u8>>,
 }
 
-/// Scripts: reads and writes, nested replies, every kind of error, and one that the proxy refuses.
+/// The test scripts. They cover reads and writes, nested replies and every kind of error. The proxy refuses one of the scripts.
 pub(crate) const SCRIPTS: &[&str] = &[
     "return 1",
     "return ARGV",
@@ -137,7 +137,8 @@ fn integer(rng: &mut Random, name: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Returns a time to live that either expires at once or outlasts the test. Two long values are almost never equal.
+/// Returns a time to live that either expires at once or outlasts the test. The long times come from a wide range, so two of them are
+/// almost never equal.
 fn time_to_live(rng: &mut Random) -> String {
     match rng.index(12) {
         0 => "-1".to_owned(),

@@ -1,7 +1,9 @@
 //! Runs a *hunt*: a randomized search for dirty reads. Writers and readers run at full speed while nodes, master and proxy are killed and
-//! suspended. No client may read data that the final journal lacks, or data older than any client knew before.
+//! suspended. No client may read data that the final journal lacks. Also, once any client knows a version of the data, no later read may
+//! return an older version.
 //!
-//! The clients work on *registers*. A register is a key, or several keys that are written together, with numbered versions.
+//! The clients work on *registers*. A register is one key, or several keys that are written together. The versions of a register are
+//! numbered.
 //!
 //! | module | job |
 //! |---|---|
@@ -82,8 +84,8 @@ pub struct Plan {
 pub async fn hunt(plan: Plan) {
     println!("{plan:?}");
 
-    // Cover both ways to prove that a read is current. With a lease, a read of keys without uncommitted writes waits for no quorum round,
-    // so its reply leaves as early as possible.
+    // The proxy can prove that a read is current by its lease or by a quorum, and the hunts cover both ways. With the lease, a read needs
+    // no quorum round if its keys have no uncommitted writes. The reply then leaves as early as possible.
     let reads = if plan.shared { "lease" } else { "quorum" };
     let proxy = format!("--shared-upstream={} --reads={reads}", plan.shared);
     let server = format!("--databases {DATABASES} --notify-keyspace-events Kg$x");

@@ -1,4 +1,4 @@
-//! Runs three nodes and two cells, each with its own version.
+//! Runs three nodes and two cells. Each node and each cell can run either the earlier or the later version of Redoubt.
 //!
 //! Both versions get the same command lines, so the command lines use only flags that the earlier version knows.
 
@@ -36,7 +36,7 @@ impl Version {
     }
 }
 
-/// The numbers of the node that leads and of the cell that serves.
+/// The index of the leading node, and the index of the serving cell.
 pub(super) struct Roles {
     pub(super) leader: usize,
     pub(super) writer: usize,
@@ -163,8 +163,8 @@ impl Cluster {
 
     pub(super) async fn compact(&self, cli: &Version) {
         self.run(cli, &["compact", "--timeout", "2m"]).await;
-        // Wait until the replay has reported its success. If it were stopped earlier, the compaction would stay assigned to it, and the
-        // next compaction would fail.
+        // Wait until the replay has reported its success. If the test stopped the replay earlier, the compaction would stay assigned to
+        // that replay, and the next compaction would fail.
         eventually("the compaction's end", SOON, || async {
             let status = self.try_run(cli, &["status", "--output", "json"]).await?;
             match status.contains(r#""folding""#) {
@@ -203,10 +203,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until all nodes follow and hold the base, one cell serves, and the other could take over.
+    /// Waits until all nodes have caught up and hold the base, one cell serves, and the other cell could take over.
     pub(super) async fn wait_until_healthy(&self, cli: &Version) -> Roles {
         eventually("a healthy cluster", SOON, || async {
-            // The leader remembers the last report of a stopped cell for a while, so the servers are asked too.
+            // After a cell has stopped, the leader still shows that cell's last report for a while. So also ask the servers directly.
             for server in self.servers() {
                 // A promotion closes this connection.
                 let info_request = async {
@@ -251,7 +251,7 @@ fn roles_if_healthy(status: &Value) -> Option<Roles> {
     })
 }
 
-/// Sends SIGTERM. The program must still run, and must exit cleanly.
+/// Sends SIGTERM. Asserts that the program was still running, and that it exits cleanly.
 async fn stop(mut program: Program) {
     assert!(!program.has_ended(), "a program ended by itself");
     let log = program.log();

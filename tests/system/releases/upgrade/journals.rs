@@ -1,4 +1,5 @@
-//! The earlier proxy, replay and command line work against today's nodes while those carry named journals.
+//! Tests that the proxy, replay and command line of the earlier release work with nodes of the current version, while these nodes hold
+//! named journals.
 
 use super::cluster::{Cluster, SOON};
 use super::{Load, assert_nothing_lost, versions};
@@ -50,7 +51,8 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
     cluster.compact(&earlier).await;
     cluster.hand_over(&earlier).await;
 
-    // The earlier command line must replace node 0 in the named journals too. Otherwise they have no majority when node 1 stops.
+    // The command line of the earlier release must replace node 0 in the named journals too. Otherwise those journals have no majority when
+    // node 1 stops.
     cluster.wipe_and_replace(0, &today, &earlier).await;
     cluster.stop_node(1).await;
     assert!(contains(&read_journal_bytes(&shop).await, b"only in shop"));

@@ -33,8 +33,8 @@ async fn cluster(tls: bool, readers_max: usize) -> DevCluster {
     DevCluster::start(options.arg("journal", format!("--readers-max={readers_max}"))).await
 }
 
-/// Opens more silent connections than the first node allows before authentication. Then restarts processes, so that a write needs new
-/// connections to that node, and asserts that the write succeeds.
+/// Opens more silent connections to `journal-1` than the node's limit on unauthenticated connections allows. Then restarts processes, so
+/// that a write needs new connections to that node. Asserts that the write succeeds.
 async fn assert_writes_after_restarts(cluster: &DevCluster) {
     cluster.dev("stop", "journal-3").await;
     let _strangers = open(LOCAL, &cluster.component("journal-1").address, LOBBY_MAX + 1).await;

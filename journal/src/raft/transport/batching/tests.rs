@@ -6,7 +6,8 @@ use proptest::prelude::*;
 
 const NEVER: Duration = Duration::from_secs(3600);
 
-/// A surplus follower, and a request for each of the entries 10 to 14.
+/// Returns a surplus follower, which is a follower that the quorum does not need. Also returns its stream, with one request for each of the
+/// entries 10 to 14.
 fn surplus_follower(pause: Duration, committed: u64) -> (FollowerBatching, BoxStream<'static, Request>) {
     let requests = (10..15).map(move |index| AppendEntriesRequest {
         vote: new_vote(1, 1, true),
@@ -20,7 +21,7 @@ fn surplus_follower(pause: Duration, committed: u64) -> (FollowerBatching, BoxSt
     (batching, batched.boxed())
 }
 
-/// The entries that leave without waiting.
+/// Returns the indexes of the entries that the stream sends without a pause.
 fn ready_entries(batched: &mut BoxStream<'static, Request>) -> Vec<u64> {
     let requests = std::iter::from_fn(|| batched.next().now_or_never().flatten());
     requests.map(|request| request.entries[0].log_id.index).collect()

@@ -35,7 +35,7 @@ impl Space {
             _ => self.zero_next_spare()?,
         };
         match used {
-            // Even a full disk may have an obsolete editlog that only needs zeroing.
+            // If the disk is too full for a new spare, an obsolete editlog may still become a spare. It only needs to be zeroed.
             Some((number, zeros)) if !has_progressed && zeros < self.editlog_bytes => {
                 self.zero_recycled(number, zeros)
             }
@@ -128,7 +128,7 @@ impl Space {
                 .preallocate(&*file)
                 .and_then(|()| file.sync_data())
                 .and_then(|()| self.files.sync_dir(&self.dir)),
-            // The previous run created this file just before it ended.
+            // The previous run of the node created this file just before that run ended.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => return Ok(true),
             Err(e) => Err(e),
         };
@@ -141,10 +141,10 @@ impl Space {
                 Ok(true)
             }
             Err(e) => {
-                // After any kind of error, assume that the disk gives no more space.
+                // After any kind of error, assume that the disk has no more free space.
                 state.refused = true;
                 self.publish_free_space(&mut state);
-                // The unfinished spare may hold the disk's last free blocks.
+                // Remove the unfinished spare, because it may occupy the disk's last free blocks.
                 match self.files.remove(&path) {
                     Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                     _ => {}
@@ -157,7 +157,8 @@ impl Space {
         }
     }
 
-    /// Checks that another spare leaves enough space for the next base, and that no essential call needs the space.
+    /// Checks that another spare leaves enough space for the next base. Also fails while an essential call has found no space, because all
+    /// free space then goes to that call.
     fn check_space_for_spare(&self) -> io::Result<()> {
         let (next_base, is_claimed) = {
             let state = lock(&self.state);

@@ -117,8 +117,8 @@ impl BatchRun<'_> {
         }
     }
 
-    /// Makes the log begin after `trimmed`, in the file that holds the next record. If the log has no later record, it begins in a new
-    /// editlog.
+    /// Makes the log begin with the record after `trimmed`. The file that holds this record becomes the log's first file. If there is no
+    /// such record yet, the log begins in a new editlog.
     ///
     /// The order matters: the new beginning must be durable before readers see the trim, and before any file is removed. The test
     /// `every_call_may_fail…` checks this.
@@ -187,7 +187,8 @@ impl BatchRun<'_> {
                 && let Err(failure) = io.writer.write_mark().and_then(|()| io.writer.save_end_file())
             {
                 match failure.is_out_of_space() {
-                    // Every acknowledged operation is durable. The next start only has to read more.
+                    // This failure is harmless, because every acknowledged operation is already durable. The next start only has to read
+                    // more of the log.
                     true => tracing::warn!(%failure, "the log's end is not noted"),
                     false => self.fail(failure),
                 }

@@ -1,7 +1,8 @@
 //! Schedules the processing of the queue under [`Execution::Threads`](crate::Execution::Threads).
 //!
-//! A busy log keeps its thread and waits there for the next operation, so an append costs one wake-up and no timer. Any other log releases
-//! its thread at once. A timer then wakes it to write its mark and the file `end`.
+//! A busy log keeps its worker thread, which waits for the next operation. So an append costs one wake-up and needs no timer. A log that is
+//! not busy releases its thread at once. A timer later runs the worker again to write a mark and to update the file `end`. A mark is a
+//! record that states that the log is durable up to that point. The file `end` stores the log's durable position.
 
 use super::{Op, WriteQueue};
 use crate::mutex::lock;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 /// The interval between updates of the file `end`. Each update costs two syncs.
 const UPDATE_END_FILE_EVERY: Duration = Duration::from_secs(1);
-/// The interval between sweeps, which evict old records from the cache. A record stays for one to two intervals.
+/// The interval between sweeps, which evict old records from the cache. A record stays in the cache for between one and two intervals.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
 struct QueueWorker {
@@ -56,7 +57,7 @@ impl WriteQueue {
         lock(&self.shared).cache.sweep()
     }
 
-    /// Blocks background work for `duration`. If the storage ends meanwhile, it returns `false` at once.
+    /// Makes the calling background thread sleep for `duration`. Returns `false` at once if the storage is closed or abandoned meanwhile.
     pub(crate) fn pause(&self, duration: Duration) -> bool {
         let is_running = |queue: &mut super::Queue| !queue.abandoned && !self.is_closed();
         let waited = self
@@ -72,7 +73,8 @@ impl WriteQueue {
     fn finish(&self) {
         lock(&self.io).take();
         self.closed.store(true, Ordering::SeqCst);
-        // This call takes the queue's lock. After it, each `pause` has either seen the end, or is waiting and gets the notification.
+        // This call takes the queue's lock. So every concurrent `pause` call either sees that the storage is closed, or is already waiting
+        // and gets the notification below.
         self.fail_if_closed();
         self.ended.notify_all();
     }
@@ -88,7 +90,8 @@ impl QueueWorker {
     fn run_due_work(&mut self) -> Option<Duration> {
         let core = self.core.clone();
         while !core.has_ended() {
-            // `Op::Committed` does not count as activity. It may have waited in the queue, and must not delay the mark again.
+            // `Op::Committed` does not count as activity. That operation may already have waited in the queue, so it must not restart the
+            // idle time that precedes the mark.
             if core.process_batch_counting(|op| !matches!(op, Op::Committed { .. })) > 0 {
                 self.last_operation = self.env.now();
                 self.unswept_since.get_or_insert(self.last_operation);

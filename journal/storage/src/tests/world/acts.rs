@@ -70,7 +70,7 @@ impl Simulation {
             Action::Merge => self.merge()?,
             Action::Trim { upto, at_a_file } => self.trim(*upto, *at_a_file),
             Action::RemoveTrimmed => self.remove_trimmed()?,
-            // Any failure here only means that no spare is made.
+            // A failure here only means that no spare file is made.
             Action::MakeSpare => {
                 drop(self.storage().make_spare_step());
                 self.new_faults();
@@ -83,7 +83,8 @@ impl Simulation {
         let done = self.track_operation(true);
         self.storage().close(done);
         while self.storage().turn() > 0 {}
-        // Without space a log closes without its last mark, so the next start may find an older committed end (H8).
+        // On a full disk, the log closes without writing its last mark, which records how far the log is committed. So the next start may
+        // find an older committed end (H8).
         let faults = self.node.files.failures().split_off(self.faults_seen);
         if self.full || faults.iter().any(|(_, fault)| *fault != Fault::Io) {
             self.pending.last_mut().unwrap().committed_end = 0;
@@ -153,7 +154,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Completes all submitted operations, and marks the log.
+    /// Completes all submitted operations, and lets the storage write a mark, which records how far the log is committed.
     fn complete_and_mark(&mut self) -> Check {
         while self.storage().turn() > 0 {}
         self.storage().idle();
@@ -209,7 +210,7 @@ impl Simulation {
             let location = self.node.location(*editlog);
             let before = self.node.bytes(&location.path);
             let at = location.file_offset(*offset);
-            // A torn record that was cut off may extend past the end of the file.
+            // The file may end in the middle of a torn record, so choose only among the bytes that the file holds.
             let bytes_in_file = header.span().min(before.len() as u64 - at);
             self.corrupted_file = Some((location.path.to_path_buf(), before));
             self.node

@@ -33,8 +33,9 @@ enum Trust {
 impl<C> LoadedConfig<C> {
     /// Checks the peer of an established connection.
     ///
-    /// A client's certificate must be valid now. A server's certificate need only have been valid at the handshake. A server renews its
-    /// certificate without notifying its clients, and the old certificate's expiry must not disconnect the proxy from its server.
+    /// A client's certificate must be valid now. For a server's certificate, it is enough that it was valid at the handshake. The reason is
+    /// that a server renews its certificate without notifying its clients. The expiry of the old certificate must not disconnect the proxy
+    /// from its server.
     pub(super) fn check(&self, peer: &Peer) -> Result<(), Error> {
         let (leaf, rest) = peer.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         match (&self.trust, &peer.server_name) {
@@ -50,7 +51,7 @@ impl<C> LoadedConfig<C> {
         }
     }
 
-    /// The part of [`LoadedConfig::check`] that a full handshake has not done.
+    /// Runs only those checks of [`LoadedConfig::check`] that a full handshake leaves out.
     pub(super) fn check_after_full_handshake(&self, peer: &Peer) -> Result<(), Error> {
         match &self.trust {
             Trust::Servers(_, revoked) => refuse_revoked(revoked, &peer.chain),
@@ -150,8 +151,8 @@ impl ClientCertVerifier for ClientVerifier {
         Ok(verified)
     }
 
-    /// Also offers P-521, so that a client sends its P-521 certificate and the refusal can name the cause. Otherwise such a client would
-    /// send no certificate.
+    /// Also offers P-521, although P-521 certificates are refused. A client with such a certificate then sends it, and the refusal can name
+    /// the cause. Otherwise that client would send no certificate.
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         let mut schemes = self.chains.supported_verify_schemes();
         schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);

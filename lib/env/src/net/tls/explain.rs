@@ -1,4 +1,4 @@
-//! Adds the cause and the next step to the TLS library's errors.
+//! Extends each error of the TLS library with its cause, and with advice on what the user should do.
 
 use super::pem::parse;
 use std::io;
@@ -12,7 +12,7 @@ const VERSION_1: &str = "the certificate is X.509 version 1, and only version 3 
      `openssl x509 -req -in REQUEST -CA CA -CAkey CA_KEY -extfile <(echo subjectAltName=DNS:HOST)`";
 const NEW_KEY: &str = "`openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256`";
 
-/// Returns the reason why the TLS library can't use this certificate although OpenSSL accepts it, if there is such a reason.
+/// Explains why the TLS library can't use this certificate, although OpenSSL accepts it. Returns `None` if no such problem is known.
 pub(super) fn unsupported_reason(der: &CertificateDer<'_>) -> Option<String> {
     let certificate = parse(der)?;
     if certificate.version() == X509Version::V1 {
@@ -24,7 +24,7 @@ pub(super) fn unsupported_reason(der: &CertificateDer<'_>) -> Option<String> {
     })
 }
 
-/// Replaces a TLS error's text by [`describe`]. Returns other errors unchanged.
+/// Replaces the text of a TLS error with the result of [`describe`]. Returns other errors unchanged.
 pub(super) fn explain(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(tls) => io::Error::new(error.kind(), describe(tls)),

@@ -11,7 +11,7 @@ use tokio_rustls::rustls::pki_types::pem::{Error, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
-/// When a loaded certificate expires.
+/// The expiry time of a loaded certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Expiry {
@@ -23,7 +23,7 @@ pub struct Expiry {
     pub serial: String,
     /// Whether the program trusts the certificate as a CA. Otherwise the program shows it to its peers.
     pub is_ca: bool,
-    /// The last second at which the certificate is valid, since 1970.
+    /// The last second at which the certificate is valid, as a Unix timestamp.
     pub unix_seconds: u64,
 }
 
@@ -66,8 +66,8 @@ pub(super) struct PemFile {
 impl PemFile {
     fn read(files: &dyn Files, path: &Path) -> io::Result<Self> {
         let text = read_small(files, path, PEM_BYTES_MAX).map_err(|error| file_error(path, error))?;
-        // The library skips a block that does not begin its line. That happens after a byte order mark, and when a user appends a
-        // revocation list to a file that lacks its last line break.
+        // The PEM parser skips a block whose `-----BEGIN` is not at the start of a line. Repair the two cases in which this happens: the
+        // file starts with a byte order mark, or a user has appended a revocation list to a file that did not end with a line break.
         let text = String::from_utf8_lossy(&text)
             .replace('\u{feff}', "")
             .replace("----------BEGIN ", "-----\n-----BEGIN ");
@@ -90,7 +90,7 @@ impl PemFile {
         }
     }
 
-    /// The CAs in the file, without an intermediate CA that the file also revokes.
+    /// Returns the CAs in the file. An intermediate CA is left out if a revocation list in the same file revokes it.
     pub(super) fn roots(&self) -> io::Result<RootCertStore> {
         let (mut roots, revoked) = (RootCertStore::empty(), self.revoked()?);
         for certificate in self.certificates()? {
@@ -134,8 +134,8 @@ impl PemFile {
         file_error(&self.path, error)
     }
 
-    /// Describes a parse error. The library's own text would quote the bad line, which is the whole key if the file has lost its line
-    /// breaks.
+    /// Describes a parse error without quoting the file. The PEM parser's own message would quote the bad line. If a key file has lost its
+    /// line breaks, that line contains the whole private key.
     fn malformed(&self, error: &Error) -> io::Error {
         match error {
             Error::MissingSectionEnd { .. } => self.error("missing section end marker"),

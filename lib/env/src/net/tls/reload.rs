@@ -18,8 +18,8 @@ use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::{CommonState, HandshakeKind};
 
 const READ_EVERY: Duration = Duration::from_secs(2);
-/// A change is loaded once the files have stayed the same for this long. A half-copied CA file can be valid. Loading it would close the
-/// connections that depend on the CAs in the missing half.
+/// How long the files must stay unchanged before a change is loaded. A CA file can be valid even when only half of it has been copied.
+/// Loading such a file would close the connections that depend on the CAs in the missing half.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
 
 type Build<C> = fn(&PemFiles) -> io::Result<LoadedConfig<C>>;
@@ -31,7 +31,7 @@ pub(super) struct Credentials<C> {
     ca: Option<PathBuf>,
     build: Build<C>,
     /// The file contents from which `loaded` was built. A reload holds this lock while it waits for the disk, so handshakes must not take
-    /// it.
+    /// the lock.
     contents: Mutex<PemFiles>,
     loaded: Mutex<Arc<LoadedConfig<C>>>,
     peers: Mutex<Vec<Weak<Peer>>>,
@@ -108,7 +108,7 @@ impl<C: Send + Sync + 'static> Credentials<C> {
         loaded
     }
 
-    /// Loads the CA file alone, if it has the same CAs as before.
+    /// Reloads only the CA file, so that its revocations take effect. Does nothing unless the file has the same CAs as before.
     fn load_revocations(&self, contents: &mut PemFiles) -> io::Result<()> {
         let mut new = PemFiles::read(&*self.files, None, self.ca.as_deref())?;
         new.identity.clone_from(&contents.identity);
@@ -157,7 +157,8 @@ impl<C: Send + Sync + 'static> Credentials<C> {
         Arc::clone(&lock(&self.loaded))
     }
 
-    /// Checks and registers the peer of a handshake that began with the settings `used`. Returns `None` if it has no certificate.
+    /// Checks and registers the peer of a handshake. `used` holds the settings with which the handshake began. Returns `None` if the peer
+    /// has no certificate.
     pub(super) fn admit(
         &self,
         used: &Arc<LoadedConfig<C>>,

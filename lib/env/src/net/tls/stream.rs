@@ -1,4 +1,4 @@
-//! Wraps an established TLS connection, so that another thread can close it when its peer is no longer trusted.
+//! Wraps an established TLS connection, so that another thread can close the connection when the peer is no longer trusted.
 
 use super::explain::explain;
 use super::pem::{parse, valid_until};
@@ -17,11 +17,12 @@ pub(super) struct Peer {
     pub(super) server_name: Option<ServerName<'static>>,
     /// The time of the handshake.
     pub(super) handshake_time: UnixTime,
-    /// The first expiry in the chain. It is parsed on demand, so a short connection does not pay for it.
+    /// The earliest expiry time of the certificates in `chain`. The certificates are parsed only on demand, so a short connection avoids
+    /// that cost.
     valid_until: OnceLock<u64>,
     /// Why the connection is closed.
     close_reason: OnceLock<String>,
-    /// The tasks that wait to read and to write, by [`Direction`].
+    /// The wakers of the task that waits to read and of the task that waits to write, indexed by [`Direction`].
     wakers: [AtomicWaker; 2],
 }
 
@@ -93,7 +94,7 @@ impl<S: Unpin> Stream<S> {
         }
     }
 
-    /// Runs `poll` unless the connection is closed. A close also wakes a task that waits here.
+    /// Runs `poll` unless the connection is closed. If `poll` is pending, closing the connection also wakes the waiting task.
     fn while_open<T>(
         &mut self,
         cx: &mut Context<'_>,

@@ -5,7 +5,7 @@ use crate::record::LastBase;
 use crate::task::{RecordChange, Task};
 use redoubt_workload::Workload;
 
-/// Whether the tasks of one step succeed, or lose their request or their response.
+/// What happens to the tasks of one step: they succeed, their requests are lost, or their responses are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
     Delivered,
@@ -37,7 +37,8 @@ impl World {
         Some(running)
     }
 
-    /// Runs for `seconds`, or until there is nothing left to do. Returns the tasks in words.
+    /// Runs one step per simulated second, for `seconds` seconds or until there is nothing left to do. Returns a description of the tasks
+    /// that ran.
     pub(super) fn run(&mut self, seconds: usize) -> String {
         let tasks = std::iter::from_fn(|| self.reconcile(Delivery::Delivered))
             .take(seconds)

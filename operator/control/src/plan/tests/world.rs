@@ -1,4 +1,5 @@
-//! A simulated instance on three hosts (`east`) and a Kubernetes cluster (`west`). Each step takes one second and makes one write.
+//! Simulates an instance that runs on three hosts (`east`) and in a Kubernetes cluster (`west`). Each step of the simulation takes one
+//! second, in which a client makes one write.
 
 use crate::declaration::{Declaration, parse};
 use crate::observe::{
@@ -41,7 +42,7 @@ pub(super) struct World {
     pub(super) route: String,
     /// Sites whose agent is dead.
     pub(super) dead_agents: BTreeSet<String>,
-    /// Sites that only the operator can't reach.
+    /// Sites that the operator can't reach, although all other components can.
     pub(super) hidden_from_operator: BTreeSet<String>,
     /// Sites that nobody can reach.
     pub(super) cut_off: BTreeSet<String>,
@@ -50,7 +51,7 @@ pub(super) struct World {
     pub(super) leaves_addresses: bool,
     /// Containers that fail their readiness probe.
     pub(super) unready: BTreeSet<String>,
-    /// The journal's writes, if it exists.
+    /// The writes in the journal, or `None` if the journal does not exist.
     pub(super) journal: Option<BTreeSet<u64>>,
     /// The journal's cluster id. A recovery changes it.
     pub(super) cluster: u32,
@@ -76,7 +77,7 @@ fn declaration(journal: bool, drain: &str, keys: &str) -> Declaration {
 }
 
 impl World {
-    /// An instance of three containers that is declared, and does not exist yet.
+    /// Creates a world in which an instance of three containers is declared, but does not exist yet.
     pub(super) fn new(journal: bool) -> World {
         let declaration = declaration(journal, "", "rule = 'east', containers = 3");
         World {
@@ -112,7 +113,7 @@ impl World {
         self.units.get_mut(name).unwrap()
     }
 
-    /// Starts a container anew, from its disk.
+    /// Starts or restarts a container. A restarted container keeps the data on its disk.
     pub(super) fn start(&mut self, name: &str, site: &str) {
         let data = self.units.remove(name).map(|old| old.data).unwrap_or_default();
         self.writer.take_if(|writer| writer == name);

@@ -13,7 +13,7 @@ fn ms(n: u64) -> Duration {
 #[test]
 fn timeouts_match_the_formula() {
     let policy = RetryPolicy::new(&ExecutorFlags::default());
-    // Each row holds a command, its earlier failures, the load, and the expected timeout.
+    // Each row holds a command, the number of times that it has already failed, the load, and the expected timeout in milliseconds.
     let rows = [
         (command(Low), 0, 0, 2000),
         (command(Normal), 0, 0, 3000),

@@ -3,7 +3,7 @@ use Weight::{Critical, High, Low, Normal};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// A try: when it arrives, its weight, its target, and how long it takes. Times are milliseconds.
+/// One attempt to run a command: its arrival time, its weight (priority), its target, and its duration. Times are in milliseconds.
 type Job = (u64, Weight, u32, u64);
 
 const STEP: u64 = 50;
@@ -52,7 +52,8 @@ fn check_limits(scheduler: &Scheduler) {
 
 #[test]
 fn each_job_starts_at_the_expected_time() {
-    // Each row holds a situation, the number of slots, the jobs, and their expected start times. A lane has two connections.
+    // Each row holds a situation, the number of slots, the jobs, and their expected start times. Each lane (a pair of a target and a
+    // weight) has two connections.
     let rows: &[(&str, usize, &[Job], &[u64])] = &[
         (
             "more weight goes first",

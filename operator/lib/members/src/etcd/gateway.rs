@@ -40,8 +40,8 @@ pub(super) struct Status {
     pub(super) leader: u64,
     #[serde(default, deserialize_with = "number")]
     pub(super) raft_term: u64,
-    /// etcd before 3.4 lacks this field, so its status fails to parse and the operator never asks it for a change. This is intended,
-    /// because such a version would add a voter when it is asked to add a learner.
+    /// etcd before 3.4 lacks this field. The status of such a member fails to parse, so the operator never asks that member for a
+    /// membership change. This is intended, because those versions would add a voter when they are asked to add a learner.
     #[serde(deserialize_with = "number")]
     pub(super) raft_applied_index: u64,
     #[serde(default)]
@@ -108,8 +108,8 @@ impl Gateway {
         })
     }
 
-    /// Sends a change, and returns etcd's message. A rejection by etcd is not an error here, because etcd rejects changes for five seconds
-    /// after a member has connected.
+    /// Asks etcd for a change, and returns a message that describes etcd's response. A rejection by etcd is not an error here, because
+    /// rejections are normal: etcd rejects changes for five seconds after a member has connected.
     pub(super) async fn write(&self, url: &str, method: &str, body: Value) -> Result<String, Failure> {
         let rejection = self.call(Weight::High, url, method, body).await?.err();
         Ok(rejection.unwrap_or_else(|| format!("etcd has accepted {method}")))

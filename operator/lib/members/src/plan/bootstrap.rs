@@ -39,8 +39,8 @@ impl Planner<'_> {
         }))
     }
 
-    /// Returns a reason to believe that a cluster may already exist. It checks all hosts, even those that the file does not list, since an
-    /// earlier file may have put members there.
+    /// Returns a reason to believe that a cluster may already exist. It checks all hosts, even those that the members file does not list,
+    /// because an earlier version of that file may have placed members on them.
     fn evidence_of_cluster(&self) -> Option<String> {
         let observed = self.observed;
         if observed.report.has_quorum() {
@@ -94,7 +94,8 @@ impl Planner<'_> {
     fn prepare_node(&self, listed: &ListedMember) -> Option<Plan> {
         let host = listed.host.as_ref()?;
         let processes = || self.processes();
-        // If a node still runs at this address under a former name, use that node for now, since discarding it needs the lease.
+        // A node may still run at this address under a former name. Use that node for now: the operator needs its lease to discard a node,
+        // and there is no lease without a quorum.
         if processes().any(|process| process.obstructs(listed) && !process.has_host_and_name_of(listed)) {
             return None;
         }
@@ -114,8 +115,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Creates an etcd cluster with one member. The other members join later as learners, so each is sealed before it votes. A sealed
-    /// member can't start without its data.
+    /// Creates an etcd cluster with one member. The other members join later as learners, so each can be sealed before it votes. To *seal*
+    /// a member means to give it flags with which it can't start without its data.
     fn create_etcd(&self) -> Plan {
         if let Some(wait) = self.wait_for_data() {
             return wait;

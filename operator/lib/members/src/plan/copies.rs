@@ -1,4 +1,4 @@
-//! Holds the rules for a journal node whose copy of a named journal has failed. Only a restart opens such a copy again.
+//! Plans the repair of a journal node whose copy of a named journal has failed. A failed copy stays closed until the node restarts.
 
 use super::processes::restart;
 use super::{Planner, plan_step};
@@ -18,8 +18,8 @@ impl Planner<'_> {
         if self.wait_for_voters(roster, None).is_some() {
             return None;
         }
-        // Consider only nodes that no journal needs. A journal does not need a node if the journal has applied the last membership change,
-        // or if its copy on that node is already closed.
+        // Consider a node only if every journal can work without it. A journal can work without the node if the journal has applied the
+        // last membership change, or if the journal's copy on that node has already failed.
         let unneeded_nodes = roster.voters().filter(|node| {
             let mut lagging = roster.lagging_journals.keys();
             lagging.all(|name| node.failed_copies.contains_key(name))
@@ -37,21 +37,21 @@ impl Planner<'_> {
         })
     }
 
-    /// Restarts the node that was restarted least recently. Operators that have seen the same restarts choose the same node, and the node's
-    /// host ignores a second request to restart the same process.
+    /// Restarts the node that was restarted least recently. Two operators cause only one restart: they choose the same node if they have
+    /// seen the same restarts, and the node's host ignores a second request to restart the same process.
     fn restart_least_recent(&self, roster: &Roster, failed_copies: &[FailedCopy<'_>]) -> Option<Plan> {
         let hosted = failed_copies
             .iter()
             .filter_map(|failed| Some((failed, self.observed.process_of(failed.node)?)));
         let (FailedCopy { outage, why, .. }, process) =
             hosted.min_by_key(|(failed, _)| failed.outage.restarted_at)?;
-        // With fewer than three voters, each restart interrupts all journals.
+        // With fewer than three voters, each restart interrupts all journals. So in that case, wait longer before repeating a restart.
         let may_repeat = roster.voters().count() >= 3 || outage.is_restart_due(self.file.replace_after);
         if !outage.is_restart_due(self.file.hung_after) || (outage.restarted_at.is_some() && !may_repeat) {
             return None;
         }
-        // If the restart is long overdue, the failed journal may be the journal that stores the lease. In that case no operator can hold
-        // the lease, so the step must not need it.
+        // If the restart is long overdue, the cause may be that the failed journal stores the operators' lease. Then no operator can hold
+        // the lease, so the restart must be allowed without the lease.
         let is_long_overdue = outage.is_restart_due(self.file.hung_after.saturating_mul(2));
         let plan = restart(process, why);
         Some(if is_long_overdue {
@@ -61,8 +61,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Updates the node's settings, or removes the node if the file no longer lists it. This is the last resort when a restart has not
-    /// helped, or no host can restart the node.
+    /// Updates the node's settings, or removes the node if the members file no longer lists it. This is the last resort when a restart has
+    /// not helped, or no host can restart the node.
     fn update_or_remove(
         &self,
         roster: &Roster,

@@ -1,4 +1,4 @@
-//! Holds the rules for a service with a quorum.
+//! Plans the next membership step for a service (the journal or etcd) that currently has a quorum.
 
 use super::processes::{configure, seal};
 use super::{Planner, host_step, plan_step};
@@ -12,7 +12,8 @@ impl Planner<'_> {
     pub(super) fn plan_with_quorum(&self, roster: &Roster) -> Plan {
         self.refuse_too_few(roster, "", |_| true)
             .or_else(|| self.correct_settings())
-            // This rule comes before the wait for the last change to finish, because a dead member may be blocking that change.
+            // Remove useless members before waiting for the previous membership change to finish, because a dead member may be blocking
+            // that change.
             .or_else(|| self.remove_useless(roster))
             .or_else(|| {
                 self.refuse_too_few(roster, " alive", |voter| {
@@ -32,8 +33,8 @@ impl Planner<'_> {
             .unwrap_or(Plan::Settled)
     }
 
-    /// Refuses a file that keeps fewer than half of the voters. The limit is half, not a majority, so that two voters can shrink to one,
-    /// and so that the file may change while there is temporarily a fourth voter.
+    /// Refuses a members file that keeps fewer than half of the current voters. The limit is half and not a majority, for two reasons. Two
+    /// voters must be able to shrink to one. And the user must be able to change the file while there is temporarily a fourth voter.
     fn refuse_too_few(
         &self,
         roster: &Roster,
@@ -56,9 +57,9 @@ impl Planner<'_> {
 
     /// Removes a member that contributes nothing to the quorum.
     ///
-    /// A dead voter is removed before its successor is added. With one of three voters dead, the quorum needs both live voters, with or
-    /// without the removal. But if the successor became a fourth voter and then failed, only two of four voters would be alive, which is no
-    /// quorum.
+    /// A dead voter is removed before its successor is added. Suppose that one of three voters is dead. The quorum needs both live voters
+    /// before the removal and after it, so the removal adds no risk. The opposite order does add a risk: if the successor became a fourth
+    /// voter and then failed, only two of four voters would be alive, which is no quorum.
     fn remove_useless(&self, roster: &Roster) -> Option<Plan> {
         roster.members.iter().find_map(|member| {
             // If a restart may still bring the voter back, keep it until its successor is a voter.
@@ -94,7 +95,7 @@ impl Planner<'_> {
         Some(step.unwrap_or_else(|| self.wait_for_member(learner)))
     }
 
-    /// Starts a learner of etcd, whose flags must name exactly the current members.
+    /// Starts an etcd learner. The learner's command-line flags must name exactly the current members.
     fn start_learner(&self, roster: &Roster, listed: &ListedMember) -> Option<Plan> {
         if listed.host.is_none() {
             return Some(Plan::Wait(format!(
@@ -129,7 +130,7 @@ impl Planner<'_> {
         update.or_else(|| Some(change(Change::Promote(learner.peer.clone()), "it has caught up")))
     }
 
-    /// Removes a working voter once its successor votes.
+    /// Removes a voter that still works but is no longer listed, once its successor has become a voter.
     fn remove_surplus(&self, roster: &Roster) -> Option<Plan> {
         let unlisted_voters = roster.voters().filter(|voter| self.file.entry(voter).is_none());
         let voter = unlisted_voters.min_by_key(|voter| self.observed.health(voter) == Health::Healthy)?;
@@ -187,7 +188,7 @@ impl Planner<'_> {
         }
         let why = "it is listed, but not a member";
         let (prerequisite, id) = match (observed.service, &listed.host) {
-            // etcd refuses a learner unless all voters are connected.
+            // etcd refuses to add a learner unless all voters are connected.
             (Service::Etcd, _) => (
                 self.wait_for_voters(roster, None)
                     .or_else(|| self.seal_founder(roster)),
@@ -208,7 +209,8 @@ impl Planner<'_> {
         prerequisite.unwrap_or_else(|| change(Change::Add { name, address, id }, why))
     }
 
-    /// Seals the first member of etcd. No second member is added until the first member's host confirms the seal.
+    /// Seals the first member of etcd, so that this member can't start again without its data. No second member is added until the first
+    /// member's host confirms the seal.
     fn seal_founder(&self, roster: &Roster) -> Option<Plan> {
         let [founder] = &roster.members[..] else {
             return None;
@@ -246,7 +248,7 @@ impl Planner<'_> {
         )))
     }
 
-    /// Waits until the hosts run the members.
+    /// Waits until each listed member that has a host is run by that host.
     fn wait_for_hosts(&self) -> Option<Plan> {
         self.listed().find_map(|listed| {
             let host = listed
@@ -261,7 +263,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Waits until the hosts run no process that is not a member.
+    /// Waits while a host still runs a process that is not a member.
     fn wait_for_strays(&self, roster: &Roster) -> Option<Plan> {
         let is_stray = |process: &&Process| !self.observed.may_run_any(process, roster);
         let stray = self.processes().find(is_stray)?;

@@ -37,9 +37,11 @@ impl Planner<'_> {
         Some(self.without_lease(plan))
     }
 
-    /// Whether the members may be healthy, and only unreachable from this operator. Without a roster (the confirmed list of members), a
-    /// hung member looks the same as an unreachable member. If some node reports a quorum, the operator assumes that its own network is at
-    /// fault. Otherwise it restarts one member as a trial: a hung member responds after the restart, and an unreachable member does not.
+    /// Whether the members may be healthy, and only unreachable from this operator.
+    ///
+    /// Without a roster (the confirmed list of members), a hung member looks the same as an unreachable member. If some node reports a
+    /// quorum, the operator assumes that its own network is at fault. Otherwise the operator restarts one member as a trial. A member that
+    /// was hung responds after the restart, and an unreachable member does not.
     fn may_be_cut_off(&self) -> bool {
         let report = &self.observed.report;
         report.roster.is_none() && (report.has_quorum() || self.memory.trial_restart.is_some())
@@ -70,7 +72,8 @@ impl Planner<'_> {
                 || !(report.has_quorum() || self.listed().any(is_down_with_new_settings)))
     }
 
-    /// Updates one member. A member whose update has begun comes first, so bad settings never reach a second member.
+    /// Updates the settings of one member. A member whose update has already begun is finished first, so bad settings never reach a second
+    /// member.
     pub(super) fn roll_out_settings(&self) -> Option<Plan> {
         let members = self.listed();
         let mut hosted: Vec<_> = members
@@ -94,8 +97,8 @@ impl Planner<'_> {
     }
 
     pub(super) fn discard(&self, roster: &Roster, process: &Process) -> Option<Plan> {
-        // If no member of the roster runs on our hosts, the file may name a foreign cluster while our own cluster is down. So the data of a
-        // silent process is then kept.
+        // If no member of the roster runs on our hosts, the members file may name a foreign cluster while our own cluster is down. In that
+        // case, keep the data of a process that does not respond.
         let mut members = roster.members.iter();
         let is_own_cluster = members.any(|member| self.observed.process_of(member).is_some());
         let is_safe = is_own_cluster

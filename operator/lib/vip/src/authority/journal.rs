@@ -10,16 +10,18 @@ use redoubt_types::{BootTime, ClusterId, JournalName};
 use std::collections::BTreeMap;
 use std::io;
 
-/// A node's error message begins with this text while the node opens or repairs its copy, or waits for disk space. The client reports that
-/// response and a broken connection as the same error, so only the text distinguishes them.
+/// A node's error message begins with this text while the node opens or repairs its copy, or waits for disk space. The client returns the
+/// same kind of error for such a response as for a broken connection, so only the text distinguishes the two cases.
 const COPY_IS_CLOSED: &str = "this node ";
 
 pub(super) struct WriterWatch {
     host: String,
     polls: Polls<Description>,
-    /// The newest writer that any node has reported, by cluster id. Nodes report only committed writers, so this writer replaces the report
-    /// of a node that lags or has just restarted. Epochs are comparable only within one cluster id, because a node that was down may still
-    /// hold a deleted journal of the same name.
+    /// The newest writer that any node has reported, by cluster id. Nodes report only committed writers. So if a node lags or has just
+    /// restarted, it is safe to use this writer in place of the older writer that the node reports.
+    ///
+    /// Epochs can be compared only within one cluster id. Several cluster ids can occur, because a node that was down may still hold a
+    /// deleted journal of the same name.
     newest: BTreeMap<ClusterId, Writer>,
 }
 

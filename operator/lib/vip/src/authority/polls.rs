@@ -1,6 +1,7 @@
 //! Polls each voter (a journal node or a Sentinel) on a separate task, so that a hung voter delays no other voter.
 //!
-//! Subscribing to changes at one voter would not work: the stream falls silent during an election, just as it does in a partition.
+//! A subscription to changes at one voter could not replace the polls. The subscription delivers nothing during an election, and nothing
+//! during a network partition, so the two cases would look the same.
 
 use super::Voters;
 use crate::decide::{Vote, is_recent};
@@ -11,14 +12,15 @@ use std::io;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Asks one voter where the master is. Each voter has its own clone of the probe, which is kept when the connection is replaced.
+/// Asks one voter where the master is. Each voter has its own clone of the probe. That clone stays in use when the connection to the voter
+/// is replaced.
 pub(super) trait Probe: Clone + Send + Sync + 'static {
     type Connection: Send;
     type Response: Send + Sync;
 
     fn connect(&self, env: &Env, voter: &str) -> impl Future<Output = io::Result<Self::Connection>> + Send;
 
-    /// Asks the voter once. It MUST return `None` only if the voter is currently unable to appoint a master.
+    /// Asks the voter once. This method MUST NOT return `None` unless the voter is currently unable to appoint a master.
     fn query(
         &mut self,
         connection: &mut Self::Connection,
@@ -39,8 +41,8 @@ pub(super) struct Polls<A> {
 }
 
 impl<A: Send + Sync + 'static> Polls<A> {
-    /// Starts polling. Each voter counts as abstaining until its first response. An address therefore stays in place when its keeper
-    /// restarts, or when the set of voters changes.
+    /// Starts polling. Until a voter first responds, it counts as abstaining rather than as silent. So a virtual IP stays on its host when
+    /// the keeper (the task that manages the addresses) restarts, or when the set of voters changes.
     pub(super) fn start(env: &Env, voters: &Voters, probe: &impl Probe<Response = A>) -> Self {
         let abstention = |voter: &String| VoterResponse {
             voter: voter.clone(),
@@ -63,7 +65,8 @@ impl<A: Send + Sync + 'static> Polls<A> {
         }
     }
 
-    /// Returns one vote for each voter. `interpret` turns a recent response into a vote. A voter without a recent response is silent.
+    /// Returns one vote for each voter. `interpret` turns a recent response into a vote. A voter without a recent response gets
+    /// `Vote::Silent`.
     pub(super) fn votes(&self, now: BootTime, lease: Duration, interpret: impl Fn(&A) -> Vote) -> Vec<Vote> {
         let vote = |latest: &VoterResponse<A>| match &latest.response {
             _ if !is_recent(latest.requested_at, now, lease) => Vote::Silent,
@@ -103,7 +106,7 @@ async fn poll<P: Probe>(
                 (latest.requested_at, latest.response) = (requested_at, response);
             });
         }
-        // Polls are aligned to fixed times on the clock, so the polls of all instances share their wake-ups.
+        // Polls start at fixed times on the clock. So the process can wake up once and send the polls of all Redis instances together.
         let period_elapsed = (requested_at.since_boot() + shift).as_nanos() % POLL_EVERY.as_nanos();
         env.sleep_until(requested_at.plus(POLL_EVERY - Duration::from_nanos(period_elapsed as u64)))
             .await;

@@ -1,5 +1,5 @@
-//! Resolves the master's host name and remembers its last addresses. A DNS server that fails or hangs therefore changes no vote, as long as
-//! the name stays the same.
+//! Resolves the master's host name and remembers its last addresses. Each voter (a journal node or a Sentinel) names the host that has the
+//! master. If the DNS server fails or hangs, that vote keeps its meaning, provided that the host name stays the same.
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};

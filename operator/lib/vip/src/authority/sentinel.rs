@@ -71,7 +71,7 @@ impl Probe for SentinelProbe {
 }
 
 async fn call(connection: &mut Box<dyn Conn>, words: &[&str]) -> io::Result<Value> {
-    // Each call has a new buffer, so that bytes after one reply are never taken for the next reply.
+    // Each call uses a new buffer. So if extra bytes follow a reply in the buffer, they are never mistaken for the next reply.
     let mut sentinel = Connection::new(connection, 0).with_reply_limit(REPLY_BYTES_MAX - 1);
     let reply = sentinel.call(words).await;
     let reply = reply.map_err(|error| error.into_io("the reply is too long"))?;

@@ -69,8 +69,9 @@ impl Snapshot {
             Some(keys) if !keys.contains(key) => Vote::Elsewhere,
             Some(_) if self.covers(tail) => Vote::Here,
             _ if self.behind_since.is_some_and(is_overdue) => Vote::Silent,
-            // The store has an unread change. Most changes concern other keys, so abstain, which keeps an address that is already here.
-            // Abstaining never adds an address: a host that returns from a partition must read the change first.
+            // The store has a change that this host has not read yet. Most changes concern other keys, so the vote is to abstain. If this
+            // host already has the virtual IP, abstaining keeps it. Abstaining never adds a virtual IP, so a host that returns from a
+            // partition must read the change first.
             _ => Vote::Abstain,
         }
     }
@@ -109,8 +110,8 @@ async fn follow(
         if is_first_try {
             snapshot.send_modify(|snapshot| snapshot.behind_since = Some(env.now()));
         }
-        // Read only from nodes that have responded recently. The reader would lose seconds on a hung node, such as the node on a failed
-        // master's host.
+        // Read only from nodes that have responded recently. Otherwise the reader could wait for seconds on a node that hangs. For example,
+        // a node may run on the same host as a failed master.
         let responsive_nodes: Vec<String> = responses
             .borrow()
             .iter()

@@ -74,7 +74,7 @@ fn the_link_and_the_last_announcement_affect_the_decision() {
 
 #[test]
 fn after_a_handover_the_address_stays_unannounced_until_the_overlap_ends() {
-    /// The milliseconds, the vote, and the decision.
+    /// The time of a round in milliseconds, its vote, and the expected decision.
     type Round = (u64, Vote, Decision);
     let rows: &[(&str, &[Round])] = &[
         ("a handover", &[(0, E, Keep), (699, E, Keep), (700, E, Drop)]),
@@ -122,7 +122,7 @@ fn silence_is_noticed_within_a_lease() {
     assert!(is_between_polls, "a short lease must not make the address flap");
 }
 
-/// The host that a voter names (`None` if it is down), and whether each of two hosts reaches it.
+/// The host that a voter names as the master (`None` if the voter is down), and whether each of the two hosts can reach the voter.
 type Voter = (Option<usize>, [bool; 2]);
 
 fn voters() -> impl Strategy<Value = Vec<Voter>> {

@@ -1,5 +1,5 @@
-//! Runs the keeper's loop. Each round reads the interfaces, and then adds, renews or removes each virtual IP. A round uses the latest votes
-//! on the master's location, and never waits for a voter.
+//! Runs the keeper's loop. Each round reads the interfaces, and then adds, renews or removes each virtual IP. Voters (journal nodes or
+//! Sentinels) report where the master is. A round uses their latest votes, and never waits for a voter.
 
 use super::{Settings, VirtualIp};
 use crate::authority::Watches;
@@ -93,7 +93,8 @@ impl KeeperLoop {
             .set_authorities(&self.env, &self.settings, authorities);
     }
 
-    /// Waits until the votes give a new result, the overlap after a handover ends, or the renewals are due.
+    /// Waits until the votes give a new result, an overlap ends, or the renewals are due. An overlap is the time after a handover in which
+    /// the old and the new host both hold the address.
     async fn next_round(&mut self) {
         let due = self.env.now().plus(RENEW_EVERY);
         loop {
@@ -134,8 +135,8 @@ impl KeeperLoop {
         Ok(())
     }
 
-    /// Decides on an address, and adds, renews or announces it. Returns the report, and the interface on which the address must stay, if
-    /// any.
+    /// Decides whether this host should hold an address. If so, it adds or renews the address, and announces it when needed. Returns the
+    /// report, and the interface on which the address must stay, if any.
     async fn maintain_address(
         &mut self,
         vip: &VirtualIp,

@@ -1,7 +1,7 @@
-//! Reads a dedicated connection's client, and decides which of its bytes the server gets.
+//! Reads from the client of a dedicated connection, and decides which of the client's bytes go to the server.
 //!
-//! No request is forwarded while backpressure holds the client back, or while a CLIENT PAUSE covers the request. A waiting client is still
-//! read, so that the proxy notices when it leaves.
+//! No request is forwarded while backpressure holds the client back, or while a CLIENT PAUSE applies to the request. The proxy keeps
+//! reading from a waiting client, so that it notices when the client disconnects.
 
 use super::{ClientRead, Connection, ConnectionEnd, Step, UpstreamWrite, poll_read};
 use crate::forward::dedicated::requests::{NotForwarded, ProtocolError};
@@ -36,7 +36,7 @@ impl Connection {
         }
         if let Some(pause) = &mut self.pause {
             if pause.as_mut().poll(cx).is_pending() {
-                // The requests after a CLIENT PAUSE must still be forwarded.
+                // Requests that follow a CLIENT PAUSE must still be forwarded. So a drain must not end while `input` holds such requests.
                 let has_more_input = !self.requests.is_paused() && !self.input.is_empty();
                 return if has_more_input {
                     Step::Idle
@@ -69,7 +69,8 @@ impl Connection {
         let has_barrier_reply = std::mem::take(&mut self.has_barrier_reply);
         let busy_state = self.session.hold.busy_state(self.env.now());
         self.requests.server_is(match busy_state {
-            // This client has waited for a barrier. That barrier's reply counts, however old it is by now.
+            // This client has already waited for a barrier to learn whether the server is busy. Treat the server as free, even if that
+            // barrier's reply is old by now.
             BusyState::Unasked if has_barrier_reply => BusyState::Free,
             known => known,
         });
@@ -146,15 +147,15 @@ impl Connection {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.read_input(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => {}
-                // The next write detects a client that has closed or is gone.
+                // If the client has closed the connection or is gone, the next write detects that.
                 Poll::Ready(_) | Poll::Pending => break,
             }
         }
     }
 
-    /// While draining, closes the write side to the server once the client has its replies. Call it after all allowed requests were
-    /// forwarded. A blocked command may never get a reply, so it ends with its connection, as when a client leaves. All replies that the
-    /// server sends until then are delivered.
+    /// While draining, closes the write side to the server once the client has its replies. Call this function after all allowed requests
+    /// were forwarded. A blocked command may never get a reply. Closing the write side ends such a command, just as when a client
+    /// disconnects. All replies that the server sends until then are delivered.
     pub(super) fn end_drain(&mut self, cx: &mut Context<'_>) -> Step {
         let Some(drain_timer) = &mut self.drain else {
             return Step::Idle;
@@ -171,14 +172,16 @@ impl Connection {
         Step::Progress
     }
 
-    /// Reads a few of the client's bytes without forwarding them. The release deadline applies to a request that waits, as it does to a
-    /// held reply. Closing then is safe: the request has not been executed, and its client may have left long ago.
+    /// Reads a few of the client's bytes without forwarding them. If a request waits longer than the release deadline, the connection is
+    /// closed, as it is for a held reply. Closing is safe, because the request has not been executed. Its client may also have left long
+    /// ago.
     pub(super) fn read_ahead(&mut self, cx: &mut Context<'_>) -> Step {
         if self.input.len() < CLIENT_READ_BYTES_MIN && self.drain.is_none() {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.read_input(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => return Step::Progress,
-                // Ignore a close for now. A later read sees it again, after the earlier bytes were forwarded.
+                // If the client has closed the connection, ignore that for now. A later read reports the close again, after the earlier
+                // bytes were forwarded.
                 Poll::Ready(Ok(_)) | Poll::Pending => {}
                 Poll::Ready(Err(_)) => return Step::Close(ConnectionEnd::Dropped("the client is gone")),
             }
@@ -186,7 +189,7 @@ impl Connection {
         Step::Idle
     }
 
-    /// Moves the requests that can be decided from `input` to `outbound`. Returns whether it made progress.
+    /// Moves the requests that may be forwarded now from `input` to `outbound`. Returns whether it made progress.
     pub(super) fn forward_requests(&mut self) -> bool {
         if self.client_read_side == ClientRead::EndOnly {
             self.input.clear();

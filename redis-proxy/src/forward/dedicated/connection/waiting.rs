@@ -1,4 +1,5 @@
-//! Closes a client that waits for messages, once another cell may have taken over (H30).
+//! Closes the connection of a client that waits for messages or in a blocking command, once another cell may have taken over (H30).
+//! Otherwise the client would keep waiting on a server that may no longer receive the writes.
 
 use super::{ClientRead, Connection, ConnectionEnd, UpstreamWrite};
 use std::task::Context;
@@ -9,8 +10,8 @@ impl Connection {
         self.cache.is_some() || self.requests.has_subscribed()
     }
 
-    /// Closes the client if the lease has lapsed (expired) while it was listening or blocked. A client that connected during the lapse has
-    /// no reply yet, so it waits like other clients.
+    /// Closes the client's connection if the lease lapsed (expired) while the client was listening or blocked. A client that connected
+    /// during the lapse has received no reply yet. Its connection stays open, and it waits for its replies like any other client.
     pub(super) fn poll_lapse(&mut self, cx: &mut Context<'_>) -> Option<ConnectionEnd> {
         let is_blocked = self.requests.is_blocked(self.replies.reply_count());
         if self.listening_since.is_none() && !is_blocked {
@@ -29,8 +30,9 @@ impl Connection {
             && Some(self.last_read_at) <= lapse.cut_off_at
             && self.client_read_side != ClientRead::Ended
         {
-            // Close only the write side, because the server may have popped an element for this client. The server sends that reply and
-            // then closes. The reply is held as usual.
+            // Close only the write side of the connection to the server, because the server may already have popped an element for this
+            // client. The server sends that reply and then closes the connection. The proxy holds the reply back until the journal has
+            // committed the change, as it does for any reply.
             self.stop_requests(UpstreamWrite::Closing);
             cx.waker().wake_by_ref();
         }

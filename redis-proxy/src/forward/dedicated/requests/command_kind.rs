@@ -31,7 +31,7 @@ pub(crate) fn debugs_scripts(head: &RequestHead) -> bool {
     head.is(0, "script") && head.is(1, "debug")
 }
 
-/// Whether the client asks for messages.
+/// Whether the command makes the server push messages to the client, as a subscription or MONITOR does.
 pub(super) fn subscribes(head: &RequestHead) -> bool {
     is_any(head, 0, &["subscribe", "psubscribe", "ssubscribe", "monitor"])
 }

@@ -14,7 +14,8 @@ fn marker(code: u8) -> Vec<u8> {
     command(&[format!("{PREFIX}{code:02}").as_bytes()])
 }
 
-/// Passes `bytes` in pieces of `cut`. Returns the server's bytes and the sum of the events.
+/// Passes `bytes` in pieces of `cut` bytes each. Returns the bytes that the server would receive, and the combined results of all calls to
+/// `pass`.
 fn pass_cut(bytes: &[u8], cut: usize, bound: usize) -> (Vec<u8>, Passed) {
     let mut requests = requests();
     let (mut input, mut sent, mut sum) = (BytesMut::new(), Vec::new(), Passed::default());
@@ -197,7 +198,7 @@ proptest! {
     }
 }
 
-/// Returns the server's bytes for `bytes`. `held` says whether writes are held back.
+/// Passes the client input `bytes`, and returns the bytes that the server would receive. `held` says whether writes are held back.
 fn pass_held(requests: &mut Requests, bytes: &[u8], held: bool) -> (Vec<u8>, Passed) {
     let (mut input, mut output) = (BytesMut::from(bytes), BytesMut::new());
     requests.hold_writes(held.then(|| Arc::new(WriteCommands::of(&Value::Array(Vec::new())))));

@@ -10,7 +10,7 @@ use redoubt_types::Offset;
 use redoubt_types::limits::SHARED_CLIENT_REPLY_BYTES_MAX;
 use std::time::Duration;
 
-/// A server that knows SET, GET, EVAL, BLPOP and QUIT.
+/// Returns the command table of a server that knows SET, GET, EVAL, BLPOP, QUIT and HPERSIST.
 fn plain() -> ShareableCommands {
     ShareableCommands::from_command_reply(&Value::Array(vec![
         short_entry("set", "write"),
@@ -34,12 +34,13 @@ fn take(client: &mut SharedClient, plain: &ShareableCommands) -> ParseOutcome {
     client.take_command(plain, &Peers::default(), None, None)
 }
 
-/// Feeds `input` in pieces of `cut`. Returns each command for the server, and whether its reply is replaced.
+/// Feeds `input` to a client in pieces of `cut` bytes. Returns each command that would go to the server, together with a flag that says
+/// whether the proxy replaces that command's reply.
 fn take_all(input: &[u8], cut: usize) -> (Vec<(Bytes, bool)>, AfterReplies) {
     take_all_after_peeks(input, cut, false)
 }
 
-/// Like `take_all`. If `peeks`, it calls `peek_command` before taking commands.
+/// Works like `take_all`. If `peeks` is true, it also calls `peek_command` before it takes the commands of each piece.
 fn take_all_after_peeks(input: &[u8], cut: usize, peeks: bool) -> (Vec<(Bytes, bool)>, AfterReplies) {
     let (mut client, plain, mut out) = (client(), plain(), Vec::new());
     for piece in input.chunks(cut) {
@@ -54,7 +55,8 @@ fn take_all_after_peeks(input: &[u8], cut: usize, peeks: bool) -> (Vec<(Bytes, b
     (out, client.after_replies)
 }
 
-/// Returns the arguments of `bytes`, if they are exactly one command that every server parses alike.
+/// Returns the arguments of the command in `bytes`. Returns `None` unless `bytes` hold exactly one command that all servers parse in the
+/// same way.
 fn one_command(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
     fn header(bytes: &mut &[u8], kind: u8) -> Option<usize> {
         let end = bytes.windows(2).position(|w| w == b"\r\n")?;
@@ -164,7 +166,7 @@ fn client_with_large_replies_moves_once_all_are_released() {
     assert_eq!(client.outbox.take_released().len(), large.len() + 6);
 }
 
-/// Generates commands, some of them plain, with occasional corruption.
+/// Generates a series of commands, and sometimes corrupts it. Only some of the commands may use a shared connection.
 fn hostile() -> impl Strategy<Value = Vec<u8>> {
     let arg = prop_oneof![
         Just(b"k".to_vec()),
@@ -199,8 +201,8 @@ fn hostile() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    /// For any input, the shared connection gets only whole plain commands that no server could misread. The result does not depend on how
-    /// the bytes were split.
+    /// For any input, the shared connection gets only whole commands that are allowed on it, and that no server could misread. The result
+    /// does not depend on how the bytes were split.
     #[test]
     fn a_hostile_neighbour_sends_nothing_but_whole_commands(input in hostile(), cut in 1usize..50) {
         let (out, _) = take_all(&input, cut);

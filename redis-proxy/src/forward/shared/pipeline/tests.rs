@@ -76,7 +76,7 @@ fn barrier_replies(n: u64) -> Vec<u8> {
 /// A client's key, the number of a batch, and bytes.
 type ClientReply = (usize, u64, Vec<u8>);
 
-/// Feeds `bytes` in pieces of `cut`. Returns each client's bytes with their batch, and the barriers.
+/// Feeds `bytes` in pieces of `cut` bytes. Returns each client's bytes with their batch, and the barriers.
 fn feed(pipeline: &mut Pipeline, bytes: &[u8], cut: usize) -> (Vec<ClientReply>, Vec<BatchId>) {
     let (mut replies, mut barriers) = (Vec::new(), Vec::new());
     for piece in bytes.chunks(cut) {
@@ -241,8 +241,8 @@ fn shift_hidden_by_errors_is_detected_at_the_next_barrier() {
     let mut pipeline = pipeline();
     (1..=2).for_each(|n| pipeline.send(slot(n), None));
     seal(&mut pipeline);
-    // The first client's command gets extra replies. Two errors then take the places of the batch's number and its barrier. The bytes left
-    // over look like a barrier.
+    // The first client's command gets extra replies. The pipeline then reads two errors where it expects the batch's number and the
+    // barrier's reply. The remaining bytes look like the reply to the next barrier.
     let shifted = [b"+one\r\n+two\r\n-BUSY\r\n-BUSY\r\n", &barrier_replies(0)[..]].concat();
     let end = shifted.len() - barrier_replies(0).len();
     let (_, barriers) = feed(&mut pipeline, &shifted[..end], 100);

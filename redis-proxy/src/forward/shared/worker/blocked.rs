@@ -1,6 +1,8 @@
-//! Handles the waiting clients while their commands can't be sent: the server is busy, the clients are paused, or sending has stalled.
+//! Handles the clients that wait because their commands can't be sent. This happens when the server is busy, the clients are paused, or
+//! sending has stalled.
 //!
-//! During a stall a waiting client is still read, to detect that it needs a dedicated connection or has left.
+//! During a stall, the worker still reads from a waiting client. It does so to detect whether the client needs a dedicated connection or
+//! has left.
 
 use super::clients::{ClientTable, read_into};
 use crate::forward::shared::client::{AfterReplies, ParseOutcome};
@@ -13,7 +15,7 @@ impl ClientTable {
     /// Refuses the commands of all waiting clients. Returns whether it made progress.
     pub(super) fn refuse_all(&mut self, busy: &Busy, pipeline: &Pipeline) -> bool {
         let mut progress = false;
-        // Visit each client once. A client with more input is listed again.
+        // Visit each client only once. A client with more input is added to the queue again.
         for _ in 0..self.queue.slots().len() {
             if let Some(slot) = self.queue.pop() {
                 progress |= self.refuse(slot, busy, pipeline);
@@ -23,9 +25,14 @@ impl ClientTable {
         progress
     }
 
-    /// Refuses the commands of a client that was taken off the list, as the busy server would. The server gets none of them, because the
-    /// script may be running on the shared connection, and no command should wait behind it. Input that arrived after the last barrier
-    /// waits until the server reports again that it is busy. Returns whether it made progress.
+    /// Refuses the commands of a client that was taken from the queue, in the same way as the busy server would. Returns whether it made
+    /// progress.
+    ///
+    /// The commands are not sent to the server. The script that keeps the server busy may be running on the shared connection, and no
+    /// command should wait behind that script.
+    ///
+    /// Input that arrived after `busy.asked_at` is not refused yet, because the server may be free by now. That input waits until the
+    /// server reports again that it is busy.
     fn refuse(&mut self, slot: ClientKey, busy: &Busy, pipeline: &Pipeline) -> bool {
         let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return false;
@@ -33,7 +40,7 @@ impl ClientTable {
         client.deferred = false;
         client.waiting_since = None;
         if client.unanswered > 0 {
-            // The client is listed again once it has its replies.
+            // The client is added to the queue again once it has received its replies.
             client.is_full = true;
             return true;
         }
@@ -83,7 +90,8 @@ impl ClientTable {
         true
     }
 
-    /// Waits out a CLIENT PAUSE. No client is read, and their commands have no deadline.
+    /// Lets the clients wait until a CLIENT PAUSE ends. Meanwhile the worker reads from no client, and the clients' commands have no
+    /// deadline.
     pub(super) fn wait_for_pause(&mut self) {
         for slot in self.queue.slots() {
             if let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == *slot) {
@@ -92,7 +100,7 @@ impl ClientTable {
         }
     }
 
-    /// Reads ahead on the clients that wait during a stall.
+    /// Reads a little input from the clients that wait during a stall.
     pub(super) fn read_ahead(&mut self) -> bool {
         let read_ahead_list = self.queue.take_ahead();
         for slot in &read_ahead_list {
@@ -101,8 +109,9 @@ impl ClientTable {
         !read_ahead_list.is_empty()
     }
 
-    /// Reads a little from a waiting client. The release deadline applies to its commands, as it does to held replies. Closing then is
-    /// safe: none of the commands has been executed, and the client may have left long ago.
+    /// Reads a little input from a waiting client. The release deadline, which limits the wait of held replies, also limits the wait of
+    /// this client's commands. It is safe to close the client at that deadline, because none of these commands has been executed. The
+    /// client may also have left long ago.
     fn read_ahead_of_client(&mut self, slot: ClientKey) {
         let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return;
@@ -118,7 +127,7 @@ impl ClientTable {
                     client.after_replies = AfterReplies::Ends;
                     return self.close_or_move(slot);
                 }
-                // A later read sees the close again, after the earlier bytes were taken.
+                // The client has closed its side. A later read will report the close again, after the buffered input has been handled.
                 Some(0) => break,
                 Some(_) => {}
                 None => {
@@ -127,14 +136,15 @@ impl ClientTable {
                 }
             }
         }
-        // Until the server's commands are known, none counts as shareable. That must not move the client to a dedicated connection.
+        // Until the proxy knows the server's commands, `self.plain` is empty, and every command would seem to need a dedicated connection.
+        // So don't inspect the client's command before then.
         if client.unanswered == 0 && !self.plain.is_empty() {
             client.peek_command(&self.plain);
         }
         if client.may_detach() {
             return self.close_or_move(slot);
         }
-        // A client that waits for its own earlier reply has no deadline. A server would set none either.
+        // A client that waits for the reply to its own earlier command gets no deadline. A stock server would set no deadline either.
         if client.unanswered == 0 && (!client.input.is_empty() || client.next.is_some()) {
             client.waiting_since.get_or_insert(self.common.env.now());
         }

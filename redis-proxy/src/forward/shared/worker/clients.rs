@@ -1,6 +1,8 @@
 //! Keeps the clients of one worker, and writes their released replies.
 //!
-//! A client gets only replies that their batch's barrier has released. It is closed or moved once it has all its replies.
+//! Commands go to the server in batches, and a barrier follows each batch. A client gets a reply only after the barrier of that batch has
+//! released the reply. A client that must leave the worker first gets all its replies. It is then closed, or moved to a dedicated
+//! connection.
 
 use super::super::ready::ReadyList;
 use super::departures::Departures;
@@ -50,7 +52,7 @@ pub(super) struct ClientTable {
     pub(super) plain: Arc<ShareableCommands>,
     /// The buffer for every read, so that an idle client needs none.
     pub(super) scratch: Box<[u8]>,
-    /// The bytes owed to all clients.
+    /// The total size of the replies that have not yet been written to the clients.
     pub(super) owed: usize,
     /// Whether the clients must leave. Their later input is not read.
     pub(super) draining: bool,
@@ -113,7 +115,7 @@ impl ClientTable {
         any
     }
 
-    /// Writes a client's released replies. Then lists it for reading, or closes or moves it.
+    /// Writes a client's released replies. Then queues the client for reading, or closes or moves it.
     pub(super) fn serve(&mut self, slot: ClientKey, pipeline: &Pipeline) {
         let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return;
@@ -159,7 +161,7 @@ impl ClientTable {
         }
     }
 
-    /// Lists a client to be read as soon as possible.
+    /// Queues a client, so that it is read as soon as possible.
     pub(super) fn queue_for_reading(&mut self, slot: ClientKey) {
         self.queue.push(&mut self.clients[slot.key]);
     }
@@ -170,7 +172,7 @@ impl ClientTable {
         self.departures.start(client, &self.plain);
     }
 
-    /// Drops the clients whose replies were held, or whose commands have waited, for `deadline`.
+    /// Drops each client that has a held reply or a waiting command that is older than `deadline`.
     pub(super) fn drop_overdue(&mut self, deadline: Duration) {
         let now = self.common.env.now();
         let session = Arc::clone(&self.session);

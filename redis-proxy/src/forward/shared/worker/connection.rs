@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 struct BarrierReply {
     batch: BatchId,
     reply: Value,
-    /// How much had been forwarded when the barrier was sent.
+    /// A record of how much the proxy had forwarded when it sent the barrier.
     mark: Mark,
 }
 
@@ -81,7 +81,8 @@ impl SharedConnection {
                 return true;
             }
         }
-        // Read the clock after receiving: H14 counts from this time.
+        // Read the clock after receiving. A batch is released only if this proxy was still the only writer at some moment after the
+        // barrier's reply arrived (H14).
         let now = self.env.now();
         let (mut barriers, mut unblocked) = (Vec::new(), Vec::new());
         let shared_clients = &mut clients.clients;
@@ -119,13 +120,13 @@ impl SharedConnection {
         clients: &mut ClientTable,
     ) -> bool {
         let barrier_result = match planted::held("pause_before_fence") {
-            // Act as if the server were unreachable, so that the barrier is repeated.
+            // Act as if the server were unreachable, so that the barrier is sent again.
             true => BarrierResult::NoReply,
             false => barrier_result_of(&self.session, &barrier.reply),
         };
         barrier_result.record(&self.session, barrier.mark, now);
         if let BarrierResult::Busy(_) = barrier_result {
-            // Replies that depend on no data may leave.
+            // The server is busy, but replies that depend on no data can still be sent to their clients.
             for slot in self.pipeline.slots_until(barrier.batch) {
                 clients.serve(slot, &self.pipeline);
             }
@@ -170,8 +171,8 @@ impl SharedConnection {
         self.pipeline.connection_lost();
         self.outbound.clear();
         clients.drop_clients(|client| client.unanswered > 0);
-        // Drop the spares too. An administrator kills this connection after giving the user `default` a password, and older connections
-        // would still work without that password.
+        // Drop the spare connections too. An administrator may have killed this connection after setting a password for the user `default`.
+        // The spare connections would still work without that password.
         clients.departures.spares.clear();
         self.open_link();
     }
@@ -182,7 +183,7 @@ impl SharedConnection {
         self.link = Link::open(session, self.protocol, env);
     }
 
-    /// Ends a batch, or repeats the barrier of a completed one.
+    /// Ends the open batch and sends its barrier. If that batch is empty, the barrier serves as a retry for the earlier batches.
     pub(super) fn send_barrier(&mut self) {
         let mark = self.session.mark(self.env.now());
         self.pipeline.seal(mark, &mut self.outbound);
@@ -200,7 +201,7 @@ impl SharedConnection {
                     progress = true;
                 }
                 Poll::Ready(_) => {
-                    // The server's replies from before it closed must still be read.
+                    // Stop only the writing. The server may have sent replies before it closed the connection, and they must still be read.
                     self.outbound.clear();
                     self.link.stop_writing();
                     return true;

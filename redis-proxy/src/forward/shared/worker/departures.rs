@@ -1,7 +1,7 @@
 //! Runs the tasks of the clients that have left the shared connection.
 //!
-//! Such a client is closed, or is served over a dedicated connection. From there it may return, to this worker or to the worker for the
-//! other RESP version.
+//! The proxy either closes such a client, or serves it over a dedicated connection. A client on a dedicated connection may later return to
+//! a shared connection. It then goes to this worker, or to the worker for the other RESP version.
 
 use super::spare::Spares;
 use crate::accept::incoming::IncomingClient;
@@ -27,7 +27,7 @@ pub(super) struct Departures {
     protocol: Protocol,
     /// The channel to the worker for the other RESP version.
     other: mpsc::Sender<IncomingClient>,
-    /// The tasks of clients on dedicated connections. Each returns its client if that goes back to sharing.
+    /// The tasks that serve clients on dedicated connections. A task returns its client if the client goes back to a shared connection.
     dedicated_tasks: FuturesUnordered<Task<Option<IncomingClient>>>,
     /// The tasks that close clients, or pass them to the other worker.
     closing_tasks: FuturesUnordered<Task<()>>,

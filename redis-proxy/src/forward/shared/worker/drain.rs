@@ -1,7 +1,7 @@
-//! Drains the shared clients when the proxy stops.
+//! Drains the clients that use shared connections when the proxy stops.
 //!
-//! The commands that they have sent by then are executed and answered, and later ones are not. Each client is closed once it has its
-//! replies.
+//! The commands that a client has sent before the drain begins are executed and answered. Later commands are not. The proxy closes each
+//! client's connection once the client has its replies.
 
 use super::clients::{ClientTable, read_into};
 use crate::forward::shared::client::AfterReplies;
@@ -17,12 +17,12 @@ impl ClientTable {
         keys.into_iter().for_each(|key| self.read_final_input(key));
     }
 
-    /// Reads what a client has sent so far, and lists the client for sending.
+    /// Reads what a client has sent so far, and queues the client so that its commands are sent to the server.
     pub(super) fn read_final_input(&mut self, key: usize) {
         let client = &mut self.clients[key];
         let waker = client.waker();
         let cx = &mut Context::from_waker(&waker);
-        // The next write detects a client that has closed or is gone.
+        // Ignore the end of the input and errors here. If the client has closed its connection or is gone, the next write detects that.
         while client.input.len() < CLIENT_READ_BYTES_MAX
             && let Poll::Ready(Some(1..)) = read_into(client, &mut self.scratch, cx)
         {}

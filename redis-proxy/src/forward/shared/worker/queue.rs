@@ -1,4 +1,4 @@
-//! Queues the shared clients that wait to send, and detects when sending stalls.
+//! Queues the clients that wait to send commands on a shared connection to the server, and detects when sending stalls.
 
 use super::timer::poll_timer;
 use crate::forward::shared::client::SharedClient;
@@ -14,12 +14,13 @@ use std::task::Context;
 pub(super) struct SendQueue {
     /// The clients that wait to send, in the order in which they will be read.
     deferred: VecDeque<ClientKey>,
-    /// The timer that detects a stall. `completed_at_stall` is the number of completed batches when it was set.
+    /// The timer that detects a stall. `completed_at_stall` is the number of batches that had completed when the timer was set.
     stall: Option<Timer>,
     completed_at_stall: Option<u64>,
-    /// Whether sending has been blocked for unusually long. The worker then reads a little from waiting clients, without sending it.
+    /// Whether sending has been blocked for unusually long. The worker then reads ahead: it reads a few bytes from each waiting client, but
+    /// does not send those bytes to the server.
     stalled: bool,
-    /// The clients to read ahead during a stall.
+    /// The clients from which the worker must read ahead during a stall.
     read_ahead_list: Vec<ClientKey>,
 }
 
@@ -31,7 +32,7 @@ impl SendQueue {
             self.deferred.push_back(client.slot);
         }
         if self.stalled {
-            // The client has input, which may be the command that ends the stall.
+            // The client has input, which may be a command that ends the stall, such as `SCRIPT KILL`.
             self.read_ahead_list.push(client.slot);
         }
     }
@@ -51,19 +52,20 @@ impl SendQueue {
         self.stalled && !self.deferred.is_empty()
     }
 
-    /// Marks all waiting clients to be read ahead.
+    /// Records that the worker must read ahead from all waiting clients.
     pub(super) fn mark_all_ahead(&mut self) {
         self.read_ahead_list.clear();
         self.read_ahead_list.extend(&self.deferred);
     }
 
-    /// Takes the clients that must be read ahead.
+    /// Takes the list of clients from which the worker must read ahead.
     pub(super) fn take_ahead(&mut self) -> Vec<ClientKey> {
         std::mem::take(&mut self.read_ahead_list)
     }
 
-    /// Whether completing or starting a batch takes too long, because a script keeps the server busy or the connection is being opened.
-    /// Nothing is sent behind a stalled batch, since it would wait as long as the script runs.
+    /// Returns whether sending has stalled, which means that a batch takes too long to complete or to start. This happens when a script
+    /// keeps the server busy, or while the connection is being opened. The worker sends no further batch behind a stalled batch, because
+    /// the new batch would also have to wait until the script ends.
     pub(super) fn poll_stall(
         &mut self,
         cx: &mut Context<'_>,
@@ -85,7 +87,8 @@ impl SendQueue {
         while poll_timer(cx, &mut self.stall, env, STALL_AFTER) {
             if self.completed_at_stall == Some(completed) {
                 self.stalled = true;
-                // A script may be keeping the server busy, even on this connection.
+                // A script may be keeping the server busy, possibly a script that was sent on this connection. The reply to a barrier shows
+                // whether the server is busy.
                 hold.request_barrier();
                 self.mark_all_ahead();
                 return true;

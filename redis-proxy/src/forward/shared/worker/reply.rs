@@ -1,4 +1,4 @@
-//! Follows the journal's progress, and writes the replies that it releases to the shared clients.
+//! Follows the journal's progress, which releases held replies. Writes the released replies to the clients that share a server connection.
 
 use super::clients::ClientTable;
 use super::connection::SharedConnection;

@@ -1,4 +1,4 @@
-//! Reads the shared clients, and sends their commands in pipeline batches.
+//! Reads commands from the clients that share a server connection, and sends these commands in pipeline batches.
 //!
 //! Each client's commands are sent whole and in order, and only while backpressure and CLIENT PAUSE allow it.
 
@@ -28,15 +28,15 @@ pub(super) struct BatchSender {
     scripts: Vec<(ClientKey, Bytes)>,
     /// Whether the last batch had scripts.
     last_batch_had_scripts: bool,
-    /// Whether the last batch was sent to check that the server is not busy, because a script waits to be sent.
+    /// Whether the last batch was a probe. Before a waiting script is sent, a probe checks that the server is not busy.
     probed: bool,
     /// The server's error while a script keeps it busy.
     busy: Watched<Option<Busy>>,
     send_permit: SendPermit,
     paused: pause::Watcher,
-    /// The commands that a write pause holds back. A client that sends one waits on a dedicated connection.
+    /// The commands that a write pause holds back. A client that sends such a command waits on a dedicated connection.
     held_writes: Option<Arc<WriteCommands>>,
-    /// The timer for using an idle connection, so that the server does not close it.
+    /// The timer that triggers a barrier on an idle connection, so that the server does not close the connection.
     idle: Option<Timer>,
 }
 
@@ -56,7 +56,7 @@ impl BatchSender {
         }
     }
 
-    /// Reads the clients that may be read, and sends their commands as one batch.
+    /// Reads commands from the clients that are ready, and sends these commands as one batch.
     pub(super) fn send_batch(
         &mut self,
         cx: &mut Context<'_>,
@@ -66,7 +66,7 @@ impl BatchSender {
         let has_permit = self.send_permit.poll(cx).is_ready();
         let paused = self.paused.poll(cx);
         self.held_writes = self.paused.held_writes(paused);
-        // Send nothing after a script until it has ended, because the server would not read it while the script runs.
+        // After a script, send nothing until the script has ended. The server would not read further commands while the script runs.
         let in_flight_max = if self.last_batch_had_scripts || self.probed {
             1
         } else {
@@ -89,7 +89,7 @@ impl BatchSender {
         } else if let Some(busy) = self.busy.follow(cx) {
             progress |= clients.refuse_all(&busy, &server.pipeline);
         } else if can_send && !stalled {
-            // Reading a client may close or move it, which needs another round.
+            // Reading from a client may close the client or move it to a dedicated connection. The worker must then run its loop again.
             progress |= !clients.queue.slots().is_empty();
             self.fill_batch(server, clients);
             if server.pipeline.batches_in_flight() == 0 {
@@ -102,10 +102,11 @@ impl BatchSender {
         progress | server.write_link(cx)
     }
 
-    /// Fills a batch from the listed clients, and seals it unless it is empty.
+    /// Fills a batch with commands from the queued clients. Ends the batch with a barrier, unless there is nothing to send.
     ///
-    /// A script is sent only if the server has just answered. Otherwise it first waits for one barrier. The reason is that another
-    /// connection's script may be running, and a `-BUSY` in reply to a script must be held until the running script ends.
+    /// A script is sent only if the server has just answered. Otherwise the script first waits for the reply to one barrier, because
+    /// another connection's script may be running. In that case the server would reply `-BUSY` to the new script, and the proxy would have
+    /// to hold that reply until the running script ends.
     fn fill_batch(&mut self, server: &mut SharedConnection, clients: &mut ClientTable) {
         let is_free = self.probed || self.session.hold.busy_state(self.common.env.now()) == BusyState::Free;
         let (mut script_bytes, mut waiting) = (0, Vec::new());
@@ -128,7 +129,8 @@ impl BatchSender {
         }
     }
 
-    /// Sends the scripts of a batch, after all its other commands. Their clients are read again for the next batch.
+    /// Sends the scripts of a batch, after all other commands of that batch. Queues the scripts' clients again, so that they are read for
+    /// the next batch.
     fn send_scripts(&mut self, server: &mut SharedConnection, clients: &mut ClientTable) {
         if !server.outbound.is_empty() || !self.scripts.is_empty() {
             self.last_batch_had_scripts = !self.scripts.is_empty();
@@ -154,8 +156,8 @@ impl BatchSender {
         }
     }
 
-    /// Takes as many commands as allowed from a client that was taken off the list. If `scripts_wait` is given, it stops before a script
-    /// and adds the client to that list.
+    /// Takes as many commands as allowed from a client that has just left the read queue. If `scripts_wait` is given, this function stops
+    /// before a script and adds the client to `scripts_wait`.
     fn read(
         &mut self,
         server: &mut SharedConnection,
@@ -176,7 +178,7 @@ impl BatchSender {
         loop {
             client.is_full = !client.has_space();
             if client.is_full {
-                // The client is listed again when a reply arrives for it, or when replies are written to it.
+                // The client is queued again when a reply arrives for it, or when replies are written to it.
                 return;
             }
             if server.outbound.len() >= PIPELINE_BATCH_BYTES_MAX {

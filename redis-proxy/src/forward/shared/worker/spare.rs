@@ -1,8 +1,8 @@
-//! Keeps spare connections for clients that will need a dedicated one.
+//! Keeps spare connections to the server, for clients that will need a dedicated connection.
 //!
-//! A new connection must be *proven*: the proxy checks that it reaches the session's server process. That is impossible while a script
-//! keeps the server busy (H11), but clients must still be able to kill that script. So the last spare is reserved for a command that kills
-//! a script.
+//! A new connection must be *proven*: the proxy checks that the connection reaches the session's server process. That check is impossible
+//! while a script keeps the server busy (H11), but clients must still be able to kill that script. So the last spare is reserved for a
+//! command that kills a script.
 
 use crate::hold::kills_script;
 use crate::session::Session;
@@ -29,7 +29,7 @@ impl Spares {
         self.spare_task = None;
     }
 
-    /// Takes a spare for a client whose next command is `first`, if one is available to it.
+    /// Takes a spare for a client whose next command is `first`. The client gets the last spare only if that command kills a script.
     pub(super) fn take_spare(&mut self, first: Option<&RequestHead>) -> Option<Proven> {
         // The server may have closed some spares since the last check.
         self.drop_closed_spares(&mut Context::from_waker(Waker::noop()));

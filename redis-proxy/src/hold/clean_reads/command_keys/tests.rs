@@ -1,7 +1,7 @@
 use super::*;
 use crate::test_support::{entry, head};
 
-/// Returns a read whose only key specification has this flag.
+/// Returns the command table entry of a read command. The command has one key specification, which has the flag `flag`.
 fn read_with_key_spec(name: &str, flag: &'static str) -> Value {
     let Value::Array(mut fields) = entry(name, "readonly", 1, &[]) else {
         unreachable!("it is an array");
@@ -82,7 +82,7 @@ fn h21_an_effect_that_may_touch_more_than_it_names_is_unclear() {
         "FUNCTION LOAD x",
         "XGROUP NEW s",
         "XGROUP",
-        // A master sends no reads.
+        // A master never puts a read in its replication stream, so a read is unexpected there.
         "GET k",
         "",
     ] {

@@ -105,7 +105,8 @@ fn catches_unclear_effects_that_touch_nothing() {
 
 const NAMES: &[&str] = &["a", "b", "c", "d", "some longer key", ""];
 
-/// Generates the commands of a transaction, and whether all their keys are known.
+/// Generates the commands of a transaction, together with a flag. The flag is true if the index can determine all keys that these commands
+/// change.
 fn any_transaction() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
     let name = || prop::sample::select(NAMES);
     let command = prop_oneof![
@@ -129,7 +130,8 @@ fn any_transaction() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
 }
 
 proptest! {
-    /// Compares the index with a full list of touched keys. A key must be dirty exactly when it has an uncommitted effect.
+    /// Compares the index with a complete list of the keys that the transactions touch. The index must report a key as dirty if, and only
+    /// if, an uncommitted write may have changed that key.
     #[test]
     fn h21_keys_that_are_reported_clean_are_clean(
         transactions in prop::collection::vec(any_transaction(), 1..30),

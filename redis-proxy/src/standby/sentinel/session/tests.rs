@@ -1,4 +1,5 @@
-//! Dialogues with one client. A space in a reply stands for CR LF. The system tests compare more commands with a stock Sentinel.
+//! Tests the Sentinel replies that a single client gets. In an expected reply, a space stands for CR LF. The system tests cover more
+//! commands, and compare the replies with those of a stock Sentinel.
 
 use super::super::topology::tests::History;
 use super::super::view::{Address, PortKind};

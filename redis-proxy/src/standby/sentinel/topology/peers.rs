@@ -6,7 +6,7 @@ use redoubt_types::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a port stays listed after its last report. The leader forgets a cell after the same time.
+/// How long a port stays listed after a cell last reported it. The journal's leader forgets a silent cell after the same time.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// A cell's stale-reads port or Sentinel port.
@@ -30,7 +30,8 @@ impl Peer {
 pub(super) struct Peers(pub(super) BTreeMap<Address, Peer>);
 
 impl Peers {
-    /// Records that `cell` has reported `port`. A new port is up, and gets the run id of the address `id`.
+    /// Records that `cell` has reported `port`. If the port is new, it starts in the state "up", and its run id is derived from the address
+    /// `id`.
     pub(super) fn record(&mut self, port: &str, id: &str, cell: &Cell, now: BootTime) -> Option<&mut Peer> {
         let address = Address::parse(port)?;
         let peer = self.0.entry(address.clone()).or_insert_with(|| Peer {
@@ -52,8 +53,10 @@ impl Peers {
         Address::parse(port).is_some_and(|address| self.0.contains_key(&address))
     }
 
-    /// Marks as down each port that no cell in `fresh` reports, and forgets old ports. While `is_complete` is false, a cell that has not
-    /// reported keeps its state.
+    /// Marks a port as down if no cell in `fresh` reports it. Forgets such a port once its last report is `FORGET_AFTER` old.
+    ///
+    /// If `is_complete` is false, `fresh` may lack cells that are alive. The ports of a cell that is missing from `fresh` then keep their
+    /// state.
     pub(super) fn expire(
         &mut self,
         fresh: &[&Cell],

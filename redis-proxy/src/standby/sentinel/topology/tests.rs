@@ -1,5 +1,6 @@
-//! Histories of cells, with the events that a subscriber hears. Cell `n` is on host `n`. Its ports are 1 for clients, 2 for stale
-//! reads and 3 for the Sentinel. Its TLS ports are 11, 12 and 13. This Sentinel is cell `a`'s.
+//! Tests which events a subscriber receives when the states of the cells change. Each cell runs on a host with the cell's name. A cell uses
+//! port 1 for clients, 2 for stale reads and 3 for the Sentinel. Its TLS ports are 11, 12 and 13. The Sentinel under test belongs to cell
+//! `a`.
 
 use super::super::events::between;
 use super::super::view::run_id_of;
@@ -177,7 +178,8 @@ fn a_standby_is_up_only_while_it_is_fit_and_offers_its_port() {
     let unfit: fn(&mut Cell) = |cell| cell.unfit = Cell::LOADING.to_owned();
     for make_unavailable in [unfit, |cell| cell.stale_reads.clear()] {
         let mut history = History::new();
-        // Under a new leader, only a cell that has not reported keeps its state. A bad report counts at once.
+        // After a change of the leader, a cell keeps its old state only if it has not reported yet. A report that the cell is unavailable
+        // takes effect at once.
         history.report.leader = NodeId::new(2).unwrap();
         let mut third = Cell {
             sentinel: String::new(),

@@ -14,7 +14,7 @@ fn a_former_masters_extra_bytes_count_from_where_the_histories_diverge() {
         ),
         (master(50, 2, Some((1, 100)), 200), 0, "the journal has all of it"),
         (master(50, 1, None, 130), 30, "its successor began at 100"),
-        // Only the lost nodes knew of its promotion to replid 3.
+        // The master was promoted to replid 3, but the journal has no record of that, because the nodes that held the record were lost.
         (master(50, 3, Some((2, 200)), 230), 30, "promoted at the tail"),
         (
             master(50, 3, Some((2, 300)), 350),

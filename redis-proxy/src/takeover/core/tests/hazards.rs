@@ -1,8 +1,9 @@
-//! Tests the takeover's hazards, and that each table catches its planted bug.
+//! Tests the takeover's hazards. Each test plays a *table*, which is a list of events with the expected actions. Another test checks that
+//! the tables catch the planted bugs.
 
 use super::*;
 
-/// Returns the table up to where the server is being fed, after the grant of epoch 2 at tail 500.
+/// Returns the first rows of a table. They end while the server is receiving the journal, after epoch 2 was granted at tail 500.
 fn about_to_be_fed() -> Vec<(Event, &'static str)> {
     vec![
         (Event::Started, "look"),
@@ -30,7 +31,7 @@ fn h16_a_replica_without_all_data_is_not_promoted() {
         core.play(&[(inspected(state), "wait"), (Event::Done, "look")]);
         core.play(&[(inspected(replica(50, 2, 500)), "record session 2 at 500")]);
     }
-    // This server is at the tail, but does not have the last replid, which began there.
+    // This server is at the tail, but it does not yet have the journal's newest replid, which begins exactly at the tail.
     core().play(&[
         (Event::Started, "look"),
         (inspected(replica(50, 1, 500)), "acquire"),
@@ -76,7 +77,7 @@ fn h16_a_differing_overlap_is_refused_and_the_lease_released() {
         (Event::CaptureDiffers("byte 3".into()), "release 1"),
         (Event::Done, "refused"),
         (Event::Done, "look"),
-        // The server stays refused, even after it was fed more bytes following another cell's takeover.
+        // The server stays refused, even after another cell has taken over and the server has received more of the journal.
         (inspected(replica(50, 2, 500)), "refused"),
         (Event::Done, "look"),
         (inspected(replica(51, 2, 500)), "acquire"),
@@ -176,7 +177,7 @@ fn h18_a_stalled_replica_releases_the_lease() {
     core.step(Event::Done, second(13));
     assert_eq!(inspect_at(&mut core, 13), "release 2");
     assert!(!core.holds_epoch());
-    // The cell leaves the lease to other cells until its server's offset advances.
+    // The cell does not try to acquire the lease again until its server's offset advances, so other cells can take the lease.
     let journal = || described(served_by(40));
     core.play(&[
         (Event::Done, "begin again"),
@@ -192,7 +193,8 @@ fn h18_a_stalled_replica_releases_the_lease() {
 #[test]
 fn h26_a_cell_fed_from_another_journal_releases_the_lease() {
     let journal = || described(served_by(40));
-    // Another journal has other replids. The cluster from before a recovery has the same replids, but more bytes.
+    // A server that is fed from another journal has other replids. A server that is fed from the cluster as it was before a recovery has
+    // the same replids, but more bytes.
     for (replid, offset) in [(9, 100), (2, 600), (1, 1)] {
         let mut core = core();
         core.play(&about_to_be_fed());
@@ -203,14 +205,15 @@ fn h26_a_cell_fed_from_another_journal_releases_the_lease() {
             (inspected(replica(50, replid, offset + 14)), "describe"),
             (journal(), "refused"),
             (Event::Done, "look"),
-            // The replay was corrected.
+            // The replay service now feeds the server from the right journal.
             (inspected(replica(50, 2, 300)), "describe"),
             (journal(), "acquire"),
         ]);
     }
 }
 
-/// Returns a grant whose last writer had a lease of 3 s, and a clock 500 ms ahead of the table's, which stands at 1,000,000 ms.
+/// Returns a grant whose previous writer had a lease of 3 s. That writer's clock is 500 ms ahead of the test's clock, which stands at
+/// 1,000,000 ms.
 fn granted_ahead(e: u64, last_writer: LastWriter) -> Event {
     let Event::Granted(mut g) = granted(e, last_writer) else {
         panic!()
@@ -280,7 +283,8 @@ fn h10_an_unserved_epoch_does_not_skip_the_clock_wait() {
         (Event::Done, "wait"),
         (Event::Done, "serve 3 under 3"),
     ]);
-    // The cell also waits when it resumes a master that was promoted but never served. Another cell may have been the last to serve.
+    // The cell also waits when it resumes a master that was promoted but has never served clients. The last writer that served clients may
+    // have been another cell.
     core().play(&[
         (Event::Started, "look"),
         (inspected(master(40, 3, Some((2, 500)), 514)), "describe"),
@@ -297,7 +301,7 @@ fn h10_an_unserved_epoch_does_not_skip_the_clock_wait() {
     ]);
 }
 
-/// Removes each rule in turn, and checks that a table fails.
+/// Turns on each planted bug in turn, and checks that the matching test fails.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn catches_the_planted_bugs_of_the_takeover() {
@@ -353,7 +357,7 @@ fn h22_an_unserved_adopted_server_is_never_fed_or_replaced() {
         (described(adopted()), "acquire"),
         (lease_held(1000, "adopting"), "wait"),
         (Event::Done, "look"),
-        // The server was restarted, and has its old replid as the second one.
+        // The server was restarted. Its old replid is now its secondary replid.
         (inspected(master(51, 9, Some((1, 530)), 530)), "describe"),
         (described(adopted()), "refused"),
         (Event::Done, "look"),
@@ -363,7 +367,7 @@ fn h22_an_unserved_adopted_server_is_never_fed_or_replaced() {
         (inspected(replica(60, 1, 500)), "release 3"),
         (Event::Done, "refused"),
         (Event::Done, "look"),
-        // The server is further ahead of the journal than the amount that a failover may lose.
+        // The server is too far ahead of the journal. The gap is larger than the amount that a failover may lose.
         (inspected(master(50, 1, None, 500 + (1 << 26))), "describe"),
         (described(adopted()), "refused"),
         (Event::Done, "look"),

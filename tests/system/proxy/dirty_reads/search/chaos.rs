@@ -25,7 +25,8 @@ pub enum Fault {
     MasterPaused,
 }
 
-/// The first faults of every run. `Disaster` comes first, because it reveals at once whether a client read data too early.
+/// The first faults of every run. `Disaster` comes first, because it reveals at once whether a client has read data that was not yet
+/// durable.
 const FIRST_FAULTS: [Fault; 2] = [Fault::Disaster, Fault::NodesPaused];
 const LATER_FAULTS: [Fault; 12] = [
     Fault::Disaster,
@@ -78,7 +79,8 @@ impl Chaos {
         fault
     }
 
-    /// Injects a fault and resumes the suspended processes. The supervisor restarts the killed ones.
+    /// Injects a fault, and afterwards resumes any process that the fault suspended. The supervisor restarts any process that the fault
+    /// killed.
     pub async fn inject(&mut self, fault: Fault, cluster: &DevCluster) {
         match fault {
             Fault::Disaster | Fault::MasterAhead => {

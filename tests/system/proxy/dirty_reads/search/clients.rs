@@ -1,5 +1,5 @@
-//! The writers and readers that search for dirty reads. A *register* is a key, or several keys that are written together, with numbered
-//! versions.
+//! The writers and readers that search for dirty reads. A *register* is one key, or several keys that are written together. Each write
+//! gives the register its next version number.
 
 use super::reads::{ReadBuilder, SentRead};
 use super::shapes::Shape;
@@ -81,7 +81,7 @@ impl Client {
         let mut reply_count: usize = registers.iter().map(|register| register.prepare(&mut out)).sum();
         let mut versions = vec![0; registers.len()];
         let is_busy_writer = pause_ms_max == 0;
-        // For each version, the number of replies after which it is acknowledged.
+        // Each pair is a number of replies and a version. The version is acknowledged once that many replies have arrived.
         let mut sent: Vec<(usize, u64)> = Vec::new();
         let mut reply = Reply::default();
         while !self.state.ended() {
@@ -159,8 +159,8 @@ impl Client {
                 continue;
             }
             while !self.state.ended() {
-                // Most pipelines are short. In a long pipeline, a reply that the proxy could release early would wait behind a reply that
-                // it must hold.
+                // Make most pipelines short. In a long pipeline, a reply that the proxy could release early would wait behind a reply that
+                // the proxy must hold.
                 let len_limit = 1 + self.rng.below(pipeline_len_max);
                 let pipeline_len = 1 + self.rng.below(len_limit);
                 let current = self.state.current();
@@ -169,7 +169,7 @@ impl Client {
                 let mut builder = reads.builder();
                 for _ in 0..pipeline_len {
                     match self.rng.below(16) {
-                        // An abandoned register may still advance, but never go back.
+                        // Read abandoned registers too. The version of such a register may still rise, but must never fall.
                         0 => builder.read(&all[self.rng.below(all.len() as u64) as usize], &mut self.rng),
                         1 => self.read_several(&mut builder, &current),
                         _ => builder.read(&self.rng.pick(&current), &mut self.rng),
@@ -263,8 +263,8 @@ impl Client {
             }
         };
         for seen in shown {
-            // The server executes this client's commands in order, also across reconnections. So a read must not go back behind an earlier
-            // read of this client.
+            // The server executes this client's commands in order, even across reconnections. So a read must not show an older version than
+            // an earlier read of this client.
             let known_version = known.version_mut(seen.register.id);
             match seen
                 .register

@@ -1,5 +1,5 @@
-//! Checks each register (a key, or several keys, with numbered versions) against the final journal. The nth transaction on a register must
-//! contain version number n.
+//! Checks each register against the final journal. A register is a key, or a set of keys, whose versions are numbered. The first
+//! transaction on a register must write version 1, the second must write version 2, and so on.
 
 use super::listeners::parse_key_name;
 use super::shapes::Shape;
@@ -26,7 +26,8 @@ struct JournalScan {
     /// The keys that have expired.
     ended: BTreeSet<(usize, u64)>,
     db: u64,
-    /// The current transaction: its registers, each with all words of the commands on it.
+    /// The current transaction. For each register that the transaction touches, this holds the names and arguments of all commands on that
+    /// register.
     transaction: BTreeMap<usize, Vec<Vec<u8>>>,
     in_multi: bool,
 }

@@ -41,7 +41,8 @@ impl Client {
             &mut out,
         );
         conn.send(&mut out).await?;
-        // The last version received on this connection, by register and by whether it was a notification.
+        // The last version received on this connection. The map's key is the register's number, and whether the version came in a keyspace
+        // notification.
         let mut last = BTreeMap::new();
         let mut reply = Reply::default();
         while !self.state.ended() {
@@ -88,11 +89,12 @@ impl Client {
         if before.is_some_and(|before| n <= before) {
             return Err(format!("{before:?} came before"));
         }
-        // A message proves that the write is durable, but a newer version may already be known. So pass 0 as the lowest allowed version.
+        // The announced write must be durable. But the message may arrive after a newer version is already known, so pass 0 as the lowest
+        // allowed version.
         register.check_read(Claim::Is(n), 0).map(drop)
     }
 
-    /// Blocks for new entries of the streams.
+    /// Waits for new stream entries with `XREAD BLOCK`.
     pub async fn wait_for_entries(mut self) {
         while let Some(mut conn) = self.connect().await {
             match self.wait_for_entries_on(&mut conn).await {

@@ -1,5 +1,5 @@
-//! Defines the ways to read a register (a key, or several keys, with numbered versions), and interprets the replies. This module does no
-//! I/O.
+//! Defines the ways to read a register, and interprets the replies. A register is one key, or several keys, whose value goes through
+//! numbered versions. This module does no I/O.
 
 use super::shapes::{Claim, EXPIRY_BASE_MS, Shape};
 use super::shared_state::Register;
@@ -8,14 +8,14 @@ use bytes::BytesMut;
 use redoubt_tests::Random;
 use std::sync::Arc;
 
-/// How to interpret the leaves of a reply, which are its values without the nesting.
+/// How to interpret the leaves of a reply. The leaves are the values that remain when all nested arrays are flattened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Layout {
     /// One value.
     Value,
-    /// This many equal values. 0 allows any number of values.
+    /// The given number of values, which are all equal. `Equal(0)` allows any number of values.
     Equal(usize),
-    /// Fields with equal values.
+    /// Pairs of a field and a value. All the values are equal.
     Pairs,
     /// Consecutive versions, the newest first.
     Descending,
@@ -68,15 +68,16 @@ impl Part {
 /// A read that was sent.
 #[derive(Debug)]
 pub struct SentRead {
-    /// The number of replies to helper commands before the reply that shows the registers.
+    /// The number of replies that come before the reply with the registers' values. They belong to helper commands, such as SELECT or
+    /// MULTI.
     pub before: usize,
-    /// The number of replies to helper commands after the reply that shows the registers.
+    /// The number of replies that come after the reply with the registers' values. They belong to helper commands, such as SELECT.
     pub after: usize,
     parts: Vec<Part>,
     text: String,
 }
 
-/// The state of one register as a reply shows it, and the latest version that any client knew before the read was sent.
+/// The state of one register, as a reply shows it. `floor_before` is the latest version that any client knew before the read was sent.
 pub struct Observation {
     pub register: Arc<Register>,
     pub claim: Claim,
@@ -161,7 +162,7 @@ impl ReadBuilder<'_> {
         let mut add = |layout, args: &[&str]| self.add(register, layout, args);
         match (register.shape, rng.below(8)) {
             (Shape::MultiKey, way) => self.read_multi_key(register, way),
-            // These keys expire almost at once, so only listeners observe them.
+            // These keys expire almost at once, so they are not read. Only the clients that listen for notifications observe them.
             (Shape::Notification, _) => {}
             (_, 0) => add(Layout::Exists, &["EXISTS", k]),
             (_, 1) if rng.below(4) == 0 => add(Layout::Type, &["TYPE", k]),
@@ -206,7 +207,8 @@ impl ReadBuilder<'_> {
         }
     }
 
-    /// Reads one register with a command that names its key and needs no connection state. Does nothing if the shape has no such command.
+    /// Reads one register with a command that names its key and needs no connection state. Does nothing if the register's `Shape` has no
+    /// such command.
     pub fn read_shareable(&mut self, register: &Arc<Register>) {
         let k = &*register.key("k");
         let mut add = |layout, args: &[&str]| self.add(register, layout, args);
@@ -251,7 +253,7 @@ pub fn entry_version(leaf: Option<&[u8]>) -> Result<u64, String> {
 }
 
 impl SentRead {
-    /// Returns the reply's claim about each register.
+    /// Returns what the reply shows about the state of each register.
     ///
     /// # Errors
     /// When the reply shows a state that never existed.
@@ -284,7 +286,7 @@ impl std::fmt::Display for SentRead {
     }
 }
 
-/// Returns the claim that the leaves from `at` to `end` make.
+/// Returns the state of a register, as the leaves from `at` to `end` show it.
 fn claim(layout: Layout, reply: &Reply, at: usize, end: usize) -> Result<Option<Claim>, String> {
     let len = end - at;
     let leaf = |n: usize| if n < len { reply.leaf(at + n) } else { None };

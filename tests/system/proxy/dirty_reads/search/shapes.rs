@@ -1,14 +1,17 @@
-//! Defines the kinds of register. A *register* is a key, or several keys that are written together, with numbered versions. Each kind has
-//! its commands that write a version, and a rule for how that version looks. This module does no I/O.
+//! Defines the kinds of register, called *shapes*. A *register* is one key, or several keys that are written together. Its successive
+//! values are numbered and are called versions. Each shape defines the commands that write a version, and what a reader must see in that
+//! version. This module does no I/O.
 //!
-//! Each version is one command, script or transaction on the register's keys, and adds one transaction to the journal. So the journal's nth
-//! transaction on a register is its version n. That transaction contains the number n, if the command has an argument that can carry it.
+//! Each version is written by one command, script or transaction on the register's keys, and adds one transaction to the journal. So the
+//! journal's nth transaction on a register is the register's version n. That transaction contains the number n, if the command has an
+//! argument that can carry the number.
 
 use super::shared_state::Register;
 use super::wire::encode_args;
 use bytes::BytesMut;
 
-/// A time later than any run, in milliseconds since 1970. Expiry times count from here.
+/// A time that is later than the end of any test run, in milliseconds since 1970. For `Shape::Deadline`, version n sets the expiry time
+/// `EXPIRY_BASE_MS + n`.
 pub const EXPIRY_BASE_MS: u64 = 4_000_000_000_000;
 /// The longest period, in versions, after which a shape's pattern repeats.
 pub const PERIOD_MAX: u64 = 48;
@@ -24,11 +27,11 @@ pub enum Shape {
     Text,
     /// Two fields that are always equal.
     Hash,
-    /// A list of the versions since it was last empty, the newest first.
+    /// A list that holds the version numbers written since the list was last empty, newest first.
     List,
-    /// One member, or none.
+    /// A set that has one member or none.
     Set,
-    /// One member's score.
+    /// A sorted set with one member, whose score is the version number.
     Sorted,
     /// A stream of the last three versions.
     Stream,
@@ -42,7 +45,7 @@ pub enum Shape {
     Flush,
     /// A key in a database that is swapped with another.
     Swap,
-    /// A key that is moved or copied from another database.
+    /// A key that is moved or copied in from another database.
     Moved,
     /// One expiring key per version, for keyspace notifications.
     Notification,
@@ -62,7 +65,7 @@ pub enum Claim {
 }
 
 impl Shape {
-    /// Returns how many databases a register needs for itself.
+    /// Returns how many databases a register of this shape needs for its exclusive use.
     pub fn databases(self) -> u64 {
         match self {
             Shape::Flush => 1,
@@ -124,7 +127,7 @@ impl Shape {
     }
 }
 
-/// A buffer of commands, with the number of their replies.
+/// A buffer of commands, with the number of replies that they will produce.
 struct Commands<'a> {
     out: &'a mut BytesMut,
     reply_count: usize,

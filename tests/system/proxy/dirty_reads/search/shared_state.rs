@@ -1,11 +1,13 @@
 //! Holds the state that all clients share during a *hunt*, a randomized search for dirty reads. Checks each read against that state.
 //!
-//! A *register* is a key, or several keys that are always written together. One client writes it, and its states are numbered: version 1,
-//! 2, 3, … The *floor* is the latest version that was acknowledged or read. A register's history is linearizable exactly if every read
-//! returns at least the floor at the time when the read began, and at most the last version that was sent.
+//! A *register* is a key, or several keys that are always written together. Only one client writes a register, and the register's states
+//! are numbered: version 1, 2, 3, … The *floor* is the latest version that was acknowledged or read. A register's history is linearizable
+//! if, and only if, every read returns a version within two bounds. The lower bound is the floor at the time when the read began. The upper
+//! bound is the last version that was sent.
 //!
-//! A writer that loses its connection does not know the outcome of its last writes, which may still be executed later. So it abandons its
-//! registers and continues with new ones. Readers sometimes read the abandoned registers, which may advance but never go back.
+//! A writer that loses its connection does not know the outcome of its last writes, which may still be executed later. So the writer
+//! abandons its registers and continues with new ones. Readers sometimes still read an abandoned register. Its version may increase, but
+//! must never decrease.
 
 use super::shapes::{Claim, Shape};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -58,8 +60,8 @@ impl Register {
         self.issued.load(Ordering::SeqCst)
     }
 
-    /// Checks a read whose reply showed `claim`. `floor_before` is the floor at the time when the read began. Raises the floor to the
-    /// earliest version that fits the claim, and returns that version.
+    /// Checks one read. `claim` is what the reply says about the register, such as its version or its length. `floor_before` is the floor
+    /// at the time when the read began. Raises the floor to the earliest version that fits the claim, and returns that version.
     ///
     /// # Errors
     /// When no version from `floor_before` up to the last sent version fits the claim.
@@ -91,7 +93,8 @@ pub struct SharedState {
     /// The numbers of the registers that are currently written.
     current: RwLock<Vec<usize>>,
     databases: AtomicU64,
-    /// The register that a calm writer wrote last, and the register that a busy writer wrote last. Only calm writers pause between writes.
+    /// The numbers of the registers that were written last: index 0 by a calm writer, and index 1 by a busy writer. A calm writer pauses
+    /// between its writes, and a busy writer does not.
     last_written: [AtomicU64; 2],
     written: [Notify; 2],
     stop: AtomicBool,
@@ -172,7 +175,8 @@ impl SharedState {
         self.written[usize::from(is_busy_writer)].notify_waiters();
     }
 
-    /// Waits for the next write of a busy or a calm writer, and returns its register. Cancel-safe.
+    /// Waits until a writer of the kind that `is_busy_writer` selects announces a write, and returns the register of that write.
+    /// Cancel-safe.
     pub async fn next_write(&self, is_busy_writer: bool) -> Option<Arc<Register>> {
         self.written[usize::from(is_busy_writer)].notified().await;
         self.register(self.last_written[usize::from(is_busy_writer)].load(Ordering::SeqCst) as usize)

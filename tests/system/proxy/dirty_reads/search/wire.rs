@@ -1,4 +1,5 @@
-//! A pipelining connection. It flattens each reply to the leaves of its tree, because the checks don't depend on the nesting.
+//! A connection that can pipeline commands. It flattens each reply into a list of *leaves*, the values that contain no other values. For
+//! example, `[1, [2, 3]]` has the leaves 1, 2 and 3. The checks don't depend on the nesting.
 
 pub use crate::proxy::barrier::wire::encode_args;
 use bytes::{Buf, BytesMut};
@@ -6,8 +7,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A timeout that only a hanging proxy can reach. A working proxy replies or closes the connection within its much shorter release
-/// deadline.
+/// This timeout expires only if the proxy hangs. A working proxy replies or closes the connection within `--release-deadline-ms`, which is
+/// much shorter.
 const HANG_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One reply or push.

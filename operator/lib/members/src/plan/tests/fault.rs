@@ -10,7 +10,7 @@ pub(super) enum Fault {
     Lag,
     Wipe,
     Corrupt,
-    /// The copy of this named journal closes until the node restarts.
+    /// The node's copy of this named journal closes, and stays closed until the node restarts.
     FailCopy(char),
     /// The copy of this named journal closes and never opens again.
     BreakCopy(char),

@@ -9,7 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// More seconds than any repair takes.
+/// Every repair finishes in less time than this.
 const REPAIR_SECONDS_MAX: u32 = 300;
 
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ enum Event {
     Run(u32),
     /// The operator plans from its latest observation of the hosts.
     Plan,
-    /// The operator takes the planned step, and is interrupted after this many requests.
+    /// The operator starts the planned step and is interrupted. The value is the number of requests that it sends before the interruption.
     Perform(usize),
     /// The operator dies. Its request to the service may still be in flight.
     Crash,
@@ -114,7 +114,7 @@ fn converge(mut simulation: Simulation) {
                 .any(|l| l.address == peer.address && Some(&l.name) == peer.name.as_ref())
         });
         assert!(2 * kept.count() < voters.len(), "a good file is refused: {why}");
-        // The user lists the present voters again.
+        // The user edits the members file so that it lists the current voters again.
         let mut words = Vec::from_iter(voters.iter().map(|peer| {
             let place = peer.address.rsplit('h').next().unwrap();
             format!("{peer}{}", place.replace(":1", "").replace(":2", "'"))

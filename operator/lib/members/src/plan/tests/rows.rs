@@ -10,7 +10,8 @@ use std::time::Duration;
 const BOTH: &[Service] = &[Journal, Etcd];
 const SETTLED: &str = "Settled";
 
-/// An event that happens before the steps are recorded. Each row starts with the settled members `a1 b2 c3`.
+/// An event that happens before the steps are recorded. Each row starts with a settled cluster `a1 b2 c3`, where `a1` means the member `a`
+/// on the host `h1`.
 enum Precondition {
     /// The row starts with empty hosts instead.
     EmptyHosts,
@@ -22,12 +23,12 @@ enum Precondition {
     Run(u32),
     /// The next step is interrupted after this many requests.
     Interrupted(usize),
-    /// The file gives no member a host.
+    /// The file lists the members without their hosts.
     NoHosts,
     NamedJournalsStall,
     /// The member `c` has the disk of another cluster.
     ForeignDisk,
-    /// `redoubt recover` makes `c` a cluster of its own.
+    /// `redoubt recover` turns `c` into a separate cluster.
     Recovered,
     /// Another operator works for some seconds.
     OtherOperator(u32),

@@ -1,6 +1,7 @@
 //! Simulates the hosts and a service (the journal or etcd). The simulation panics when a step breaks an invariant.
 //!
-//! A members file is written as words: `a1` is the member `a` on the host `h1`, and `a1'` is the same member with another port.
+//! The tests describe a members file with one short word for each member. `a1` is the member `a` on the host `h1`, and `a1'` is the same
+//! member with another port.
 
 mod observe;
 
@@ -13,7 +14,7 @@ use redoubt_workload::{Kind, Workload};
 use std::collections::BTreeSet;
 
 pub(super) const HOSTS: usize = 9;
-/// Members have one setting, `x`. With this value, they do not start.
+/// Members have one setting, `x`. If `x` has this value, they do not start.
 pub(super) const FAILS_TO_START: &str = "bad";
 /// With this value of the setting `x`, members start but never answer.
 pub(super) const NEVER_RESPONDS: &str = "mute";
@@ -97,7 +98,7 @@ impl Simulation {
         }
     }
 
-    /// Runs the operator without interruptions. Returns its steps, and the last plan that had no step.
+    /// Runs the operator without interruptions. Returns the steps that it took, and the last plan that contained no step.
     pub(super) fn run(&mut self, seconds: u32) -> (Vec<Step>, Plan) {
         let (mut steps, mut last) = (Vec::new(), Plan::Wait(String::new()));
         for _ in 0..seconds {
@@ -140,7 +141,8 @@ impl Simulation {
         }
     }
 
-    /// Checks a step against the state in which it was planned, without the help of the service's own checks.
+    /// Asserts that a step keeps the quorum, given the state in which the step was planned. This check does not rely on the service to
+    /// refuse an unsafe step.
     pub(super) fn check_quorum_survives(&self, step: &Step) {
         let voters = self.voters();
         let stopped = match &*step.request {
@@ -165,7 +167,8 @@ impl Simulation {
         }
     }
 
-    /// Carries out a step, which may be stale. It is interrupted after `requests` requests.
+    /// Carries out a step, which may have been planned for an older state. `requests` is the number of requests that the step can send
+    /// before it is interrupted.
     pub(super) fn perform(&mut self, step: &Step, requests: usize) {
         self.memory.record_attempt(self.service, step);
         let has_lease = self.service == Service::Etcd || self.has_quorum(&self.voters());
@@ -280,7 +283,7 @@ impl Simulation {
         self.members = founders.into_iter().map(|peer| (peer, true)).collect();
     }
 
-    /// `redoubt recover` makes the last member a cluster of its own.
+    /// Simulates `redoubt recover`: the last member in the list becomes the only member of a new cluster.
     pub(super) fn recover(&mut self) {
         let survivor = self.members.last().unwrap().clone();
         self.cluster += 1;

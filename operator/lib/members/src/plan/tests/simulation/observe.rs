@@ -9,7 +9,7 @@ use redoubt_workload::{Container, Status};
 use std::time::Duration;
 
 impl Simulation {
-    /// Returns the hosts' part of an observation.
+    /// Returns an observation that describes only the hosts and their processes. The service's report is left empty.
     pub(crate) fn observe_hosts(&self) -> Observation {
         let is_responding = |host: &String| !self.silent.contains(host) && !self.cut_off.contains(host);
         let process = |server: &Server| {
@@ -45,7 +45,7 @@ impl Simulation {
         }
     }
 
-    /// Adds the service's current report to `observed`, an observation of the hosts, and returns the plan.
+    /// Adds the service's current report to `observed`, and returns the plan for the result. `observed` comes from `observe_hosts`.
     pub(crate) fn plan(&mut self, mut observed: Observation) -> Plan {
         let has_quorum = self.service == Service::Journal && self.has_quorum(&self.voters());
         let is_reached =

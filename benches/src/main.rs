@@ -41,7 +41,7 @@ enum Benchmark {
     Generator,
     /// The journal's appends beside a bare quorum append.
     Append {
-        /// Rounds; the median is told.
+        /// The number of rounds. The report gives their median.
         rounds: Option<usize>,
         /// Only entries of this many bytes.
         #[arg(long)]
@@ -61,7 +61,7 @@ enum Benchmark {
         /// Size of the largest journal, GiB.
         gib: Option<u64>,
     },
-    /// A fold, full syncs, catching up and a killed master, with a gigabyte.
+    /// Measures a compaction, full syncs, catching up and a killed master, with a gigabyte of data.
     Bases,
     /// Only a replica that catches up, beside the replication of a stock master.
     CatchUp(catch_up::CatchUpArgs),

@@ -148,7 +148,7 @@ pub struct Config {
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_SENTINEL")]
     pub sentinel: Option<String>,
 
-    /// Address for Sentinel clients that use TLS, with the certificates of --tls-listen. These clients are told the TLS ports.
+    /// Address for Sentinel clients that use TLS, with the certificates of --tls-listen. These clients get the TLS ports.
     #[arg(long, value_name = "HOST:PORT", requires = "tls_listen", value_parser = parse_address)]
     pub sentinel_tls_listen: Option<String>,
 
@@ -188,7 +188,7 @@ pub struct Config {
     pub lease_ms: u64,
 
     /// How the proxy proves that a reply is current: lease or quorum. A lease relies on this machine's clock, which some hypervisors
-    /// stop while a guest is paused (docs/reference/leases.md).
+    /// stop while the machine is paused (docs/reference/leases.md).
     #[arg(long, value_enum, default_value = "lease", env = "REDOUBT_READS")]
     pub reads: Reads,
 

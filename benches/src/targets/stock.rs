@@ -21,7 +21,7 @@ const WARM_UP: Duration = Duration::from_millis(200);
 /// What is to be measured; of lists, what is not empty.
 #[derive(clap::Args)]
 pub(crate) struct StockArgs {
-    /// Rounds; the median is told.
+    /// The number of rounds. The report gives their median.
     #[arg(default_value_t = ROUNDS)]
     rounds: usize,
     /// Only these systems. They are compared with the first of them.

@@ -33,7 +33,7 @@ pub(crate) struct CompactionFlags {
     /// A module for that server to load (can be repeated).
     #[arg(long, value_name = "PATH")]
     redis_module: Vec<PathBuf>,
-    /// Working directory for compaction. It needs room for one RDB file. Also accepted as --fold-dir. [default: the directory for
+    /// Working directory for compaction. It needs space for one RDB file. Also accepted as --fold-dir. [default: the directory for
     /// temporary files]
     #[arg(long, alias = "fold-dir", value_name = "DIR")]
     compact_dir: Option<PathBuf>,

@@ -43,7 +43,8 @@ pub(crate) fn issue_and_revoke(env: &Env, args: &Certs) -> Result<(), Failure> {
     for (mut subject, journals) in subjects {
         let mut role = subject.role.to_string();
         if let Some(first) = journals.first() {
-            // Cells of different journals may share a host, and must not overwrite each other's files.
+            // Add the journal to the name, which is also the directory's name. Cells of different journals may share a host, and must not
+            // overwrite each other's files.
             subject.name = format!("{}@{first}", subject.name);
             role = format!("{role} of {}", journals.join(", "));
         }

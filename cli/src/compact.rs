@@ -39,7 +39,8 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
     let mut has_begun = false;
     while !until.since(env.now()).is_zero() {
         env.sleep(POLL_INTERVAL).await;
-        // Read the status before the base, so that a compaction that has just ended is not requested again.
+        // Read the status before the base. In the opposite order, the compaction could end between the two reads. The loop would then see
+        // the old base and the state `idle`, and would request a second compaction.
         let compaction = compaction_status(client).await;
         if report_new_base(client, old).await {
             return Ok(());
@@ -50,7 +51,8 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
             drop(client.compact(POLL_INTERVAL).await);
         }
         has_begun |= compaction.state == "folding";
-        // If no replay can compact, the compaction fails without having begun.
+        // The state `failed` may be left over from an earlier compaction, so it counts only in two cases. Either this command has seen the
+        // compaction begin, or `failures` is 0. The state `failed` with no failures means that no replay can compact.
         if compaction.state == "failed" && (has_begun || compaction.failures == 0) {
             let text = format!(
                 "the fold by {} failed, all is as it was: {}",

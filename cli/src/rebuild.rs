@@ -67,7 +67,8 @@ async fn role(env: &Env, server: &str) -> Option<Role> {
 
 /// Makes the server a master again if it was one. Returns a sentence about its state.
 async fn detach_server(env: &Env, into: &str, was_master: bool) -> String {
-    // If the server was a replica before the rebuild began, the rebuild has refused to use it. Such a server must stay unchanged.
+    // Send no command if the server is already a master again, or if it was a replica before the rebuild began. The rebuild refuses to use
+    // a replica, so such a server must stay unchanged.
     if !was_master || role(env, into).await == Some(Role::Master) {
         return format!("interrupted; {into} may hold a part of the journal, and is NOT equal to it");
     }

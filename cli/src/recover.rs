@@ -119,7 +119,8 @@ pub(crate) async fn run(env: &Env, args: Recover) -> Result<(), Failure> {
     let is_done = args.force_new_cluster && survivors[0].is_alone();
     let best = match furthest(&survivors) {
         Ok(best) => Some(best),
-        // An earlier run of this command has already succeeded, so there is nothing to compare.
+        // An earlier run of this command has already made the first directory a new cluster. So its log can't be compared with the others,
+        // and no comparison is needed.
         Err(_) if is_done => None,
         Err(why) => return Err(Failure::failed(why)),
     };
@@ -337,7 +338,8 @@ async fn is_node_at(env: &Env, id: NodeId, address: &str) -> bool {
 /// Whether the nodes of these directories could elect a leader of the old cluster.
 fn is_majority(survivors: &[Survivor]) -> bool {
     let voters = || survivors[0].members.iter().filter(|(.., votes)| *votes);
-    // A directory whose conversion to a new cluster was interrupted no longer votes with the others.
+    // A directory whose conversion to a new cluster was interrupted already has the new cluster id, so its node no longer votes with the
+    // others. Count only nodes that have the same cluster id towards a majority.
     survivors.iter().any(|candidate| {
         let has_survived = |id| {
             survivors

@@ -246,7 +246,8 @@ impl Ledger {
         if self.open_call_bytes <= self.limit / 2 {
             return self.holds.values().next().copied();
         }
-        // Compare the number of calls before their bytes, because one healthy reader keeps a larger buffer than several idle calls do.
+        // Compare the number of calls before their bytes. One healthy reader keeps a larger buffer than several idle calls do, so a
+        // comparison by bytes would close the healthy reader's connection.
         let largest = self
             .open
             .iter()

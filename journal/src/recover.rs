@@ -64,9 +64,12 @@ const READ_BYTES: u64 = 4 * 1024 * 1024;
 /// The distance between the terms of an old cluster and of the new cluster. No series of elections raises the term that much.
 const TERM_GAP: u64 = 1 << 32;
 
-/// The end of a log. If two logs belong to one cluster, the log with the greater end has every committed record that the other log has.
-/// There are two reasons: the leader that wrote the greater end had all records committed in earlier terms, and a leader writes only one
-/// record per index.
+/// The end of a log. Ends are compared by term, and then by index. If two logs belong to one cluster, the log with the greater end has
+/// every committed record that the other log has:
+///
+/// - If the terms differ, the leader of the greater term had all records that were committed in earlier terms.
+/// - If the terms are equal, one leader wrote both ends. A leader writes only one record per index, so the longer log contains the shorter
+///   one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Term of the last record.
@@ -192,7 +195,7 @@ impl Survivor {
     /// # Errors
     /// When the directory has changed, or can't be opened or written. The call is safe to repeat.
     pub fn renew_copy(&self, copy: &NamedCopy, address: &str) -> Result<ClusterId, SurvivorError> {
-        // Editlogs of the usual size would fill a disk that holds hundreds of journals.
+        // Use the editlog size of a small volume. Editlogs of the usual size would fill a disk that holds hundreds of journals.
         let options = Options::fitting(Quota::DISK_BYTES_MIN);
         self.rewrite_as_new_cluster(&copy.env, &copy.dir, address, options, copy.metadata())
     }

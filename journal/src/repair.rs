@@ -13,9 +13,9 @@
 //! The record just before the gap must also be the same in both logs, which proves that all earlier records match. If that record differs,
 //! the lost data included a truncation of this node's log. The repair then moves the start of the gap back to where both logs agree.
 //!
-//! The peer's record may have a later term than this node's record after the gap. If the peer's record is committed, this node's lost
-//! records from that index on must have been truncated. An uncommitted record proves nothing, because an isolated leader has records that
-//! no other node will ever have.
+//! The peer's record may have a later term than this node's record after the gap. Terms never decrease along a log, so the peer's record
+//! can't be one of the lost records. If the peer's record is committed, this node's lost records from that index on must have been
+//! truncated. An uncommitted record proves nothing, because an isolated leader has records that no other node will ever have.
 //!
 //! **Open-ended gaps.** Sometimes nothing after the gap shows how many records are missing. This node may have been part of the majority
 //! that committed those records, and a leader may still believe that this node has them. So the node asks a leader where the leader's log

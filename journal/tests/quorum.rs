@@ -264,7 +264,7 @@ impl AbandonPoint {
 }
 
 /// The caller may abandon a bootstrap at any moment, and then repeat it. The repeated bootstrap succeeds only if it leaves Raft running. If
-/// the abandoned bootstrap left Raft half started, the node stops instead, and works after a restart.
+/// the abandoned bootstrap left Raft half started, the repeated bootstrap fails and the node stops. The node then works after a restart.
 #[tokio::test]
 async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
     let env = Env::real();

@@ -36,8 +36,8 @@ const ATTACH_RETRY_PAUSE: Duration = Duration::from_millis(100);
 const GONE_AFTER: Duration = Duration::from_millis(200);
 /// The silence after which a link counts as dead. A master sends a PING every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long an ending session waits to commit its last captured bytes. No client gets a reply for those bytes. But the server may still
-/// have them when it rejoins. If the journal has them too, the server needs no full sync.
+/// How long an ending session waits to commit its last captured bytes. No client gets a reply for those bytes, but committing them can save
+/// a full sync. The server may still have those bytes when it rejoins as a replica, and it needs a full sync if the journal lacks them.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 
 /// The shortest time between two ACKs. ACKs are limited because each one wakes the master. The delay is harmless, because no client waits
@@ -236,7 +236,8 @@ impl Capture {
     /// drops the link, and refuses writes if `min-replicas-to-write` is set (H12).
     async fn check_link_and_ack(&mut self, has_committed: bool) {
         // A server that runs a long script sends nothing on the link, not even its PING, so the link looks dead. But such a server still
-        // replies to barriers, with an error. So the code below requests a barrier, and that error restarts the measurement of the silence.
+        // replies with an error to a barrier (the proxy's query for the master's stream offset). So the code below requests a barrier after
+        // half of `SILENCE_MAX`. The error reply restarts the measurement of the silence.
         let counts_from = if planted::on("h11_a_busy_server_is_silent") {
             self.last_received_at
         } else {

@@ -1,6 +1,9 @@
 //! Holds every reply until it may be sent to its client.
 //!
-//! This module wraps the [`gate`] in a lock. It adds counters of released batches, which clients read without the lock. It also keeps the
+//! Replies wait in batches. For each batch, the proxy sends a *barrier*: an `INFO replication` command that returns the server's offset.
+//! The [`gate`] decides when a batch is released. One of its conditions is that the journal has committed that barrier offset.
+//!
+//! This module wraps the gate in a lock. It adds counters of released batches, which clients read without the lock. It also keeps the
 //! wakers of waiting clients. A client is woken when its ticket is released or the server becomes busy, and not at every commit. This
 //! module must not depend on the content of a reply, or on which client gets the reply.
 //!
@@ -149,8 +152,8 @@ impl Hold {
         Waiter::new(self.clone())
     }
 
-    /// Waits until the open batch has a reply and no other batch waits for its barrier. Then seals the open batch. The barrier task MUST
-    /// send the barrier only after this: see [`gate`]. Cancel-safe.
+    /// Waits until the open batch has a reply and no other batch waits for its barrier. Then seals the open batch, so that no further reply
+    /// can join it. The barrier task MUST send the barrier only after the batch is sealed: see [`gate`]. Cancel-safe.
     pub async fn next_batch(&self) -> BatchId {
         loop {
             let joined = self.shared.joined.notified();

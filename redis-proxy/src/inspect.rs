@@ -1,8 +1,9 @@
 //! Refuses the client commands that would break Redoubt's guarantees.
 //!
 //! A command's *head* (its name and first arguments) is usually enough to decide. If not, the whole command is inspected. A command is
-//! refused if the deciding argument lies beyond the bytes that the proxy buffers. Nothing is guaranteed about what a script or a module
-//! does inside the server. This module must do no I/O. It learns from [`protected_connections`] which connections are the proxy's own.
+//! refused if the deciding argument lies beyond the bytes that the proxy buffers. The exception is a long script, whose raw bytes the
+//! caller searches instead. Nothing is guaranteed about what a script or a module does inside the server. This module must do no I/O. It
+//! learns from [`protected_connections`] which connections are the proxy's own.
 //!
 //! The rules are in this file. `kill` and `options` parse the arguments that some rules need. Some rules apply only to certain server
 //! versions, which [`server_bugs`] lists. [`wait`] and [`pause`] implement `WAIT` and `CLIENT PAUSE` in the proxy.
@@ -34,8 +35,9 @@ pub enum CommandAction {
     Forward,
     /// Forward the `MONITOR` command. The server then uses this connection to report the commands of all clients.
     ForwardMonitor,
-    /// Forward the command unless its bytes contain `set_repl`. This action is for a script that is too long to be parsed as an argument,
-    /// so the caller must search the raw bytes.
+    /// Forward the command unless its bytes contain `set_repl`, the Lua function with which a script can keep its effects out of the
+    /// replication stream. This action is for a script that is too long to be parsed as an argument, so the caller must search the raw
+    /// bytes.
     ForwardUnlessSetRepl(RefusalCode),
     /// Answer it in place of the server.
     Answer(Wait),

@@ -167,8 +167,8 @@ impl Session {
         let _ = self.server_commands.set(Arc::new(commands));
     }
 
-    /// Returns when the release deadline starts for a wait that began at `since`. The deadline restarts while a script keeps the server
-    /// busy, and while the journal makes progress on a large write.
+    /// Returns when the release deadline starts for a wait that began at `since`. The release deadline is the time limit for holding a
+    /// reply. It restarts while a script keeps the server busy, and while the journal makes progress on a large write.
     pub(crate) fn deadline_start(&self, since: BootTime) -> BootTime {
         let restarted_at = Duration::from_nanos(self.deadline_restarted_at.load(Ordering::Relaxed));
         since.max(BootTime::new(restarted_at))
@@ -188,7 +188,7 @@ impl Session {
         }
     }
 
-    /// Requests a barrier, and waits until one is answered. Cancel-safe.
+    /// Requests a barrier (a query for the server's replication offset), and waits until one is answered. Cancel-safe.
     pub(crate) async fn next_barrier(&self) {
         self.pressure.next_barrier(|| self.hold.request_barrier()).await;
     }

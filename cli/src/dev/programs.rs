@@ -141,8 +141,8 @@ impl Programs {
     }
 }
 
-/// Returns a server's arguments. All settings are on the command line, so CONFIG REWRITE has no file to change. A server therefore always
-/// boots as a replica of its cell's `redoubt-replay`.
+/// Returns a server's arguments. All settings are on the command line, so CONFIG REWRITE has no file in which to save a promotion to
+/// master. A server therefore always boots as a replica of its cell's `redoubt-replay`.
 ///
 /// The settings for saving RDB files keep Redis' defaults. The append-only file is off, because the journal replaces it. A replica that
 /// skipped a command of the journal would diverge silently. So a replica is configured to log the error and exit when it cannot apply a

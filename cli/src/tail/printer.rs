@@ -125,7 +125,8 @@ impl Printer {
     /// When the bytes are not a replication stream.
     pub(crate) fn format_entry(&mut self, entry: &TailedEntry) -> Result<String, Malformed> {
         if self.state == StreamState::CutOff {
-            // The truncated transaction ends in its last fragment. That fragment contains no other transaction, so all of it is skipped.
+            // Skip every fragment of the truncated transaction. An entry that completes a transaction (`groups > 0`) is the last fragment.
+            // That fragment contains no other transaction, so all of it is skipped too.
             if entry.groups > 0 {
                 self.state = StreamState::Unaligned;
             }

@@ -34,7 +34,7 @@ pub struct AppendEntry {
     pub replid: ReplId,
     /// Offset of the first byte.
     pub start: Offset,
-    /// The stream's chain before the first byte.
+    /// The chain (a running checksum) of the stream before the payload's first byte.
     pub chain: Chain,
     /// CRC-32 of the payload, computed by the writer.
     pub payload_crc: u32,
@@ -86,8 +86,8 @@ pub struct Acquire {
 pub struct NewBase {
     /// Its manifest.
     pub base: Base,
-    /// The base from which the new base was made, or `None` for a journal's first base. Two concurrent compactions name the same previous
-    /// base, so only one of them succeeds.
+    /// The base from which the new base was made, or `None` for a journal's first base. The proposal succeeds only while `previous` is the
+    /// journal's current base. Two concurrent compactions name the same previous base, so only one of them succeeds.
     pub previous: Option<BaseName>,
 }
 

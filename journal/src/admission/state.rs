@@ -52,8 +52,8 @@ pub struct Admission {
     writer: Option<WriterState>,
     session: Option<Session>,
     renewals: u64,
-    /// The offset and the chain at the start of the current epoch, and at the end of each of the epoch's latest entries. The oldest pair
-    /// comes first. `check_retry` uses these pairs to recognize a retried append.
+    /// The offset and the chain (the running checksum of the stream) at the start of the current epoch, and at the end of each of the
+    /// epoch's latest entries. The oldest pair comes first. `check_retry` uses these pairs to recognize a retried append.
     boundaries: VecDeque<(Offset, Chain)>,
     base: Option<Base>,
     /// The stream's first offset and the chain there. The offset is zero, unless the journal began with an adopted base.

@@ -237,7 +237,8 @@ impl Compaction {
     /// Makes a base the journal's base, if a majority of the voters vouch for it.
     ///
     /// The leader asks the voters before it proposes the entry. After the entry is applied, a node that holds the base may trim its log. A
-    /// lagging node must then be able to fetch the base, because the trimmed entries are gone. The test `h19_…` fails without this check.
+    /// lagging node can then no longer get the trimmed entries, and must fetch the base instead. The check ensures that a majority of the
+    /// voters can supply the base. The test `h19_…` fails without this check.
     ///
     /// # Errors
     /// `Ok(Err(_))` says why the base is not vouched for. `Err(_)` has the same meaning as in [`Proposer::propose_if`].
@@ -297,7 +298,8 @@ impl Compaction {
     pub(crate) fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
         self.consensus.leading()?;
         let (bytes, editlogs) = self.space.since_base();
-        // Lease renewals also fill editlogs, although they are not part of the stream.
+        // `editlogs` counts only the editlogs that the stream's bytes would fill. Lease renewals also fill editlogs, although they are not
+        // part of the stream. So also check how many editlogs the storage really has.
         let would_free_editlogs = editlogs > 0 || self.storage.starts().len() > 2;
         let due = self.config.fold_after.is_due(bytes, editlogs)
             || (would_free_editlogs && self.space.should_compact_for_space(bytes));

@@ -92,7 +92,7 @@ pub(super) struct BaseDirectory {
     held: BTreeMap<BaseName, StoredBase>,
     /// The size of each RDB that is being received, and a token that lives as long as its transfer.
     transfers: BTreeMap<BaseName, (u64, Weak<()>)>,
-    /// For each base that is not being received, the number of successive `remove_abandoned` calls that found it idle.
+    /// For each base that is not being received, the number of successive `remove_abandoned` calls that found no transfer of that base.
     idle_calls: BTreeMap<BaseName, u32>,
     /// The number of bytes that must stay free on the volume after a new RDB is stored.
     min_free_bytes: u64,

@@ -105,7 +105,7 @@ pub struct CompactionSchedule {
     assignment: Option<Assignment>,
     failures: u32,
     /// How often each replay has failed since the last new base. The key includes the replay's name, because the process may die at each
-    /// attempt and restart with a new holder id.
+    /// attempt and restart with a new holder id. Counted by holder id alone, the failures of such a replay would never add up.
     failures_by_replay: BTreeMap<(String, HolderId), u32>,
     not_before: Option<BootTime>,
     /// The live replicas that were reported as divergent, each with the time of the report. The replay that feeds each replica must still
@@ -224,7 +224,8 @@ impl CompactionSchedule {
     fn least_loaded(&self) -> Option<HolderId> {
         let offers = self.offers.values().map(|(offer, _)| offer);
         let idle = offers.filter(|o| o.folding == CompactionState::Idle);
-        // A replay keeps its name across a restart. The holder id distinguishes two replays that have the same name.
+        // Count failures by name first, because a replay keeps its name across a restart. Then count them by holder id, which distinguishes
+        // two replays that have the same name.
         let rounds = |offer: &Offer| {
             let failures = self.failures_by_replay.iter();
             let of_name = failures.filter(|((name, _), _)| *name == offer.replay);

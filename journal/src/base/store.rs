@@ -1,4 +1,5 @@
-//! Provides the async interface to the bases on this node's disk. Worker threads run the blocking file operations, one at a time.
+//! Provides the async interface to the bases on this node's disk. A *base* is an RDB file with the whole dataset at one offset. Worker
+//! threads run the blocking file operations, one at a time.
 
 use super::directory::{BaseDirectory, BaseSpaceReport, PartialBase, PutError, ReadBaseError};
 use crate::workers::RecurringJob;

@@ -149,7 +149,7 @@ impl Trimmer {
                 false => first_kept,
             };
             let boundary = pages.first_boundary(machine, start, last).await;
-            // The file begins inside a transaction that is not finished yet.
+            // Without a boundary, the file begins inside a transaction that is not finished yet. Try the previous file.
             let Some(checkpoint) = boundary.map_err(|e| unreadable_log_message(&e))? else {
                 continue;
             };

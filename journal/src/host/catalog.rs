@@ -4,8 +4,9 @@
 //! those node ids as the first voters. Only a journal's first `Seed` counts, so a journal never begins as two Raft groups.
 //!
 //! The catalog is a pure function of the log. A node's catalog may be out of date, and a restart may even return it to an older state. That
-//! is harmless because journal numbers are never reused: a catalog can distinguish a deleted journal from a journal that it has not seen
-//! yet.
+//! is harmless, because a catalog never mistakes a journal that it has not seen yet for a deleted journal. Journal numbers only increase,
+//! and the catalog knows the highest number that it has assigned. If that number is 5, an unlisted journal 3 was deleted, and an unlisted
+//! journal 6 has not been seen yet.
 
 #[cfg(test)]
 mod tests;

@@ -157,8 +157,8 @@ pub(crate) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
     Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: ms(HEARTBEAT_INTERVAL),
-        // A named journal runs without openraft's timer (the ticker). For such a journal, this value only sets the deadline of a vote
-        // request.
+        // A named journal (any journal other than `default`) runs without openraft's timer (the ticker). For such a journal, this value
+        // only sets the deadline of a vote request.
         election_timeout_min: if is_named {
             ms(ELECTION_TIMEOUT_MAX) - 1
         } else {

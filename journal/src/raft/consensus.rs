@@ -136,7 +136,8 @@ impl Consensus {
     }
 
     /// Whether this node leads, or a leader has reached it recently. A successful call from this node to the leader does not count, because
-    /// the leader may still send its own messages to this node's former address.
+    /// it does not prove that the leader can reach this node. If this node has moved, the leader may still send its own messages to the
+    /// former address.
     pub(crate) fn hears_leader(&self) -> bool {
         self.role() == "leader" || self.addresses().has_recent_leader_contact(self.env.now())
     }

@@ -151,7 +151,7 @@ impl JournalCopy {
         self.pages.read(&self.consensus.machine, seek, entries_max).await
     }
 
-    /// The bases that this node holds.
+    /// The bases (RDB snapshots of the dataset) that this node holds.
     pub fn bases(&self) -> &BaseStore {
         &self.bases
     }
@@ -439,8 +439,8 @@ impl JournalCopy {
         self.space.condition()
     }
 
-    /// Returns the size of the stream after the base in two units: in bytes, and in whole editlogs. For example, 200 MiB of stream count as
-    /// 3 editlogs if this node's editlogs hold 64 MiB each.
+    /// Returns the size of the stream after the base in two units: in bytes, and in whole editlogs (the log's files). For example, 200 MiB
+    /// of stream count as 3 editlogs if this node's editlogs hold 64 MiB each.
     pub fn since_base(&self) -> (u64, u64) {
         self.space.since_base()
     }
@@ -524,7 +524,8 @@ async fn propose_genesis(env: Env, raft: Raft, machine: StateMachine, genesis: C
             && let Err(e) = raft.client_write(EncodedCommand(genesis.encode())).await
         {
             tracing::debug!("the first entry was not written yet: {e}");
-            // The leader of a named journal may have gone idle meanwhile, so trigger a heartbeat.
+            // A named journal (any journal but the default one) runs without Raft's own timer, so its leader may have gone idle meanwhile.
+            // Trigger a heartbeat explicitly.
             drop(raft.trigger().heartbeat().await);
         }
         env.sleep(GENESIS_EVERY).await;

@@ -105,7 +105,8 @@ impl Pages {
                 if let Some(found) = state.index.read(seek, entries_max) {
                     return Ok(found);
                 }
-                // The live index begins at a checkpoint, so no transaction spans that boundary.
+                // The live index begins at a checkpoint, and no checkpoint is made inside a transaction. So no transaction is split between
+                // a page and the live index.
                 (state.index.begins_at(), state.admission.cluster())
             };
             let page = self.find_or_build_page(machine, seek, end, cluster).await?;

@@ -3,14 +3,14 @@
 //! The leader first notes its commit index, and then asks every voter for its current vote. A leader of a later term needs a majority's
 //! votes in that term before it commits anything. Suppose that the asking leader has term 7, and a majority reports votes of term 7 or
 //! earlier. Then no later leader had committed anything when the request began. So the noted index covers all writes that were acknowledged
-//! up to that moment (Ongaro's dissertation, section 6.4).
+//! up to that moment (Ongaro's dissertation, section 6.4). It would be equally correct to note the index after the responses arrive.
 //!
-//! The leader must first have committed an entry of its own term. Until then, its commit index may be lower than that of an earlier leader,
-//! and miss writes that the earlier leader acknowledged. It would be equally correct to note the index after the responses arrive.
+//! Before it notes the index, the leader must have committed an entry of its own term. Until then, its commit index may be lower than that
+//! of an earlier leader, and miss writes that the earlier leader acknowledged.
 //!
 //! openraft's `get_read_log_id` is not used, because it counts responses on the replication stream. In 0.10.0-alpha.37, openraft treats the
-//! response to an earlier request as a response to later requests too, if those carry no entries. openraft could thus count a voter that
-//! has since followed another leader (H8).
+//! response to an earlier request as a response to later requests too, if the later requests carry no entries. openraft could thus count a
+//! voter that has since followed another leader (H8).
 
 use super::config::ProposeError;
 use super::consensus::{Consensus, Raft};

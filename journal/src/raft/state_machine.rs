@@ -66,7 +66,8 @@ impl JournalState {
             last_checkpoint: (next, tail),
             ..beginning
         };
-        // Treat the checkpoint's entry as applied now. The lease may then last too long, but it never ends too early (H14).
+        // The checkpoint does not say when this node applied the last lease renewal. So treat the checkpoint's entry as applied now, which
+        // measures the lease from now. The lease may then last too long, but it never ends too early (H14).
         let term = checkpoint.applied.leader_id.term;
         state
             .lease

@@ -30,7 +30,9 @@ pub fn furthest(survivors: &[Survivor]) -> Result<usize, String> {
     Ok(best)
 }
 
-/// Whether both logs belong to one cluster. After an interrupted recovery, a node has the new cluster id but still its old log.
+/// Whether both logs belong to one cluster. Equal cluster ids are not required, because after an interrupted recovery a node has the new
+/// cluster id but still its old log. Two logs therefore also match if they began in the same cluster and their last terms differ by less
+/// than `ELECTIONS_MAX`. A larger difference means that one log comes from a finished recovery.
 fn is_same_cluster(a: &Survivor, b: &Survivor) -> bool {
     let is_interrupted_recovery = || {
         let same_origin = a.began_as.is_some() && a.began_as == b.began_as;

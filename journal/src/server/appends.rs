@@ -15,7 +15,8 @@ use tonic::Status;
 /// The maximum number of bytes that one stream has proposed to Raft and that still await a response.
 ///
 /// A follower responds to a heartbeat only after it has synced all earlier entries. So without this limit, a large backlog of entries would
-/// delay the responses to heartbeats. A leader that waits too long for those responses refuses proposals.
+/// delay the responses to heartbeats. The leader would then refuse new proposals, because it accepts proposals only while a quorum has
+/// responded recently.
 const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
 /// Sends one response for each request, in order.

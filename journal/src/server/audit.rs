@@ -93,8 +93,9 @@ impl AuditLog {
         }
     }
 
-    /// Like [`AuditLog::begin_if_admin`], for a request that the operator routinely makes to its own journal. The operator has an admin's
-    /// certificate, so for that journal only requests from the command line are recorded.
+    /// Like [`AuditLog::begin_if_admin`], for a kind of request that the operator routinely makes to its own journal. The operator has an
+    /// admin's certificate, so `begin_if_admin` would record each of these routine requests. For the operator's journal, this function
+    /// therefore records only requests from the command line.
     pub(crate) fn begin_unless_routine<T>(
         &self,
         request: &Request<T>,

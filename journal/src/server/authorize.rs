@@ -1,7 +1,8 @@
 //! Authorizes requests by the certificate of their connection.
 //!
 //! Without TLS every request is allowed. With TLS a request passes only if the caller has the role that the request needs. This layer can't
-//! see which journal a request names. So each service uses [`Access`] to check that the caller has the role in that journal.
+//! see which journal a request names, so it checks only that the caller has the role in at least one journal. Each service then uses
+//! [`Access`] to check that the caller has the role in the journal that the request names.
 
 use super::connection_limits::{Peer, Quotas};
 use super::meter::Meter;

@@ -35,8 +35,9 @@ struct HandOver {
 #[derive(Default)]
 struct CellReports {
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
-    /// A planned handover, and the offset that the successor's server must reach before the handover begins. If the handover began earlier
-    /// and the successor's replay stalled, no cell would accept writes until that replay continued.
+    /// A planned handover, and the offset that the successor's server must reach before the handover begins. The wait matters if the replay
+    /// that feeds the successor's server stalls. Without the wait, the writer would already have stopped, and no cell would accept writes
+    /// until that replay continued.
     catching_up: Option<(HandOver, Offset)>,
     hand_over: Option<HandOver>,
     /// The epoch whose lease was found free, and when this was first noticed.

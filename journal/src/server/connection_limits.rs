@@ -150,7 +150,8 @@ impl Peer {
         match self.quotas.limiter_for(role).admit(&self.address) {
             Ok(slot) => *state = ConnectionState::Admitted { _slot: slot },
             // Writers, nodes and admins begin with these calls. The calls need only the reader role, so without TLS these callers look like
-            // readers. So serve these calls even when the readers' quota is full. The connection keeps waiting for a slot.
+            // readers. A full readers' quota must not lock them out, so serve these calls without a slot. The connection still counts as
+            // waiting, and tries again to get a slot at its next call.
             Err(_)
                 if certificate_role.is_none()
                     && matches!(

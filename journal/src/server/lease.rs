@@ -89,8 +89,9 @@ impl JournalService {
     fn served_after_renewal(&self, writer: &WriterState) -> Duration {
         let ended = self.cells.end_time(writer.epoch, writer.holder);
         let ended = ended.filter(|_| writer.released);
-        // The recorded renewal time never decreases, even when the writer changes. So if it is later than the stop time, it came from an
-        // earlier writer whose clock was ahead.
+        // The subtraction fails if the recorded renewal time is later than the stop time. That can happen because the recorded time never
+        // decreases, even when the writer changes: it may come from an earlier writer whose clock was ahead. The result is then the full
+        // duration of the lease.
         let served_ms = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
         served_ms.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))
     }

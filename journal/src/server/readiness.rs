@@ -1,7 +1,8 @@
 //! Answers `GET /ready` on the metrics port. The answer says whether this node is ready, so that another node may now be stopped.
 //!
-//! A node is ready when it is a voter in every journal, has caught up in each journal, and hears from the leader of `default`. No node is
-//! ready without a quorum. So the nodes must be able to find each other before they are ready, or they could never form a quorum.
+//! A node is ready when it is a voter in every journal, has caught up in each journal, and hears from the leader of the journal `default`.
+//! No node is ready without a quorum. So the nodes must be able to find each other before they are ready, or they could never form a
+//! quorum.
 
 mod outage;
 
@@ -65,7 +66,8 @@ impl Readiness {
         if !default.copy.consensus.hears_leader() {
             return Err("the leader does not reach this node".to_owned());
         }
-        // The catalog is current now. It may list journals of which this node has no copy yet.
+        // The catalog (the list of named journals) is stored in `default`. This node has just caught up in `default`, so its catalog is
+        // current. The catalog may list journals of which this node has no copy yet.
         let catalog = default.copy.catalog().borrow().clone();
         self.passed().retain(|_, open| open.strong_count() > 0);
         let mut checks = Vec::new();

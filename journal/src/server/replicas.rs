@@ -71,10 +71,10 @@ impl ReplicaReports {
 
     /// Whether any replica has a loopback address, and so is reachable only from its own host. The caller uses this to choose which replay
     /// runs a compaction. A replay that has no replica of its own compares its result with another replay's replica, and must be able to
-    /// reach that replica.
+    /// reach that replica. So if this function returns true, a replay without a replica is chosen last.
     ///
-    /// A replica that is still catching up counts too. The replay that feeds such a replica waits until the replica has caught up. But
-    /// another replay that runs an earlier release of Redoubt would fail at once.
+    /// A replica that is still catching up counts too, so that its own replay is preferred even then. That replay waits until the replica
+    /// has caught up. A replay without a replica would fail at once if it runs an earlier release of Redoubt.
     pub(crate) fn has_loopback_replica(&self, env: &Env) -> bool {
         let statuses = self.recent_reports(env).into_iter();
         let mut reports = statuses.filter_map(|status| status.report);

@@ -43,8 +43,8 @@ pub(crate) fn check(copy: &JournalCopy, cluster: &str, journal: &str) -> Result<
 
 /// Builds the refusal for a request that names `journal` but reached another journal.
 ///
-/// A cell stops when it receives `UnknownJournal`. But a node that lags may not have learned of `journal` yet. A node that may be lagging
-/// must therefore refuse with another reason, such as `NotReady`.
+/// A cell (a Redis server with its proxy and replay) stops when it receives `UnknownJournal`. But `journal` may exist although a lagging
+/// node has not learned of it yet. A node that may be lagging must therefore refuse with another reason, such as `NotReady`.
 fn wrong_journal_refusal(copy: &JournalCopy, journal: &str) -> v1::Refusal {
     let (ours, catalog) = (copy.journal().as_str(), copy.state().catalog.clone());
     let mut entries = catalog.journals().values();

@@ -5,8 +5,9 @@
 //! reserve for control entries such as elections and leases.
 //!
 //! Control entries take days to use up that reserve. Once a majority of the nodes is full, the leader stops accepting control entries too.
-//! The remaining space is kept for the entry that records the next base, because only that entry frees space. As long as a full node can
-//! write at all, it accepts that entry and any earlier entries that it lacks.
+//! The remaining space is kept for the entries that free space. Such an entry either deletes a journal, or records the next base (an RDB
+//! file of the whole dataset) so that older editlogs can be deleted. As long as a full node can write at all, it accepts such an entry and
+//! any earlier entries that it lacks.
 
 use super::budget::DiskBudget;
 use crate::raft::types::has_joint_majority;
@@ -30,7 +31,8 @@ pub enum Condition {
     Slow,
     /// The disk has no space for data, so the node should not lead.
     Low,
-    /// The disk has no space at all, so the node accepts no entries.
+    /// The disk has almost no space. The node accepts entries only while they fit in its emergency space, which is meant for the entries
+    /// that free space.
     Full,
 }
 
@@ -137,7 +139,7 @@ impl FollowerDisks {
     }
 
     /// Whether a majority accepts control entries such as leases, according to the latest reports. If no majority does, the remaining space
-    /// is kept for the entry that records the next base.
+    /// is kept for the entries that free space.
     pub(crate) fn accepts_control_entries(
         &self,
         (me, own_condition): (u64, Condition),

@@ -1,5 +1,5 @@
 //! Checks the data of a running node. The check first rereads every file. It then reads the journal as a reader would, up to an offset that
-//! the caller gives, and recomputes the journal's chain.
+//! the caller gives, and recomputes the journal's *chain*, the running checksum of the stream.
 
 use crate::raft::JournalCopy;
 use crate::tail::{Cursor, TailEvent};

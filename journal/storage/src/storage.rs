@@ -172,7 +172,7 @@ impl Storage {
         self.handle.core.space.is_refused()
     }
 
-    /// Sets how much space the next base will need. The log leaves that much free, if the disk has it.
+    /// Sets how much space the next base (an RDB file of the whole dataset) will need. The log leaves that much free, if the disk has it.
     pub fn keep_space_for(&self, next_base: NextBase) {
         self.handle.core.space.reserve_for_next_base(next_base);
     }

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 /// The objects and bases of an archive at the time of the last listing.
 #[derive(Clone, Debug)]
 pub struct Contents {
-    /// The names of the objects that hold the stream. An object's name is the offset at which the archive ended when the object was
-    /// written.
+    /// The names of the objects that hold the stream. An object's name is the offset at which the archive ended before that object was
+    /// added.
     pub(crate) spans: BTreeSet<Offset>,
     /// The start of the oldest object.
     pub beginning: Place,

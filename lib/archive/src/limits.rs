@@ -60,5 +60,5 @@ pub(crate) const OPEN_OBJECTS: usize = 4;
 /// other work.
 pub const VERIFY_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
 /// An archive can be served to a client as if the archive were a journal node. This is the buffer size of the in-memory pipe between the
-/// two.
+/// client and the served archive.
 pub(crate) const PIPE_BYTES: usize = 256 * 1024;

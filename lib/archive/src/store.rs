@@ -105,8 +105,8 @@ impl Archive {
             url: redact(url),
             why: redact(&why),
         })?;
-        // Redact the URL only if it contains a secret, because the URL also identifies the archive. Redacting would remove the container
-        // name from an Azure URL, since that name stands before an `@`.
+        // Redact the URL only if it contains a secret, because the URL also identifies the archive. Redacting treats the text before an `@`
+        // as credentials. But in an Azure URL that text is the container's name, which must stay.
         let has_secret =
             url::Url::parse(url).is_ok_and(|url| url.password().is_some() || url.query().is_some());
         Ok(Archive {

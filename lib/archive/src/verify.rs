@@ -3,7 +3,8 @@
 //! It reads the whole archive and checks that:
 //! - each object's checksum matches;
 //! - the stream continues from object to object without missing a byte, and the recorded offsets and transaction counts are right;
-//! - each base has the same chain, transaction count and database as the stream has at the base's offset;
+//! - each base has the same chain (the running checksum of the stream), transaction count and database as the stream has at the base's
+//!   offset;
 //! - each RDB matches its manifest.
 
 use crate::format::StreamChunk;

@@ -2,9 +2,11 @@
 //! removes expired objects.
 //!
 //! The stream is stored as a sequence of objects, called *spans*. A span that is too large keeps its entries in further objects, called
-//! *pieces*. Each writer of the archive runs in a replay process. Any number of writers may run at once without knowing of each other. An
-//! object is created only if no object has its name yet. So when two writers race to create the same object, only one wins. The loser
-//! continues from the end of the winner's object.
+//! *pieces*. Each writer of the archive runs in a replay process.
+//!
+//! If the store has conditional writes, any number of writers may run at once without knowing of each other. An object is created only if
+//! no object has its name yet. So when two writers race to create the same object, only one wins. The loser continues from the end of the
+//! winner's object. If the store has no conditional writes, a writer waits until no other replay archives there.
 
 mod bases;
 pub(crate) mod batch;

@@ -181,8 +181,8 @@ impl Nodes {
         let mut health = self.health();
         health.record_response(node);
         health.record_not_leader(node);
-        // Remember the reported leader only if it is a configured node or has responded before. Otherwise the client tries it after the
-        // other nodes.
+        // Remember the reported leader only if it is a configured node or has responded before. Otherwise the client tries the reported
+        // leader only after the other nodes.
         if let Some(leader) = hint.filter(|h| *h < self.len() || health.was_reached(*h)) {
             health.set_leader(leader);
         }

@@ -19,7 +19,7 @@ pub(crate) struct Refusal {
     pub(crate) position: Option<Position>,
     pub(crate) retry_after: Option<Duration>,
     /// Whether the refused request was a change to the catalog of journals. Such a refusal comes from the leader of the journal `default`,
-    /// and that leader knows all journals.
+    /// and that leader knows all journals. So if that leader calls a journal unknown, no other node needs to be asked.
     pub(crate) is_from_catalog: bool,
 }
 
@@ -179,9 +179,9 @@ impl NodeFailures {
         self.set_failure(node, failure);
     }
 
-    /// Returns the refusal if all nodes have refused permanently. Normally a node that did not answer prevents this result. There is one
-    /// exception, in which the journal counts as gone: the silent nodes are a minority, and each other node lacks the journal or has a
-    /// different journal of the same name.
+    /// Returns the refusal if all nodes have refused permanently. Normally the result is `None` if any node did not answer. There is one
+    /// exception, in which the journal counts as gone despite silent nodes. It applies if the silent nodes are a minority, and each other
+    /// node lacks the journal or has a different journal of the same name.
     pub(crate) fn permanent_refusal(&self) -> Option<Refusal> {
         let (mut last, mut silent) = (None::<Refusal>, 0);
         for (node, failure) in self.nodes.iter().enumerate() {

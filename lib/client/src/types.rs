@@ -314,7 +314,8 @@ pub struct MemberStanding {
 
 /// A member counts as missing after this long without a response to the leader.
 const MISSING_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(12);
-/// A member counts as lagging when it lacks at least this many log entries. Even a busy journal has fewer entries in flight.
+/// A member counts as lagging when it lacks at least this many log entries. A healthy member lacks only the entries that are on their way
+/// to it, and even in a busy journal those are fewer.
 const LAG_ENTRIES_MIN: u64 = 5000;
 
 /// How well a member follows the leader.

@@ -13,8 +13,8 @@ use toml::de::{DeTable, DeValue};
 /// The maximum size of a file. A file with every key and its comments has about 40 KB.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// If a key's name contains one of these words, error messages never quote the key's value. A user may have invented a key such as
-/// `password`.
+/// If a key's name contains one of these words, error messages never quote the key's value. The check uses words instead of a list of the
+/// real keys, because a user may have put a secret under an invented key such as `password`.
 const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "auth", "into"];
 
 /// The content of a configuration file.

@@ -100,8 +100,9 @@ impl ExplicitSettings {
             command = without_variable(command, &self.path, arg.get_id());
         }
         let mut added = Vec::new();
-        // clap also checks a global flag's environment variable at the parent command. The flag may require other flags or keys, but clap
-        // does not see those at the parent command. So pass the variable's value as a flag instead.
+        // clap also checks a global flag's environment variable at the parent command. The flag may require other flags or keys of the
+        // file. clap does not see those at the parent command, so it would report them as missing. To avoid that error, pass the variable's
+        // value as a flag instead.
         let is_inherited =
             |arg: &&&Arg| !self.path.is_empty() && arg.is_global_set() && arg.get_action().takes_values();
         for arg in variables.iter().filter(is_inherited) {

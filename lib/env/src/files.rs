@@ -44,7 +44,8 @@ pub trait File: Send + Sync {
     /// When the system call fails.
     fn len(&self) -> io::Result<u64>;
 
-    /// Shortens the file, or extends it with a hole. Frees preallocated space after the new end, unless the file grows.
+    /// Shortens the file, or extends it with a hole. If `len` is at most the current length, the call also frees the preallocated space
+    /// after the new end.
     ///
     /// # Errors
     /// When the system call fails.
@@ -287,8 +288,9 @@ pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io
     }
     file.allocate(len)
         .map_err(|refusal| match file.len().and_then(|len| file.set_len(len)) {
-            // The truncation failed too. Report the truncation's error instead of the allocation's. A caller would continue after a lack of
-            // space, but it must stop using a file that the disk can't change.
+            // The truncation failed too, and not for lack of space, so the disk can't change this file. The caller must stop using the
+            // file. If this function returned the allocation's error, the caller could see only a lack of space and would continue. So
+            // return the truncation's error.
             Err(failure) if !is_out_of_space(failure.kind()) => failure,
             _ => refusal,
         })

@@ -67,7 +67,8 @@ pub trait Net: Send + Sync {
     /// Waits for unfinished look-ups of host names that have no known address yet. Such a look-up keeps running after the `connect` that
     /// started it has given up.
     ///
-    /// Returns whether any of these look-ups found an address. If so, a command that normally connects only once can try again.
+    /// Returns whether any of these look-ups found an address. If so, a new `connect` may succeed, so even a caller that normally connects
+    /// only once can try again.
     fn finish_look_ups(&self) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }

@@ -3,16 +3,16 @@
 //! A base is trusted only if its RDB checksum is correct, its structure is complete, and it has the same content as the RDB of a live
 //! replica at the same offset (H16, H19). Two servers with equal data write different files: encodings, the order of keys and hash tables,
 //! LRU fields, compression, caches within values and random choices all differ. The digest in the field `Summary::meaning` is the same for
-//! all these files. It changes with anything that a client could see; the module `value` lists what counts. A value that can't be
-//! interpreted, such as most module values, is never reported as different ([`Unread`]). To find the keys in which two datasets differ,
-//! compute a [`Sketch`] of each dataset and compare the sketches.
+//! all these files. The digest changes with anything that a client could see; the module `value` lists what counts. The exception is a
+//! value that the reader can't interpret, such as most module values. Such a value is never reported as different ([`Unread`]). To find the
+//! keys in which two datasets differ, compute a [`Sketch`] of each dataset and compare the sketches.
 //!
 //! Servers load some irregular files, and so does this reader. It refuses a file only if servers refuse it too, or if the reader can't
 //! parse the file to its end.
 //!
 //! The crate is pure: it uses no I/O, clock, task or randomness. The input may be split anywhere, and is read in linear time. The reader
 //! keeps at most one element in memory, whatever lengths the file has or claims. The module `lexer` says which strings are buffered whole.
-//! When the reader extracts the content to send it to another server ([`Item`]), it keeps at most one whole value in memory.
+//! When the reader extracts the content to send it to another server ([`Item`]), it needs more memory: it keeps at most one whole value.
 //!
 //! From the lowest layer to the highest, the modules read the format's primitives (`lexer`, `lzf`), packed encodings (`listpack`,
 //! `ziplist`, `zipmap`, `intset`), one key's value (`value`), the whole file ([`RdbReader`], [`Summary`]), and a file that a master is

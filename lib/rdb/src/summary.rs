@@ -118,8 +118,9 @@ pub struct Summary {
     pub keys_by_db: BTreeMap<Db, u64>,
     /// The number of function libraries.
     pub functions: u64,
-    /// The digest of all data as it is written in the file, ignoring encodings and order. This digest identifies a stored RDB
-    /// (`redoubt_types::Base`). It can differ between servers with equal data, so compare servers by [`meaning`](Self::meaning).
+    /// The digest of everything that the file stores about the data, except for the encodings and the order of the keys. This digest
+    /// identifies a stored RDB (`redoubt_types::Base`). The file also stores details that no client can see, so this digest can differ
+    /// between servers with equal data. Compare servers by [`meaning`](Self::meaning) instead.
     pub digest: Digest,
     /// The digest of the logical content, in any order. It is equal on all servers with equal data.
     pub meaning: Digest,

@@ -84,7 +84,8 @@ impl SplitInput {
             };
         }
         let mut lengths = split_bytes.map(|n| usize::from(n) + 1);
-        // Using only one-byte pieces would make large inputs slow, and find nothing new.
+        // The four piece lengths are used in turn. Make the last one grow with the input, because a large input in only one-byte pieces
+        // would be slow to parse, and would find nothing new.
         lengths[SPLIT_HEADER_BYTES - 1] *= 1 + bytes.len() / 500;
         Some(SplitInput { bytes, lengths })
     }

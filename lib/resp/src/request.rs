@@ -221,8 +221,9 @@ impl RequestScanner {
         // Ignore bytes beyond the window, so that the result does not depend on how the input is split into reads.
         let window = &input[..input.len().min(REQUEST_HOLD_BYTES_MAX)];
         let complete = self.walk(window)?;
-        // An argument's length precedes its bytes. If the argument won't fit in the buffer, forward the command at once, so that the server
-        // can refuse it without waiting.
+        // An argument's length precedes its bytes, so the scanner knows early that an argument won't fit in the buffer. In that case return
+        // the head at once, so that the caller can forward the command. If the server refuses that length, it can then do so without
+        // waiting for the argument's bytes.
         let exceeds_buffer = self.next_at > REQUEST_HOLD_BYTES_MAX;
         if !complete && !exceeds_buffer && window.len() < REQUEST_HOLD_BYTES_MAX {
             return Ok(None);

@@ -102,8 +102,8 @@ impl Caller {
         Ok(hosts.collect())
     }
 
-    /// Reads the caller from a certificate. Also returns whether the certificate limits any role to certain journals. A role with an
-    /// unknown name counts too.
+    /// Reads the caller from a certificate. Also returns whether the certificate limits any role to certain journals. Such a limit counts
+    /// even if the role's name is unknown, as in `redoubt:Reader@carts`.
     fn parse_with_limit_flag(der: &[u8]) -> io::Result<(Caller, bool)> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(io::Error::other)?;
         let subject = certificate.subject();

@@ -76,8 +76,8 @@ pub const RELEASE_DEADLINE: Duration = Duration::from_secs(15);
 /// much longer than an fsync.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum Raft election timeout. A node that gets no message from a leader first waits for the maximum timeout, and grants no vote
-/// meanwhile. It then waits for a random time between the minimum and the maximum, and starts an election. Four heartbeats can therefore be
-/// lost without an election, and writes stop for 1.6 s when a leader dies.
+/// meanwhile. It then waits for a random time between the minimum and the maximum, and starts an election. The whole wait is 800 ms + (500
+/// to 800 ms) = 1.3 to 1.6 s. Four heartbeats can therefore be lost without an election, and writes stop for 1.6 s when a leader dies.
 pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The maximum Raft election timeout. See [`ELECTION_TIMEOUT_MIN`].
 pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(800);
@@ -144,8 +144,9 @@ pub const HOLD_BATCHES_MAX: usize = 4096;
 /// The proxy removes its own commands and connections from some replies, such as that of `CLIENT LIST`. This is the maximum size of such a
 /// reply, and a larger reply passes unchanged. `CLIENT LIST` for 10,000 clients is a quarter of this size.
 pub const REDACTED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How long a client's later requests wait for the reply to its `CLIENT PAUSE`. That reply starts the pause, and it always arrives within
-/// this time if it is sent. No such reply is sent if the client has turned replies off, or has no permission to pause.
+/// The longest time that a client's later requests wait for the reply to its `CLIENT PAUSE`. The reply starts the pause. If the server
+/// sends that reply, it always arrives within this time. The limit is needed because no such reply comes if the client has turned replies
+/// off, or has no permission to pause.
 pub const PAUSE_REPLY_WAIT_MAX: Duration = Duration::from_millis(200);
 /// How many rounds of reads and writes one client gets before the proxy serves other clients. With the read sizes in this file, these
 /// rounds take about a millisecond.
@@ -179,8 +180,9 @@ pub const SHARED_CLIENT_REPLY_BYTES_MAX: usize = 64 * 1024;
 /// The default budget for the unread replies of all of a proxy's clients, in bytes. A cell needs memory in addition to its server's memory,
 /// and this budget is half of that extra memory.
 pub const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The limit for all buffered replies, in bytes, including those that clients are reading. It is twice the default maximum size of a Redis
-/// value (512 MB), so that a client can read such a value.
+/// The limit for all buffered replies, in bytes. It includes the large replies that clients are still reading, which don't count against
+/// the budget for unread replies. If that budget is set higher than this limit, the budget is the limit. The value is twice the default
+/// maximum size of a Redis value (512 MB), so that a client can read such a value.
 pub const OUTBOXES_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// How long a shared connection may be blocked before the proxy inspects the commands of the waiting clients, in case one of them kills a
 /// script. An ordinary pipeline batch takes less time, and a person who wants to kill a script hardly notices the delay.

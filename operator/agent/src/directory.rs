@@ -78,9 +78,11 @@ impl Directory {
         self.workload(name).join(format!("{role}.pid"))
     }
 
-    /// Reads all records. An unreadable record is an error, because skipping it would be unsafe. The agent would forget the highest token
-    /// that it has seen for that workload, and so could accept an outdated request. The agent would also wrongly report that a quorum
-    /// member has no data.
+    /// Reads all records. An unreadable record is an error, because skipping it would be unsafe.
+    ///
+    /// A record holds the highest token that the agent has accepted for a workload. A *token* is a number that orders the actions on that
+    /// workload. If the agent skipped the record, it would forget that token, and so could accept an outdated request. The agent would also
+    /// wrongly report that a quorum member has no data.
     pub(crate) fn load(&self) -> io::Result<Vec<(String, Record)>> {
         let dir = self.root.join("records");
         // The previous agent may have died after it renamed a record and before it synced the directory.

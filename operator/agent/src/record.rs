@@ -20,7 +20,8 @@ pub(crate) struct Record {
     /// `None` once the workload is removed.
     pub(crate) workload: Option<Workload>,
     pub(crate) goal: Goal,
-    /// A random id that changes whenever all of the container's processes start together. It is empty before the first start.
+    /// A random id that changes whenever all processes of the container start together. A *container* is the set of processes that one
+    /// workload has on this host. The id is empty before the first start.
     pub(crate) incarnation: String,
     /// The command lines and configuration that the processes were started with. They are stored before the processes start.
     pub(crate) started: Option<Rendering>,

@@ -93,7 +93,8 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         Some(None) => {}
     }
     match &observed.journal {
-        // The operator has deleted the journal, but did not receive the response to that request.
+        // The final base is exported and all sites are removed, so a deletion has reached its last step. The journal is missing because the
+        // operator has deleted it, but did not receive the response to that request.
         JournalState::Missing if record.base.is_some() && record.sites.is_empty() => {
             let base = record.base.clone();
             let why = "its deletion had gone too far to be called off";

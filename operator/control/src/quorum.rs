@@ -32,8 +32,8 @@ pub(crate) async fn run(
     let mut status = context.metrics.status_reporter(subject);
     let mut pause = TICK;
     loop {
-        // Check that this operator holds the lease before planning, not afterwards. Otherwise another operator could act after the plan is
-        // made and before this operator takes the planned step.
+        // Check that this operator holds the lease before planning, not afterwards. Otherwise this operator could make a plan while another
+        // operator still holds the lease and acts. This operator could then get the lease and take a step of that outdated plan.
         let store = active_store.borrow().clone();
         let plan = observe(&context, service, &mut quorum).await;
         let reason = blocking_reason(&plan);

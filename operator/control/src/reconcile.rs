@@ -116,8 +116,8 @@ impl Reconciler {
         if plan.is_settled() {
             self.backoff = Backoff::default();
         }
-        // The replicas' offsets are comparable only if all were read after the master had stopped. So when the master's failure is first
-        // seen, observe again before choosing the new master.
+        // A failover of plain servers chooses the new master by comparing the replicas' offsets. These offsets are comparable only if all
+        // were read after the master had stopped. So when the master's failure is first seen, observe again before choosing.
         let is_failover = |(task, _): &(Task, String)| matches!(task, Task::Failover { .. });
         let sees_failure = !self.record.instance.journal && plan.tasks.iter().any(is_failover);
         if sees_failure && !self.saw_failure {

@@ -15,8 +15,8 @@ pub(crate) struct Record {
     pub(crate) instance: Instance,
     /// The sites that have, or may have, containers of the instance.
     pub(crate) sites: BTreeSet<String>,
-    /// The sites where a delayed request to remove containers may still arrive. A new deployment to such a site makes it safe again. The
-    /// site then refuses the delayed request, because that request's token is older than the deployment's token.
+    /// The sites where a delayed request to remove containers may still arrive. A new deployment to such a site takes the site out of this
+    /// set. After the deployment, the site refuses the delayed request, because that request's token is older than the deployment's token.
     pub(crate) condemned: BTreeSet<String>,
     /// The sites where plain servers with data were found after the master was chosen. These servers may have the real dataset.
     pub(crate) strangers: BTreeSet<String>,

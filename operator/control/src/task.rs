@@ -154,7 +154,8 @@ impl Task {
     /// no other host.
     pub(crate) fn waits_for(&self, running: &Task) -> bool {
         match (self, running) {
-            // The running task is about to change the master in the record, so the replica would follow the old master.
+            // The running task is about to change the master in the record. If `Follow` did not wait, the replica would follow the old
+            // master.
             (Task::Follow { .. }, Task::Failover { .. } | Task::Handover { .. }) => true,
             (Task::Failover { to, .. }, Task::Remove { site } | Task::Shrink { site, .. }) => {
                 to.site == *site

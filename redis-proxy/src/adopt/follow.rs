@@ -24,7 +24,8 @@ const ACK_EVERY: Duration = Duration::from_secs(1);
 const ATTACHES_MAX: u32 = 10;
 /// The pause between two attempts.
 const ATTACH_PAUSE: Duration = Duration::from_millis(500);
-/// When a proxy takes over, the journal may lag behind the server by at most this many bytes. The server's backlog is many times larger.
+/// When a proxy takes over, the journal may lag behind the server by at most this many bytes. The proxy must read the missing bytes from
+/// the server's backlog, which is many times larger.
 const NEAR_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The link, spool and buffer that carry the stream from the server to the journal.

@@ -1,4 +1,5 @@
-//! Decides whether to repeat the last ACK to the master (H12).
+//! Decides whether to repeat the last ACK to the master (H12). The proxy sends ACKs on the *capture link*, the replication connection on
+//! which it receives (captures) the master's stream.
 //!
 //! A master with `min-replicas-to-write` refuses writes when too few replicas have sent an ACK in the last S seconds
 //! (`min-replicas-max-lag`). The master checks the time of an ACK and ignores its offset. If the proxy repeated an old offset each second,

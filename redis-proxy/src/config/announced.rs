@@ -15,8 +15,9 @@ impl Config {
     /// host from `--advertise` is used instead.
     pub fn sentinel_at(&self) -> String {
         match self.sentinel_tls_listen {
-            // All cells may have the same loopback address. So don't report a plain address that other hosts can't reach. The TLS address
-            // then identifies this Sentinel.
+            // If there is a TLS Sentinel port, report the plain address only if other hosts can reach it. The reported address identifies
+            // this Sentinel, and all cells may have the same loopback address. When no plain address is reported, the TLS address
+            // identifies this Sentinel.
             Some(_) => self.announced_if_reachable(self.sentinel.as_deref()),
             None => self.announced(self.sentinel.as_deref()),
         }

@@ -5,8 +5,9 @@
 //! most buffered bytes.
 //!
 //! While a client keeps reading, its largest reply does not count against the budget. The reason is that many clients may ask for one large
-//! value at once. The proxy must then buffer all those replies, because it can release none of them before the barrier at the end of their
-//! pipeline batch. [`OUTBOXES_BYTES_MAX`] still limits the total, including those replies.
+//! value at once. Their commands go to the server in one batch, followed by a *barrier*: the proxy's query for the server's replication
+//! offset. The proxy may send none of the batch's replies before it has the barrier's reply. That reply comes last, so the proxy must
+//! buffer all the large replies first. [`OUTBOXES_BYTES_MAX`] still limits the total, including those replies.
 
 use crate::hold::Outbox;
 use redoubt_env::Env;

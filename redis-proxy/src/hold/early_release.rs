@@ -1,6 +1,7 @@
 //! Decides which replies reveal nothing about the data. The proxy may send such replies to clients while a script keeps the server busy.
 //!
-//! A busy server refuses barriers for as long as the script runs. It refuses nearly every command at once (`-BUSY …`), but lets clients
+//! Normally a reply waits for a *barrier*: a query for the server's stream offset, which shows how much the journal must commit first. A
+//! busy server refuses barriers for as long as the script runs. It refuses nearly every command at once (`-BUSY …`), but lets clients
 //! authenticate, begin transactions and kill the script. The client that kills the script must get its replies, and all other clients must
 //! learn that the server is busy. So the proxy sends some replies without waiting for a barrier. None of these replies depends on any data,
 //! committed or uncommitted. This module only classifies commands and replies: it must do no I/O, and must not depend on whether the server
@@ -15,8 +16,8 @@
 //! This script has written a key, and the reply shows the script's author that the write happened. So the proxy also considers the command.
 //! Such an error proves that the command was not executed only if the command is built in and runs no script.
 //!
-//! Inside a transaction nothing is executed before EXEC, not even a script. Sending MULTI does not prove that a transaction has begun,
-//! because the user may lack the permission for MULTI. Only the reply to MULTI proves it.
+//! Inside a transaction nothing is executed before EXEC, not even a script, so the replies before EXEC reveal nothing. Sending MULTI does
+//! not prove that a transaction has begun, because the user may lack the permission for MULTI. Only the reply to MULTI proves it.
 
 use crate::upstream::command_table::{Command, CommandMap};
 use redoubt_env::planted;
@@ -108,8 +109,8 @@ impl ServerCommands {
                 RequestKind::NoData
             }
             () if kills_script(head) => RequestKind::NoData,
-            // The reply to `FUNCTION STATS` is an exception, because it shows information about the stored functions. So `Replies` holds it
-            // while a change to the functions is uncommitted.
+            // Unlike the other `NoData` replies, the reply to `FUNCTION STATS` shows some data: information about the stored functions. So
+            // `Replies` holds this reply back while a change to the functions is uncommitted.
             () if is("function") && head.is(1, "stats") => RequestKind::NoData,
             () => match self.built_in.get(head.name(), None) {
                 Some(true) => RequestKind::Read,

@@ -1,5 +1,6 @@
 //! The gate collects replies in batches, and decides when each batch is released to the clients. To *seal* a batch means to close it to
-//! further replies.
+//! further replies. The proxy then sends the batch's *barrier*, an `INFO replication`. The server's offset in the barrier's reply is the
+//! *barrier offset*.
 //!
 //! Every reply passes a gate. All dedicated connections use the session's gate, and each shared connection has its own. The gate decides
 //! for whole batches, and a client's [`Outbox`](super::Outbox) applies the decision to single replies. Neither of them does I/O, starts a
@@ -18,6 +19,8 @@
 //! | current | The lease or a quorum round proves that this proxy was still the only writer at some moment after the barrier's reply (H14). |
 //! | indexed | The keys of all uncommitted effects up to the barrier offset are known (H21). |
 //! | invalidated | Each barrier begins a round of invalidations. Caching clients have confirmed that round, so they have the batch's invalidations. |
+//!
+//! A *clean read* is a read whose keys no uncommitted effect has touched. Its reply may leave as soon as its batch is indexed and current.
 //!
 //! **The server MUST execute the barrier after every command of the batch.** Then the barrier offset covers all effects that the replies
 //! can show. On a dedicated connection a reply joins the batch when it is received, so its command has run. On a shared connection it joins
@@ -115,7 +118,8 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Creates a gate that begins with this release point.
+    /// Creates a gate that begins with this release point. A release point records how far the journal has committed, and until what time
+    /// this proxy was certainly the only writer.
     pub fn before(release_point: ReleasePoint) -> Self {
         Gate {
             open: BatchId(0),
@@ -198,15 +202,17 @@ impl Gate {
 
     /// Records that this writer's lease lasts until `until`. That time is exclusive, and the safety margin is already subtracted.
     ///
-    /// A renewal of the lease fails if another writer has taken over since the last renewal. So a successful renewal also covers the
-    /// barrier replies that were received before the renewal.
+    /// A renewal of the lease fails if another writer has taken over since the last renewal. So a successful renewal proves that this proxy
+    /// was the only writer in between. The renewal therefore also makes those batches current whose barrier replies were received before
+    /// it.
     pub fn lease(&mut self, until: BootTime) {
         self.release_point.lease(until);
         self.advance();
     }
 
-    /// Records that a quorum has confirmed this epoch, in a round that was sent at `sent_at`. The round covers only barriers that were
-    /// received strictly earlier. With a coarse clock, equal times could mean that the round was sent before the barrier was received.
+    /// Records that a quorum has confirmed this epoch, in a round that was sent at `sent_at`. The round covers only barriers whose replies
+    /// were received strictly earlier. With a coarse clock, equal times could mean that the round was sent before the barrier's reply was
+    /// received.
     pub fn round(&mut self, sent_at: BootTime) {
         if planted::on("h14_round_any_time")
             && let Some((_, at)) = self.current.waiting.back()

@@ -1,8 +1,9 @@
 //! Delivers a write's invalidations to caching clients before the writer gets its reply.
 //!
 //! A server sends invalidations (`CLIENT TRACKING`) together with the reply to the write that causes them. So without the proxy, the writer
-//! never gets its reply before the reader's cache gets the invalidation. Behind the proxy, writer and reader use different connections, and
-//! different tasks read, hold and write their replies. The writer's reply could therefore overtake the invalidation:
+//! never gets its reply before the reader's cache gets the invalidation. Behind the proxy, a reply waits for a *barrier*: the proxy asks
+//! the server for its offset, and holds the reply until the journal has committed that offset. Writer and reader use different connections,
+//! and different tasks read, hold and write their replies. The writer's reply could therefore overtake the invalidation:
 //!
 //! ```text
 //!  writer  SET k 2 ──▶ +OK ─▶ barrier ─▶ committed ─▶ leaves
@@ -11,9 +12,9 @@
 //!
 //! To prevent this, each barrier begins a *round*. The replies that wait for the barrier are sent only when every caching client has
 //! *confirmed* that round. The proxy's task for a client confirms the round after two steps. First, the task reads everything that the
-//! server had sent for the client when the round began. Second, it writes the invalidations among those bytes to the client, unless the
-//! client is not reading its socket. Rounds cost nothing while no client caches. Otherwise they cost a short wait, in parallel with the
-//! commit.
+//! server had sent for the client when the round began. Second, it writes the invalidations among those bytes to the client. If the client
+//! is not reading its socket, the task confirms without waiting for that write. Rounds cost nothing while no client caches. Otherwise they
+//! cost a short wait, in parallel with the commit.
 //!
 //! An invalidation itself waits for no barrier. It reveals no value, and if it comes too early it costs only an extra read. But it must not
 //! overtake earlier replies to the same client, or the client would cache an old value for ever.
@@ -211,7 +212,7 @@ pub struct Cache {
 
 impl Cache {
     /// Registers `waker`, to be woken at the next request to confirm a round. Returns the last round that the client was asked to confirm.
-    /// The bytes that the caller reads next arrived before that round, or soon after it.
+    /// Call this before reading: the bytes that the server had sent when that round began can be read by now.
     pub fn asked(&self, waker: &Waker) -> Round {
         self.client.task.register(waker);
         self.begin_reading()

@@ -4,10 +4,20 @@
 //!  client ◀─ released │ held, in pieces │ incoming ◀─ server
 //! ```
 //!
-//! Incoming bytes become held only with a [`Ticket`], which identifies their batch of replies. The outbox gives no access to held bytes. It
-//! releases them only when it is given a [`Released`], which says how far the gate has released the batches. A *piece* is a run of held
-//! bytes that leave together. Pieces leave in order, so a waiting piece blocks all later ones. The first piece leaves when its batch meets
-//! these [conditions](super::gate):
+//! The *gate* collects replies in batches, and decides when each batch is released. Incoming bytes become held only with a [`Ticket`],
+//! which identifies their batch. The outbox gives no access to held bytes. It releases them only when it is given a [`Released`], which
+//! says how far the gate has released the batches.
+//!
+//! After each batch, the proxy asks the server for its replication offset. This query is the batch's *barrier*. The batch then waits for
+//! four [conditions](super::gate):
+//!
+//! - *committed*: The journal has committed the stream up to that offset.
+//! - *current*: This proxy was still the only writer at some moment after the barrier's reply.
+//! - *indexed*: The keys of all uncommitted effects up to that offset are known.
+//! - *invalidated*: Caching clients have the batch's invalidations.
+//!
+//! A *piece* is a run of held bytes that leave together. Pieces leave in order, so a waiting piece blocks all later ones. The first piece
+//! leaves when its batch meets the conditions for that kind of piece:
 //!
 //! | piece | conditions | why these are enough |
 //! |---|---|---|

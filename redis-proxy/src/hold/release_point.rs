@@ -1,5 +1,8 @@
-//! The release point decides when the proxy may send held replies to its clients. The replies before a barrier may be sent only when the
-//! journal has committed up to the barrier's offset. The proxy must also still have been the only writer after the barrier was answered.
+//! The release point decides when the proxy may send held replies to its clients.
+//!
+//! A *barrier* is the `INFO replication` that the proxy sends after a batch of commands, to learn the offset that their replies depend on.
+//! The replies before a barrier may be sent only when the journal has committed up to the barrier's offset. The proxy must also still have
+//! been the only writer after the barrier was answered.
 
 use redoubt_env::planted;
 use redoubt_types::{BootTime, Offset};

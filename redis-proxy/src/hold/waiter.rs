@@ -62,15 +62,19 @@ impl Waiter {
         }
     }
 
-    /// Whether nothing delays the invalidations in `outbox`, except that caching clients have yet to confirm `round`, or that this client
-    /// has yet to read its released bytes.
+    /// Whether the proxy has done its part to deliver the invalidations in `outbox`. A round is the set of invalidations that caching
+    /// clients confirm together. The result is true in two cases:
+    ///
+    /// - All invalidations in `outbox` would be released if the caching clients confirmed `round`.
+    /// - This client has not read its released bytes yet, so the client itself delays the invalidations.
     pub fn has_delivered_invalidations(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);
         outbox.would_deliver_invalidations(&released, self)
     }
 
-    /// Whether the ticket's batch is committed and current. A batch is current if this proxy is proven to have been the only writer after
-    /// the reply to the batch's barrier.
+    /// Whether the ticket's batch is committed and current. The batch's *barrier* is the query for the server's stream offset that follows
+    /// the batch's commands. A batch is current if this proxy is proven to have been the only writer at some moment after the barrier's
+    /// reply.
     pub fn is_released(&self, ticket: Ticket) -> bool {
         self.progress().allows_unchanging(ticket)
     }

@@ -1,8 +1,10 @@
 //! Decides whether a `CLIENT KILL` could close one of the proxy's own connections.
 //!
 //! A server closes the connections that match all filters. So the proxy's connections are safe if each of them fails to match at least one
-//! filter. If the proxy does not know the property that a filter tests, it assumes a match. A malformed command closes nothing on any
-//! server, so it is forwarded and the server returns the error. A command with an unknown filter is forwarded too.
+//! filter. Some filters test a property that the proxy does not track, such as `IDLE`. The proxy assumes that such a filter matches.
+//!
+//! A malformed command closes nothing on any server, so it is forwarded and the server returns the error. If the proxy does not recognize a
+//! filter's name, it treats the command as malformed and forwards it too.
 
 use super::parse_number;
 use crate::inspect::protected_connections::{OwnConnection, Peers, Purpose, SHARED_NAME};
@@ -39,7 +41,8 @@ pub(super) fn may_kill_own_connection(args: &[Bytes], peers: &Peers) -> bool {
         _ => parse_filters(args).is_some_and(|filters| {
             let may_end = |own: &OwnConnection| {
                 filters.iter().all(|filter| {
-                    // If a filter appears twice, a server may apply the last one or both.
+                    // If a filter appears twice, a server may apply the last one or both. To be safe, assume a match if either one may
+                    // match.
                     let mut same = filters.iter().filter(|other| other.is_same_kind(filter));
                     same.any(|other| may_match(other, own, peers))
                 })

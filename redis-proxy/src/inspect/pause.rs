@@ -1,11 +1,12 @@
 //! Implements CLIENT PAUSE in the proxy.
 //!
-//! The server would pause the proxy's own connections too, and that would stop every barrier. So the server never gets the command, and the
-//! proxy holds the clients' requests instead. The proxy follows the server's rules. When two pauses overlap, the combined pause lasts until
-//! the later end, and has the stronger kind (`ALL` is stronger than `WRITE`). UNPAUSE ends any pause. The server's command table says which
-//! commands may write.
+//! If the server executed a pause, it would pause the proxy's own connections too, and that would stop every barrier. So the server never
+//! executes the pause, and the proxy holds the clients' requests instead. The proxy follows the server's rules. When two pauses overlap,
+//! the combined pause lasts until the later end, and has the stronger kind (`ALL` is stronger than `WRITE`). UNPAUSE ends any pause. The
+//! server's command table says which commands may write.
 //!
-//! A pause begins only after the server has confirmed that the client has the permission to pause. This module must do no I/O on a client's
+//! The server still decides whether the client has the permission to pause. The proxy sends a *marker* in place of the client's command,
+//! and the pause begins only if the server's reply to the marker confirms the permission. This module must do no I/O on a client's
 //! connection.
 
 mod watcher;

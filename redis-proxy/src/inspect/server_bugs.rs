@@ -29,8 +29,8 @@ impl Default for Faults {
 }
 
 impl Faults {
-    /// Returns the faults of `server`. If the server lacks a command, no fault needs to be set for it, because the server itself refuses
-    /// that command.
+    /// Returns the faults of `server`. A version that lacks a command does not get that command's fault, because the server refuses the
+    /// command and so never replicates it.
     pub fn of(server: &ServerInfo) -> Self {
         let version = server.version;
         match server.flavor {

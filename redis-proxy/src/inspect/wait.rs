@@ -29,8 +29,8 @@ pub struct Wait {
     pub script: &'static str,
     /// The client's command, which MONITOR shows.
     pub asked: Vec<Bytes>,
-    /// How long the proxy waits before it sends the script. If the command has no timeout, the value is [`Duration::MAX`], and the proxy
-    /// waits forever.
+    /// How long the proxy waits before it sends the script. It is `None` if the client asks for at most one replica. Otherwise it is the
+    /// command's timeout. A timeout of 0 becomes [`Duration::MAX`], so the proxy waits forever.
     pub pause: Option<Duration>,
 }
 

@@ -17,8 +17,8 @@ use redoubt_types::limits::REDACTED_BYTES_MAX;
 use std::collections::VecDeque;
 
 /// Sometimes the proxy does not know the position of the reply to redact. It then examines the content of this many replies. The number is
-/// larger than the number of messages that usually arrive before that reply. It is still kept small, because a client may have stored a
-/// value that looks like such a reply.
+/// larger than the number of messages that usually arrive before that reply. It is still kept small, because a client may read a stored
+/// value that looks like such a reply, and the proxy would redact that value by mistake.
 const REPLIES_TO_EXAMINE: u32 = 64;
 /// The default number of entries that `SLOWLOG GET` shows.
 const SLOWLOG_ENTRIES: usize = 10;
@@ -387,7 +387,7 @@ fn redact_slow_log(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<Vec<u8>>> 
         let is_own = commands.is_own_command(entry.from, entry.command.as_bytes())
             || REPLICAS.iter().any(|word| entry.command.starts_with(word))
             || is_from_own(entry.from, own);
-        // The next command on the same connection shows whether an AUTH is the proxy's.
+        // An AUTH is the proxy's if the next command on the same connection ends with the marker word that identifies the proxy's commands.
         let mut later = entries[..at].iter().rev();
         let authenticates = entry.command.starts_with("\"AUTH\"")
             && later

@@ -106,7 +106,8 @@ pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut I
     } = &common.introductions;
     if journal_introduction.is_none() {
         let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
-        // A client that sends part of a command and closes is served too. The server decides what to do with those bytes.
+        // Serve the connection as an ordinary client unless it begins with an introduction. This includes a client that sends part of a
+        // command and then closes. The server decides what to do with those bytes.
         if !matches!(common.env.timeout(INTRODUCTION_WAIT, begun).await, Ok(Some(true))) {
             return Some(());
         }
@@ -188,7 +189,8 @@ pub(crate) async fn relay_client(
     RelayOutcome::Ended
 }
 
-/// Waits until the process `to` no longer serves. If the same process begins a new epoch, it closes its old connections itself.
+/// Waits until the process `to` no longer serves. If the same process begins a new epoch, this function keeps waiting, because that process
+/// closes its old connections itself.
 async fn wait_until_replaced(location: &mut watch::Receiver<WriterLocation>, to: &ServingCell) {
     let replaced = location.wait_for(|location| {
         location

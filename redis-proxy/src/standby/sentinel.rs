@@ -162,7 +162,8 @@ async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn
                     session.publish(&event, &mut output);
                 }
                 // A new master's TLS address may arrive after the switch, so the view may have no master for a while. Keep the old view
-                // until the address arrives, because the `+switch-master` event must also name the former master.
+                // until the address arrives. The `+switch-master` event names both the former master and the new one, and only the old view
+                // has the former master.
                 if view.master.is_some() {
                     published = view;
                 }

@@ -1,8 +1,8 @@
-//! Tracks which other cell serves clients, if this one does not.
+//! Tracks which other cell serves clients, if this one does not. A *cell* is a Redis server with its proxy and its replay.
 //!
-//! The journal nodes report which cell is the writer. A report is accepted only if it names a newer writer than the known one, and a quorum
-//! confirms the first report from each node. So if cell A forwards clients to B, and B forwards them to C, each step leads to a higher
-//! epoch. Forwarding therefore never forms a loop.
+//! The journal nodes report which cell is the writer. Each new writer has a higher epoch. A report is accepted only if it names a newer
+//! writer than the known one, and a quorum confirms the first report from each node. So if cell A forwards clients to B, and B forwards
+//! them to C, each step leads to a higher epoch. Forwarding therefore never forms a loop.
 
 use super::holder;
 use redoubt_client::{Client, Description, Writer};
@@ -12,7 +12,8 @@ use redoubt_types::{BootTime, Epoch, HolderId};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often this cell checks that the writer still renews its lease. The check is needed only if the writer runs an earlier release.
+/// How often this cell checks that the writer still renews its lease. The check is needed only if the writer runs an earlier release, whose
+/// proxy can't prove its identity to this cell.
 const RENEWALS_EVERY: Duration = Duration::from_millis(100);
 
 /// Another cell that serves.
@@ -118,7 +119,7 @@ pub async fn follow_writer(client: Client, location: watch::Sender<WriterLocatio
 }
 
 /// Watches for ever whether a writer that can't prove its identity still renews its lease. Only a renewal shows that the writer is alive. A
-/// valid lease does not, because each new leader restarts the lease, even for a dead writer.
+/// valid lease does not, because each new Raft leader restarts the lease, even for a dead writer.
 pub(crate) async fn follow_renewals(env: Env, client: Client, location: watch::Sender<WriterLocation>) {
     let (mut last, mut was_gone) = (None, false);
     loop {
@@ -152,8 +153,9 @@ pub(crate) async fn follow_renewals(env: Env, client: Client, location: watch::S
 
 /// Whether the writer renewed its lease between two responses.
 ///
-/// A renewal usually changes `renewed_wall`. But the journal's wall time never goes back, so `renewed_wall` stays the same if an earlier
-/// writer's clock was ahead. So it also counts as a renewal if the same leader reports more remaining lease time than before.
+/// A renewal usually changes `renewed_wall`. But the journal's wall time never goes back. If an earlier writer's clock was ahead,
+/// `renewed_wall` stays the same until the current writer's clock catches up. So this function also accepts a second sign of a renewal: the
+/// same leader reports more remaining lease time than before.
 fn has_renewed(earlier: &Description, later: &Description) -> bool {
     let (before, now) = (&earlier.writer, &later.writer);
     let counts = before.lease_remaining.zip(now.lease_remaining);

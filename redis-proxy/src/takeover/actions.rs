@@ -29,7 +29,8 @@ pub enum Action {
     RecordLineage(LineageStep),
     /// Serve clients until the session ends.
     Serve(Box<SessionStart>),
-    /// Make the server a replica of the replay, if the server still has this run_id and does not yet replicate from the replay.
+    /// Make the server a replica of the replay (the process that feeds replicas from the journal). Do so only if the server still has this
+    /// run_id and does not yet replicate from the replay.
     Demote(RunId),
     /// Release the epoch's lease.
     Release(Epoch),
@@ -82,7 +83,8 @@ pub struct CaptureStart {
     pub under: ReplId,
     /// The journal's tail, from which capture continues.
     pub at: Offset,
-    /// The size of the overlap. The proxy also requests this many bytes before the tail, and compares them with the journal's bytes.
+    /// The size of the overlap, which is the last part of the stream before the tail. The proxy requests these bytes from the master too,
+    /// and compares them with the journal's bytes.
     pub overlap: u64,
 }
 

@@ -5,10 +5,11 @@
 //!
 //! 1. Acquire the next epoch.
 //! 2. Wait until the replica is fed exactly to the journal's final tail.
-//! 3. Record the session.
+//! 3. Record the *session* in the journal: which server process serves in this epoch.
 //! 4. Send REPLICAOF NO ONE.
-//! 5. Attach capture, and check that the server's last bytes equal the journal's last bytes (the *overlap*).
-//! 6. Record the lineage.
+//! 5. Attach *capture*, the link on which the proxy reads the server's replication stream. Check that the server's last bytes equal the
+//!    journal's last bytes (the *overlap*).
+//! 6. Record the server's new replid in the *lineage*, the journal's list of replids.
 //! 7. Serve.
 //!
 //! A server that is already a master is either resumed or demoted. A *foreign* server, whose data is not from this journal, is refused.
@@ -19,9 +20,10 @@
 //!
 //! - The session is recorded before REPLICAOF NO ONE is sent. Otherwise a proxy could die between the two steps and leave a master without
 //!   a record. The journal could not distinguish that master from a master that wrote under an older epoch.
-//! - When a live master is resumed, capture is attached before the session is recorded. The reason is adoption, in which a journal begins
-//!   with the data of a running server. An adopted server may hold data that exists nowhere else. Once a session record exists, that server
-//!   may be demoted and fed, and would lose that data. So the record must not be written if the server refuses capture (H22).
+//! - Resuming a live master has its own order: capture is attached before the session is recorded. The reason is adoption, in which a
+//!   journal begins with the data of a running server. An adopted server may hold data that exists nowhere else. Once a session record
+//!   exists, that server may be demoted and fed, and would lose that data. So the record must not be written if the server refuses capture
+//!   (H22).
 //! - The lineage is recorded before the cell serves, and before the first append. Otherwise a takeover finds bytes under an unknown replid,
 //!   or clients write to a server whose replid the journal does not know.
 //! - The replica's position is checked (H16) after the epoch is granted, because the tail is not final before the grant.
@@ -184,8 +186,9 @@ impl Takeover {
             }
             (Phase::AwaitingWallClock(held, run_id, replid), _) => self.serve(held, run_id, replid),
             (Phase::RecordingSession(held, _), Event::Failed(why)) if held.last_writer.is_unserved() => {
-                // Don't retry the session record, because the capture link may be gone by the time of the retry. Once the record exists,
-                // the adopted server can be demoted, even if it has writes that the journal lacks.
+                // This is the first session of an adopted server. Don't retry the session record, because the capture link may be gone by
+                // the time of the retry. The server's newest writes would then not reach the journal. Once the record exists, the server
+                // can be demoted, and would lose those writes.
                 self.start_over(why)
             }
             // The record may or may not exist. Repeating it is safe, because the journal accepts the same record twice.
@@ -561,8 +564,8 @@ impl Takeover {
         Action::RecordLineage(step)
     }
 
-    /// Waits until this cell's wall clock has passed the previous writer's clock, and then serves. Keys expire by the master's clock. So a
-    /// new cell whose clock is behind would show keys that the previous cell had shown as expired (H10).
+    /// Waits until this cell's wall clock has passed the previous writer's clock, and then serves. Keys expire by the master's clock.
+    /// Without this wait, a new cell whose clock is behind would show keys that the previous cell had shown as expired (H10).
     fn await_wall_clock(&mut self, held: HeldEpoch, run_id: RunId, replid: ReplId, moment: Moment) -> Action {
         let lease_ms = u64::try_from(held.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
         let passed_at = held.grant.previous_wall.ms().saturating_add(lease_ms);

@@ -2,8 +2,9 @@
 //! lease.
 //!
 //! Without the file, every cell would have to wait until that lease expires. A proxy locks the file, and the kernel keeps the lock until
-//! that process ends. So if a new process can lock the file, no client is served under the recorded epoch any more. This reasoning does not
-//! hold for a copy of the file, or for a record from before the machine's last boot. The proxy ignores both.
+//! that process ends. So if a new process can lock the file, the recorded proxy has ended, and no client is served under its epoch any
+//! more. This reasoning does not hold for a copy of the file, or for a record from before the machine's last boot. The new process ignores
+//! both.
 
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Mode, read_small};

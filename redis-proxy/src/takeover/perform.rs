@@ -20,8 +20,8 @@ use std::time::Duration;
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
 /// When a test has paused a step, this is how often the step checks whether it may continue.
 const HELD_PAUSE: Duration = Duration::from_millis(100);
-/// The number of attempts to save a former master's dataset. The server can become a standby only after these attempts. So without a limit,
-/// a full disk could leave the cluster without a standby.
+/// The maximum number of attempts to save a former master's dataset. The server becomes a standby only after the save has succeeded or has
+/// been given up. Without a limit, a full disk could leave the cluster without a standby.
 const ASIDE_ATTEMPTS: u32 = 3;
 /// The pause between those attempts, so that a brief fault does not use them all up.
 const ASIDE_PAUSE: Duration = Duration::from_secs(2);

@@ -135,8 +135,8 @@ impl Server {
         self.keep_backlog().await
     }
 
-    /// Configures the backlog as [`Server::prepare`] does, but also accepts a master. That is safe because servers from version 7.0 on keep
-    /// the backlog's contents when they enlarge it.
+    /// Configures the backlog as [`Server::prepare`] does, but also accepts a master. A master must not lose its backlog's contents. This
+    /// function only ever enlarges the backlog, and servers from version 7.0 on keep the contents in that case.
     pub(crate) async fn keep_backlog(&mut self) -> Result<(), ServerError> {
         let size: u64 = self.config_get("repl-backlog-size").await?.parse().unwrap_or(0);
         if size < BACKLOG_BYTES {

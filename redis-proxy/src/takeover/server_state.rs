@@ -48,8 +48,9 @@ impl From<Description> for LastWriter {
 }
 
 impl LastWriter {
-    /// Whether the journal comes from an adoption, and no proxy has served the adopted server yet. That server then has writes that exist
-    /// nowhere else, and no client was promised that the journal's data is durable (H22).
+    /// Whether the journal comes from an adoption, and no proxy has served the adopted server yet. An adoption begins a journal with the
+    /// data of a server that is already running. Until a proxy serves that server, the server has writes that exist nowhere else, and no
+    /// client was promised that the journal's data is durable (H22).
     ///
     /// A proxy records a session before it appends a byte, and an adoption never records a session. So a journal that has bytes but no
     /// session must come from an adoption.
@@ -115,10 +116,11 @@ impl ServerState {
     }
 
     /// Whether this *master* is the server of the journal's last session, and has had no other replication history since. If so, the proxy
-    /// may continue to capture the server's writes from the journal's tail.
+    /// may continue to capture the server's writes from the journal's tail. An adopted server that no proxy has served yet has no session,
+    /// but may be resumable too.
     ///
-    /// Both the run_id and the replid are checked, for safety. The replid alone already identifies the process. The run_id alone would be
-    /// enough if nothing but the proxy ever changed a server.
+    /// If there is a session, both the run_id and the replid are checked, for safety. The replid alone already identifies the process. The
+    /// run_id alone would be enough if nothing but the proxy ever changed a server.
     pub fn resumable(&self, last_writer: &LastWriter) -> bool {
         let last = last_writer.lineage.last().replid;
         let replication = &self.replication;
@@ -171,7 +173,8 @@ impl ServerState {
     ///
     /// The journal may not know the master's replid. Suppose that the server was promoted at offset 300 of replid X, and then wrote up to
     /// 350 under replid Y. The nodes that knew Y are lost, and the surviving journal ends at 200, under X. The server's history equals X's
-    /// up to 300, so it holds 150 bytes that exist nowhere else. If the point where the histories diverge is unknown, all bytes count.
+    /// up to 300, so the server shares the journal's 200 bytes. The other 350 - 200 = 150 bytes exist only on the server. If the point
+    /// where the histories diverge is unknown, all of the server's bytes count as missing from the journal.
     pub fn beyond(&self, last_writer: &LastWriter) -> u64 {
         let replication = &self.replication;
         let end_of = |id: &ReplId| last_writer.lineage.end_of(id, last_writer.tail);

@@ -139,8 +139,8 @@ struct BarrierTask<'a> {
 impl BarrierTask<'_> {
     /// Sends a barrier for each batch. Returns why the session must end.
     async fn send_barriers(&mut self) -> EndReason {
-        // Request a barrier now, so that the task connects and reads the command table early. Neither is possible while a script keeps the
-        // server busy.
+        // Request a barrier now, so that the task connects and reads the command table at the start of the session. Later, a client's
+        // script may keep the server busy, and the task can do neither while such a script runs.
         self.session.hold.request_barrier();
         loop {
             let batch = self.session.hold.next_batch().await;
@@ -162,8 +162,8 @@ impl BarrierTask<'_> {
             let result = self.send_barrier().await;
             result.record(self.session, sent_at, self.env.now());
             if result == BarrierResult::NoReply {
-                // Measure the silence from the time of the first failure, not from the time that barrier was sent. The proxy itself may
-                // have been paused in between.
+                // Measure the silence from the time of the first failure, not from the time that the failed barrier was sent. The proxy
+                // itself may have been paused between those two times, and that pause must not count as the server's silence.
                 self.check_silence(*silent_since.get_or_insert(self.env.now()))?;
             }
             if let Some(offset) = timeout.offset_of(result, self.env.now())? {

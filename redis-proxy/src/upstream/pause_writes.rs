@@ -1,8 +1,10 @@
 //! Pauses a master's writes during a handover, so that no key expires or is evicted.
 //!
-//! The pause ensures that the old master writes nothing after the last byte that the proxy captured. When another cell takes over, the old
-//! master can therefore continue as a replica from that offset. Without the pause, it would need a full sync. Even with the pause, it needs
-//! a full sync if it happens to send its replicas a PING at that moment.
+//! The pause keeps the old master from writing after the last byte that the proxy captured. When another cell takes over, the old master
+//! can therefore continue as a replica from that offset. Without the pause, the old master would need a full sync.
+//!
+//! The pause does not stop the periodic PING that a master adds to its replication stream. If such a PING follows the last captured byte,
+//! the old master still needs a full sync.
 
 use super::check_identity::prove;
 use crate::session::Session;

@@ -140,7 +140,8 @@ impl Batch {
 pub(crate) enum Outcome {
     /// The whole batch was applied.
     Applied,
-    /// Another client has written the position key. The batch was not applied, unless that write came just after the batch's EXEC.
+    /// Another client has written the position key. If that write came before the batch's EXEC, the batch was not applied. If it came just
+    /// after the EXEC, the batch was applied, and the other client then overwrote the position.
     PositionChanged,
     /// Nothing was applied, for a temporary reason.
     RetryLater(String),

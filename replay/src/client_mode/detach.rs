@@ -69,8 +69,8 @@ pub async fn detach(
     position.stage = Stage::Detaching;
     target.multi().await.map_err(failed)?;
     write_position(&mut target, endpoint, key, &position).await?;
-    // Open a new connection. The old connection has already begun its next transaction, and the following commands must not run inside a
-    // transaction.
+    // Open a new connection. After a write, `write_position` leaves the old connection inside a new MULTI, and the following commands must
+    // not run inside a transaction.
     let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
     let dbs = target.state().await.map_err(failed)?.keys;
     for (db, _) in dbs {

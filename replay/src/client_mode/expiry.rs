@@ -24,9 +24,9 @@ use redoubt_env::planted;
 use std::borrow::Cow;
 use std::str::FromStr;
 
-/// The milliseconds added to every expiry time: about 1,100 years, in whole seconds. Redis accepts no hash field time past 2^46 ms (the
-/// year 4199), so the shift must be less than half of that. The shift must also exceed any real expiry time, so that a shifted time can be
-/// recognized.
+/// The milliseconds added to every expiry time: about 1,100 years, in whole seconds. The shift must exceed any real expiry time, so that a
+/// shifted time can be recognized. A shifted time is therefore less than twice the shift. Redis accepts no hash field time past 2^46 ms
+/// (the year 4199), so the shift must be less than half of that limit.
 pub(crate) const DEFER_MS: i64 = 35_000_000_000_000;
 /// The latest expiry time of a hash field, in milliseconds (tested on Redis 7.4 and 8.2).
 const FIELD_MS_MAX: i64 = (1 << 46) - 1;
@@ -40,7 +40,8 @@ pub(crate) enum ExpiryError {
     /// The arguments are malformed.
     #[error("its time can't be read")]
     Unreadable,
-    /// The fields' times are inside a serialized value that `restored_hash` could not split up.
+    /// A RESTORE holds a serialized hash whose fields have expiry times. Those times can be deferred only if the module `restored_hash`
+    /// first splits the RESTORE into ordinary commands, and it could not do so.
     #[error("it restores a hash whose fields expire, and that can't be read")]
     InsideDump,
 }

@@ -3,8 +3,8 @@
 //! This module filters by database, command and key prefix. The module `keys` finds a command's keys, and `partial` reduces a command to
 //! the included keys. This module does no I/O.
 //!
-//! The replay stores its position on the target, together with the text of the [`Filter`]. The replay must notice a change of the filter,
-//! because the target then lacks the writes that the old filter excluded, and those writes can't be recovered.
+//! The replay stores its position on the target, together with the text of the [`Filter`]. The stored text lets the replay notice a change
+//! of the filter. After such a change, the target still lacks the writes that the old filter excluded, and those writes can't be recovered.
 
 pub(crate) mod partial;
 

@@ -124,7 +124,8 @@ impl Follower {
             batch.push(effect, &end, base.captured);
             source.effects.pop();
         }
-        // This check must pass before the base's offset is stored as the target's position.
+        // `end` checks that the RDB is complete and has the expected digest. This check must pass before the base's offset is stored as the
+        // target's position.
         let place = source.effects.end().map_err(SinkError::from)?;
         self.commit(target, batch, &before, &TargetState::At(place.clone()))
             .await?;

@@ -16,9 +16,10 @@ const FORMAT_TAG: &str = "redoubt-position-1";
 pub(crate) enum Stage {
     /// The target holds only a part of a base, so its data does not match the journal at any offset.
     Loading(Loading),
-    /// The target follows the journal. Its keys have postponed expiry times instead of the real ones.
+    /// The target follows the journal. Its keys have expiry times that are deferred far into the future, so that the target expires no key
+    /// by its own clock.
     Following,
-    /// The target is being detached. Its real expiry times are being set.
+    /// The target is being detached from the journal. Its deferred expiry times are being replaced with the real ones.
     Detaching,
     /// The target is detached. Its expiry times are real.
     Detached,

@@ -1,9 +1,9 @@
 //! Manages one connection to the target, which is the server that receives the journal's commands.
 //!
-//! Each batch of commands ends by writing the replay's position in the journal to a key on the target. A batch is sent only after the
-//! server has replied OK to MULTI. Otherwise a server that refused MULTI, for example because of an ACL, could apply a batch's commands
-//! without the position. Before each MULTI, the replay sends a WATCH of the position's key and a GET that checks the key's value. These
-//! three commands are pipelined after the previous EXEC, so they cost no round trip.
+//! Each batch of commands runs in one transaction, and ends by writing the replay's position in the journal to a key on the target. A batch
+//! is sent only after the server has replied OK to MULTI. Otherwise a server that refused MULTI, for example because of an ACL, could apply
+//! a batch's commands without the position. Before each MULTI, the replay sends a WATCH of the position's key and a GET that checks the
+//! key's value. WATCH, GET and MULTI are pipelined after the previous EXEC, so they cost no round trip.
 
 use super::batch::{Batch, Outcome, is_temporary, outcome_of};
 use super::endpoint::Endpoint;
@@ -24,8 +24,8 @@ use std::time::Duration;
 const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
 /// The deadline for one batch. It is long, because a large FLUSHALL takes a while.
 ///
-/// It does no harm if the server executes a batch after the deadline. The position's key is watched before every batch, so only one batch
-/// can succeed from each position.
+/// It does no harm if the server executes a batch after the deadline, even if the replay has sent that batch again. Every batch watches the
+/// position's key and changes it. So only one batch can succeed from each position.
 const APPLY_DEADLINE: Duration = Duration::from_secs(120);
 /// A connection that is slower than this counts as stalled.
 const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;

@@ -1,11 +1,15 @@
 //! Turns a transaction of the stream into commands for the target.
 //!
-//! This module decides which commands are sent, and in which database. It is pure.
+//! This module decides which commands are sent, and in which database. It is pure. It also *defers* expiry times: it moves them far into
+//! the future, so that the target expires nothing by its own clock.
 //!
-//! The replay stores its position in the stream in a key in database 0 of the target. This module protects that key. Every batch ends by
-//! writing the key, so FLUSHALL and FLUSHDB need no special handling. A SWAPDB of database 0 moves the key to another database, where the
-//! master has no such key. So a DEL follows the SWAPDB in the same batch. If a command in the stream has the key's name as an argument, the
-//! command refers to a user's key with the same name. The replay stops before that command, because one of the two keys must be renamed.
+//! The replay stores its position in the stream in a key in database 0 of the target. This module protects that key:
+//!
+//! - FLUSHALL and FLUSHDB need no special handling, because every batch of commands for the target ends by writing the key again.
+//! - A SWAPDB of database 0 moves the key to another database, where the master has no such key. So a DEL of the moved key follows the
+//!   SWAPDB in the same batch.
+//! - If a command in the stream has the key's name as an argument, the command refers to a user's key with the same name. The replay stops
+//!   before that command, because one of the two keys must be renamed.
 
 mod master_only;
 mod restored_hash;
@@ -235,8 +239,8 @@ impl Translator {
         Ok(())
     }
 
-    /// Adds the commands that create a restored hash field by field. The fields' expiry times can't be deferred inside the serialized
-    /// value.
+    /// Adds the commands that create a restored hash field by field. The RESTORE itself can't be sent, because the fields' expiry times
+    /// must be deferred. Those times are inside the serialized value, which the replay does not edit.
     fn split_hash(
         &self,
         hash: &RestoredHash<'_>,
@@ -247,7 +251,8 @@ impl Translator {
             command: "RESTORE".to_owned(),
             at,
         };
-        // The master accepted the RESTORE, so the key was either absent or replaced.
+        // Delete the key first. The master accepted the RESTORE, so the key was either absent or replaced, and none of its old content may
+        // remain.
         out.push(effect(&[b"DEL", hash.key], hash.db));
         let (mut reader, mut result) = (RdbReader::new(), Err(BaseError::Translate(unreadable())));
         let read = reader.feed_items(&hash.single_key_rdb_file(), |item| {

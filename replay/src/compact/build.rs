@@ -1,5 +1,6 @@
 //! Runs one compaction, from the start of the scratch server to the commit of the new base. The *scratch server* is a temporary Redis
-//! server that loads the journal and saves it as an RDB file.
+//! server that loads the journal and saves it as an RDB file. That file becomes the new *base* only if its data matches the data of a *live
+//! server*, which is a running replica or the master.
 
 use super::candidates::Candidate;
 use super::live_replica::{LiveDataset, LiveError};
@@ -82,7 +83,8 @@ impl Compaction<'_> {
         let (server, live, at) = self
             .read_live_server(&journal, scratch.announced_version())
             .await?;
-        // Read the master's uncommitted bytes now. Its backlog may have dropped them by the time the base is saved.
+        // If the live server is the master, its data may include writes that are not committed yet. The comparison needs those writes, so
+        // read them now. The master's backlog may have dropped them by the time the base is saved.
         let uncommitted = match at < live.at {
             true => Some(
                 self.read_master_stream(&server, (live.replid, at..live.at))

@@ -51,8 +51,10 @@ pub(super) struct KnownServers<'a> {
 }
 
 impl KnownServers<'_> {
-    /// Returns the load that the replay reports when it offers to compact. A replay that can't reach any server reports the highest load.
-    /// The leader then prefers the replay of the master's cell.
+    /// Returns the load that the replay reports when it offers to compact: the number of its own replicas.
+    ///
+    /// If there is a master, but this replay has no replicas and can't reach any cell's server, it reports the highest load. The leader
+    /// picks a replay with a lower load, such as the replay of the master's cell, which can at least compare the base with the master.
     pub(super) fn load(&self) -> u32 {
         let master_is_known = self.upstreams.iter().any(|upstream| upstream.is_master);
         match self.own_replicas.len() {
@@ -89,8 +91,10 @@ impl KnownServers<'_> {
 
         let (masters, mut standbys): (Vec<_>, Vec<_>) = self.reachable().partition(|u| u.is_master);
         standbys.retain(|standby| all.iter().all(|listed| listed.address != standby.address));
-        // A standby's proxy and the replay may know the same server under different addresses, so list every address that could match. This
-        // may cause a needless full sync. That is better than leaving a standby that differs from the journal and could be promoted.
+        // If a standby differs from the journal, it needs a full sync from its replay. But that replay may know the standby under another
+        // address than the standby's proxy does. So `links` holds every listed replica that could be this standby: those with the same
+        // port, or all of them if none has that port. This may cause a needless full sync. That is better than leaving a standby that
+        // differs from the journal and could be promoted.
         let listed: Vec<String> = all.iter().map(|listed| listed.address.clone()).collect();
         let links_of = |standby: &Upstream| {
             let mut same_port = listed.clone();
@@ -130,7 +134,8 @@ impl KnownServers<'_> {
     }
 
     /// Whether `address` consists of a cell's host and the port of that cell's server. A replay trusts such an address only if no cell runs
-    /// on the replay's own host. If a cell does run there, the replay has a safer address to use, and this function returns false.
+    /// on the replay's own host. If a cell does run there, this function returns false, because the replay can reach that cell's server at
+    /// the address in the proxy's settings, which is safer.
     fn is_port_of_a_cell(&self, address: &str) -> bool {
         let matches =
             |u: &Upstream| u.cell_host == host_of(address) && port_of(&u.address) == port_of(address);

@@ -59,8 +59,9 @@ struct Link {
     conn: Connection,
 }
 
-/// Reads the dataset of the server at `address`. `version` is the version of the scratch server. The request announces this version,
-/// because a Valkey server chooses its RDB format by the version that the requester announces (H24).
+/// Reads the dataset of the server at `address`. `version` is the version of the scratch server, which is the temporary server whose RDB
+/// will be compared with this dataset. The request announces this version, because a Valkey server chooses its RDB format by the version
+/// that the requester announces (H24).
 ///
 /// # Errors
 /// When the server can't be reached, refuses, falls silent or sends an invalid RDB.
@@ -151,8 +152,9 @@ impl Link {
 
     async fn read_rdb(&mut self) -> Result<RdbContent, LiveError> {
         let (mut transfer, mut sketch) = (Transfer::default(), Sketch::default());
-        // Before the RDB's header, the server can send newlines for any length of time, so this wait needs its own deadline. The server
-        // sends them while it waits for another child process to end, and while it starts its own fork.
+        // Before the RDB's header, the server can send newlines for any length of time. The limit on silence would never end that wait, so
+        // the wait needs its own deadline. The server sends the newlines while it waits for another child process to end, and while it
+        // starts its own fork.
         let until = self.env.now().plus(LIVE_REPLY_DEADLINE);
         while !transfer.is_whole() {
             let within = match transfer.has_begun() {

@@ -1,4 +1,4 @@
-//! Sends the base to a stock replica in a full sync.
+//! Sends the *base*, the RDB file from which the journal continues, to a stock replica in a full sync.
 //!
 //! The last byte of a base is sent only after the checksum of the whole base has matched (H16). So a truncated or damaged base never looks
 //! complete to the replica, which discards it and asks again. Only a few chunks are in memory, whatever the base's size.

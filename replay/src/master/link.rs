@@ -444,7 +444,8 @@ async fn feed(
             decision = match event {
                 TailEvent::Entry(entry) => {
                     let bytes = plan.sendable_part(entry.start, entry.bytes, entry.replid)?;
-                    // Record the offset before writing, or the acknowledgement could arrive first.
+                    // Record the offset as sent before writing the bytes. Otherwise the replica's acknowledgement of these bytes could
+                    // arrive before they count as sent.
                     replica.sent(plan.position());
                     share.write(env, writer.write_all(&bytes)).await?;
                     plan.next_action()?

@@ -21,8 +21,8 @@ use redoubt_types::{Base, BootTime, Offset};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// A fixed range of the journal, which a rebuild, restore or compaction feeds to a server. Each server must load the base before it gets
-/// the stream. This holds even if the server claims to be at a later offset.
+/// A fixed range of the journal, which a rebuild, restore or compaction feeds to a server. Each server must load the base (an RDB snapshot
+/// of the dataset) before it gets the stream. This holds even if the server claims to be at a later offset.
 pub(crate) struct Span {
     /// The base to start from. `None` means an empty dataset at offset 0.
     pub(crate) base: Option<Base>,
@@ -235,8 +235,9 @@ pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
     }
 }
 
-/// Reports the replicas' progress to the journal's nodes every second. The response lists the replicas that differ from the journal,
-/// according to other replays. A lost report is harmless, because the next compaction finds those replicas again.
+/// Reports the replicas' progress to the journal's nodes every second. The report also names the replicas that this replay has found to
+/// differ from the journal, and the response lists those that other replays have found. A lost report is harmless, because the next
+/// compaction finds the differing replicas again.
 async fn report(shared: Arc<Shared>, name: String) {
     let mut differing = shared.differing.subscribe();
     let warnings: Vec<String> = shared.exposures.iter().filter_map(|(_, w)| w.clone()).collect();

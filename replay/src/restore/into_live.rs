@@ -1,9 +1,9 @@
 //! Restores a past dataset into a server that is in use. The restore connects as an ordinary client, so the target may also be the proxy of
 //! a running cluster.
 //!
-//! No existing key is touched unless the user asks to replace keys. Each value is sent with `RESTORE`, and the server refuses that command
-//! if the key exists. So no concurrent write is lost. If the server already holds keys, the restore starts only if the user says what to do
-//! with those keys. So past and current data are never mixed by accident.
+//! No existing key is touched unless the user asks to replace keys. Each value is sent with `RESTORE`. Without the option `REPLACE`, the
+//! server refuses that command if the key exists, so no concurrent write is lost. If the server already holds keys, the restore starts only
+//! if the user says what to do with those keys. So past and current data are never mixed by accident.
 //!
 //! A restore can be interrupted at any moment and run again. During the restore, a marker key in the server holds the name of the dataset.
 //! If a later run finds that marker, it treats the other keys as the work of the earlier run, and continues.

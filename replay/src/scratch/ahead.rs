@@ -1,9 +1,11 @@
-//! Advances a scratch server beyond the journal's tail, to the offset of a master's RDB.
+//! Advances a scratch server beyond the journal's tail, to the offset of a master's RDB. A scratch server is a temporary server that the
+//! replay runs to make a base (an RDB snapshot of the journal).
 //!
-//! A journal that is out of space commits nothing until it has a new base. When the journal runs out of space, the master has always
-//! executed at least one write that is not committed. So no live server is at a committed offset, where its data could be compared with the
-//! new base. The scratch server therefore saves twice. First it saves the base at the tail. Then it gets the master's uncommitted bytes and
-//! saves a second RDB. The only use of the second RDB is the comparison with the master's RDB (H19).
+//! A new base is checked against a live server's data at the same offset. That check needs an extra step when the journal is out of space.
+//! Such a journal commits nothing until it has a new base, and the master has always executed at least one write that is not committed. So
+//! no live server is at a committed offset, where its data could be compared with the new base. The scratch server therefore saves twice.
+//! First it saves the base at the tail. Then it gets the master's uncommitted bytes and saves a second RDB. The only use of the second RDB
+//! is the comparison with the master's RDB (H19).
 
 use super::content::{self, RdbContent};
 use super::{RDB, Scratch, ScratchError};

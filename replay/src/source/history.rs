@@ -1,4 +1,6 @@
-//! Computes the offset, chain, transaction count and database at a point in the stream, by reading the journal's bytes.
+//! Computes the offset, chain, transaction count and database at a point in the stream, by reading the journal's bytes. The *chain* is a
+//! running checksum of the stream. The reading starts at the journal's start or at a *base*, which is an RDB snapshot that records these
+//! values for its own offset.
 
 use crate::config::JOURNAL_SILENCE_MAX;
 use redoubt_client::{Client, TailError, TailEvent};

@@ -7,8 +7,10 @@
 //!
 //! An example shows why. Suppose that replid Y began at offset N, but the link stayed open and fed a replica past N under the old replid X.
 //! If that replica is promoted, it keeps X as its second replid, valid up to its own offset. The promoted server then claims that X
-//! continued past N, and answers `PSYNC Y` with a full resync. If the link closes at N instead, the replica asks `PSYNC X N+1` and gets
-//! `+CONTINUE Y`. The replica then has the right offsets for both X and Y.
+//! continued past N. It has never learned of Y, so it answers another replica's `PSYNC Y` with a full resync.
+//!
+//! If the link closes at N instead, the link's replica reconnects, asks `PSYNC X N+1` and gets `+CONTINUE Y`. That replica then has the
+//! right offsets for both X and Y.
 
 use bytes::Bytes;
 use redoubt_env::planted;

@@ -15,8 +15,9 @@ pub(crate) struct Message {
     /// If this request succeeds, it gives the sender a lease. This field holds the remaining ticks of that lease. They count down from when
     /// the request was *sent*.
     pub(crate) lease: u8,
-    /// One bit for each client request whose barrier had been answered when this message was sent. If this message succeeds, it proves that
-    /// the proxy was still the writer after those barriers.
+    /// One bit for each client request whose barrier had been answered when this message was sent. A *barrier* is the proxy's query for the
+    /// server's offset, which follows the client's request. If this message succeeds, it proves that the proxy was still the writer after
+    /// those barriers.
     pub(crate) covers: u8,
     pub(crate) body: Body,
 }

@@ -109,7 +109,8 @@ pub(crate) enum Progress {
     /// A session sent the request and then ended. If the request is a write, the server may still execute it.
     SentByEndedSession,
     Executed,
-    /// The server has answered the request's barrier. The client's reply waits until the journal holds everything before `barrier_offset`.
+    /// The server has answered the request's barrier. A *barrier* is the proxy's query for the server's replication offset, which runs
+    /// after the request. The client's reply waits until the journal holds everything before that offset, `barrier_offset`.
     Held,
     Released,
     /// The client will never get a reply.

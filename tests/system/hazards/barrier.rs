@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(10);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a cluster whose proxy can be paused at the given points, for example before it sends a barrier or before it reconnects its
-/// capture link.
+/// capture link. The *capture link* is the connection on which the proxy acts as the master's replica.
 async fn cluster_with(pauses: &[&PausePoint], args: Vec<(&'static str, String)>) -> DevCluster {
     let planted: Vec<_> = pauses.iter().map(|p| p.planted()).collect();
     let options = Options {

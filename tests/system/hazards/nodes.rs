@@ -96,8 +96,8 @@ async fn a_wiped_node_returns_while_a_peer_dies(
     tokens.wait_for_progress(50, SOON).await;
     let roles = NodeRoles::assign(&cluster, lagging_is_leader).await;
     let (wiped, lagging, dying) = (&roles.wiped, &roles.lagging, &roles.dying);
-    // Kill the node before `stop` can stop it cleanly. A leader that stops cleanly hands over its leadership, so its stored vote would no
-    // longer say that it leads.
+    // Kill the node before `stop` can stop it cleanly. The node may be the leader, and its stored vote must then still say that it leads.
+    // In a clean stop, the node would hand over its leadership, and that vote would change.
     cluster.kill(&lagging.name);
     cluster.dev("stop", &lagging.name).await;
     tokens.wait_for_progress(100, Duration::from_secs(30)).await;

@@ -109,9 +109,10 @@ impl Survey {
 
     /// Returns a journal that must finish an earlier membership change before the voter `leaving` may be removed from `default`.
     ///
-    /// A node that has left `default` gets no more catalog updates. So such nodes must not form the majority of a journal's voters. This
-    /// rule has an exception: if `leaving` does not respond, it must stay only if none of the journal's voters would remain in `default`.
-    /// Later surveys could then not find the journal.
+    /// A node that has left `default` gets no more catalog updates. So such nodes must not form the majority of a journal's voters.
+    ///
+    /// The rule is weaker if `leaving` does not respond. A journal then blocks the removal only if none of its voters would remain in
+    /// `default`. Surveys ask only the voters of `default`, so later surveys could not find such a journal.
     pub(crate) fn journal_depending_on(&self, leaving: NodeId) -> Option<&JournalName> {
         let depends = |number: u64| {
             let best = self.best_copy(number);
@@ -171,7 +172,8 @@ impl Survey {
         };
         let entry = self.catalog.journals().get(&number);
         let seed = entry.and_then(|entry| entry.seed.as_ref()).ok_or_else(creating)?;
-        // Take the cluster id from a copy, not from the catalog's seed, because `redoubt recover` changes it.
+        // Take the cluster id from a copy, not from the catalog's seed (the journal's initial settings), because `redoubt recover` changes
+        // the cluster id.
         let Some(
             best @ JournalCopy {
                 cluster_id: Some(cluster_id),

@@ -120,8 +120,8 @@ impl Heartbeats {
         if self.sends_heartbeats(&metrics) {
             let mut state = self.heartbeat_state();
             state.follows_since = Some(now);
-            // Send the commit position of the previous tick. Under load, every follower is slightly behind the current position, and would
-            // report that it lags.
+            // Send the commit position of the previous tick. Under load, every follower is slightly behind the current position. If the
+            // heartbeat carried the current position, every follower would report that it lags.
             let committed_end = std::mem::replace(&mut state.committed_end, committed_end(&metrics));
             let members = metrics.membership_config.nodes();
             for (id, peer) in members.filter(|(id, _)| **id != metrics.id) {
@@ -246,7 +246,8 @@ impl Heartbeats {
             let acknowledged = metrics
                 .last_quorum_acked
                 .map(|at| Instant::elapsed(&at.into_inner()));
-            // If entries are in flight, the Raft group is slow rather than idle, and a heartbeat would queue behind those entries.
+            // An idle leader has no entries in flight. If entries are in flight, the Raft group is only slow, and a heartbeat would not
+            // help because it would queue behind those entries.
             metrics.state.is_leader()
                 && metrics.last_log_index < Some(committed_end(metrics))
                 && acknowledged.is_none_or(|ago| ago >= ACKNOWLEDGED_WITHIN)

@@ -47,7 +47,8 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 const FINISH_CHANGE_AFTER_CHECKS: u32 = 10;
 /// The deadline of the call that verifies an address.
 const CALL_BACK_DEADLINE: Duration = Duration::from_millis(1000);
-/// If an address is silent this long, a paused process may be there. A refused connection does not count as silence.
+/// If a call to an address gets no response for this long, the address counts as *silent*: a paused process may be there. A refused
+/// connection does not count as silence.
 const SILENT_AFTER: Duration = Duration::from_millis(900);
 /// The deadline of `Meet`. The other side calls two addresses before it responds.
 const MEET_DEADLINE: Duration = RPC_DEADLINE.saturating_add(CALL_BACK_DEADLINE);
@@ -482,8 +483,9 @@ impl AddressKeeper {
         if let (Some(member), Some((id, peer))) = (announced, known) {
             let verified = caller.verify(&self.peers, &member, request.life, &peer.address);
             match verified.await {
-                // The caller has the leader's identity, and the leader's old address is silent. The leader may only be paused, and the
-                // caller may be a copy of it, so refuse the new address. A node that really moved will call again.
+                // The caller has the identity of the leader, which contacted this node recently from another process. The leader's old
+                // address is silent. The leader may only be paused, and the caller may be a copy of the leader, so refuse the new address.
+                // A node that really moved will call again.
                 Ok(true) if self.is_led_by(id.get(), request.life) => {
                     let (name, at) = (&peer.name, &peer.address);
                     response.refused = Some(format!("{name} led from {at} a moment ago"));

@@ -7,8 +7,8 @@
 //! - A leader may write, take the next step of any requested change, or send one more entry to one follower.
 //! - A deposed leader may continue until it learns of the new term.
 //!
-//! The model represents a crash as a leader that takes no further step. It represents a repeated command as a step that is taken later, or
-//! by another leader.
+//! The model represents a crash as a leader that takes no further step. An administrator may repeat the command for a membership change.
+//! The model represents that as a step of the change that is taken later, or by another leader.
 //!
 //! When a rule is deliberately broken, the search must find a lost entry. This shows that the search covers the right cases.
 

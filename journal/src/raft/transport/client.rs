@@ -80,8 +80,8 @@ const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
 const STREAM_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// openraft's own backoff before it opens another stream. It is added to the pause after a failed attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The longest backoff that openraft uses for a named journal. Named journals share their heartbeats, and the backoff ends as soon as the
-/// peer responds to one.
+/// The longest backoff that openraft uses for a named journal. Such a long backoff does not delay a peer that comes back. Named journals
+/// share their heartbeats, and the backoff ends as soon as the peer responds to a heartbeat.
 const NAMED_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// How long a peer may take to install a snapshot.
@@ -111,7 +111,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Connection {
         // Heartbeats have their own interval and a short deadline. If this connection paused after a failure, the pause would use up the
-        // deadline. That heartbeat would fail too, and so would every later heartbeat of the term.
+        // next heartbeat's deadline. That heartbeat would fail and cause another pause, so every later heartbeat of the term would fail
+        // too.
         Connection {
             pauses_after_failure: false,
             ..self.new_client(target, node).await

@@ -138,8 +138,8 @@ where
 {
     let (input, mut output) = tokio::io::split(conn);
     send(&mut output, GREETING).await?;
-    // The handler may read the requests in another task. That task must end when the responses end, so this channel then ends the stream of
-    // requests.
+    // The handler may read the requests in another task, which must end when the responses end. So `stop_sender` is dropped after the last
+    // response, and that ends the stream of requests.
     let (stop_sender, stop_receiver) = oneshot::channel::<()>();
     let all_read = Arc::new(AtomicBool::new(false));
     let at_end = all_read.clone();

@@ -32,7 +32,8 @@ const PERIOD: Duration = Duration::from_secs(3);
 /// The time without a response after which a part is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-// The shared connection's window has space for heartbeats and votes even if every journal's part is stuck.
+// Even if every journal has a stuck part on the shared connection, that connection's HTTP/2 window still has space for heartbeats and
+// votes.
 const _: () = assert!(JOURNALS_MAX * LIGHT_BYTES < GRPC_CONNECTION_WINDOW_BYTES as usize);
 
 /// Decides where a part ends, and whether the next part gets a dedicated connection. It is pure.

@@ -48,7 +48,8 @@ pub(super) async fn are_others_down(copy: &JournalCopy) -> bool {
 fn is_outage(is_empty: bool, others: &[PeerState]) -> bool {
     let down = others.iter().filter(|peer| **peer == PeerState::Down).count();
     match is_empty {
-        // A bootstrap needs every node.
+        // This node belongs to no cluster, and the bootstrap of a new cluster needs every node. So one node that is down causes an outage,
+        // unless another node may already be serving in a cluster.
         true => down > 0 && !others.contains(&PeerState::MayServe),
         // So many other nodes are down that the remaining nodes, including this one, are not a majority.
         false => 2 * down > others.len(),

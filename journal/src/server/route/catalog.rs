@@ -217,7 +217,8 @@ impl Catalog for Router {
                     _ if !is_settled => Some("the voters of default are changing".to_owned()),
                     _ if journal.number == DEFAULT_NUMBER => None,
                     Some(survey) => match host.members_note(survey, journal.number) {
-                        // Leave the result unknown: a node that did not respond may have lost its copy.
+                        // The survey (the leader's poll of all voters) found nothing left to change, but some voter did not respond. That
+                        // voter may have lost its copy, so leave `members_done` unknown.
                         None if !survey.is_complete() => continue,
                         note => note,
                     },

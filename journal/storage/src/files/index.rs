@@ -1,4 +1,4 @@
-//! Tracks the position and term of every record in the log.
+//! Tracks the position and term of every record in the log. The log is stored in a series of files, the *editlogs*.
 //!
 //! The index decides which records survive a truncation, and at which byte a reader starts. It does no I/O. It is sparse: it keeps one
 //! *place* (a position where a reader can start) per [`PLACE_EVERY_BYTES`], and one *run* of record ids per leader. So a log of terabytes

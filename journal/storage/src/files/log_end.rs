@@ -2,8 +2,8 @@
 //!
 //! Without this file, a log with a shortened or lost editlog would look like a log that simply ends earlier. The contents of this file,
 //! called the *witness*, reveal such damage. The node writes the file before the first record of a new editlog, and every second while the
-//! log grows. The file may lag behind the log, but is never ahead. The file can reveal damage but never hide it, so a stale or lost file is
-//! safe.
+//! log grows. The file may lag behind the log, but is never ahead. The file is only an additional check. A stale or lost file may fail to
+//! reveal such damage, but it never hides damage that the other checks find. So the node can safely continue with a stale or lost file.
 
 use super::slots::Slots;
 use crate::record::error::{Failure, OpenError, from_failure};

@@ -106,7 +106,8 @@ impl Beginning {
             {
                 published = self.publish_in(files, dir, Some(&spare));
                 if published.is_err() {
-                    // The directory may have no space for another name. Removing the spare frees space for the next attempt.
+                    // The attempt may have failed because the directory has no space for another file name. Remove the spare, which frees
+                    // space for the next attempt.
                     editlog::remove(files, &spare)?;
                 }
             }

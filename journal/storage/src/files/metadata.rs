@@ -244,8 +244,9 @@ impl Metadata for SledMetadata {
 
     fn remove(&self, key: &[u8]) -> io::Result<()> {
         let in_memory = |memory: &MapMetadata| {
-            // sled is unusable, so the key can't be removed from it. Remove the whole database, because the key must not come back. For
-            // example, a summary is removed to force a rescan of its editlog.
+            // sled is unusable, so the key can't be removed from it. The key would then come back when sled opens again. Remove the whole
+            // database to prevent that. For example, a summary is removed to force a rescan of its editlog, and a summary that came back
+            // would prevent the rescan.
             match std::fs::remove_dir_all(&self.dir) {
                 Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
                 _ => {}

@@ -1,9 +1,9 @@
 //! Stores patches. A patch holds the records that a repair fetched to replace corrupt records.
 //!
-//! No byte of an editlog is written twice, so a damaged range (a *gap*) stays damaged even after its repair. The patch is a separate file.
-//! It holds the gap's records, the position in the editlog where reading stops, and the position where reading resumes. A patch exists
-//! whole or not at all, and fits only one place in one editlog. A patch has the same format as an editlog, so one reader handles both. The
-//! number of a patch has its highest bit set.
+//! No byte of an editlog (a file of the log) is written twice, so a damaged range (a *gap*) stays damaged even after its repair. The patch
+//! is a separate file. It holds the gap's records, the position in the editlog where reading stops, and the position where reading resumes.
+//! A patch exists whole or not at all, and fits only one place in one editlog. A patch has the same format as an editlog, so one reader
+//! handles both. The number of a patch has its highest bit set.
 //!
 //! A damaged patch is ignored. Its gap then needs a repair again, which writes a new patch.
 
@@ -75,7 +75,7 @@ impl Gap {
     }
 
     /// Returns the first index to fetch from a peer. No earlier record is missing, but the gap may have contained a truncation of earlier
-    /// records. The peer's record before this index must therefore be [`Gap::before`].
+    /// records. To detect such a truncation, the caller must check that the peer's record before this index is [`Gap::before`].
     pub fn first_wanted(&self) -> u64 {
         self.removed_from.map_or(self.first, |r| r.min(self.first))
     }
@@ -152,9 +152,10 @@ impl Gap {
 
     /// Whether a committed record of `term` proves that this node truncated its log after the gap, from that record's index on.
     ///
-    /// The proof needs a record that was written after the gap and has a lower term than `term`. That record has the same index as the
-    /// committed record, or a higher one. Terms never fall within a log, so the two records can only be in one log's history if a
-    /// truncation lies between them.
+    /// The proof needs a local record that was written after the gap and has a lower term than `term`. The local record's index is at least
+    /// the committed record's index. Terms never fall within a log, so a log can't hold both records at once. For example, a committed
+    /// record with index 10 and term 5 can't be followed by a local record with index 12 and term 4. The local record must therefore have
+    /// been removed by a truncation after the gap.
     pub fn is_later(&self, term: u64) -> bool {
         self.lowest_term.is_some_and(|lowest| term > lowest)
     }

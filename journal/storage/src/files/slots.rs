@@ -104,8 +104,8 @@ impl Slots {
             first_to_write: read.stale.unwrap_or(0),
             payload: read.payload,
         };
-        // A process that was killed during a save may have left the value only in the page cache. Sync that value before writing the other
-        // slot. Otherwise a power cut could destroy both slots.
+        // A process that was killed during a save may have left the newest value in one slot, and only in the page cache. Sync that slot
+        // before writing the other slot. Otherwise both slots would have unsynced writes, and a power cut could destroy both.
         if read.stale.is_none() || !redoubt_env::planted::on("h05_vote_copied_before_it_is_durable") {
             slots.file.sync_data().map_err(io("sync"))?;
         }

@@ -1,18 +1,19 @@
 //! Reserves disk space (H4). When the disk fills up, the node refuses new data long before the log becomes unable to write.
 //!
-//! Future editlogs are created in advance as *spares*: preallocated files of zeros. Writing to a spare needs no further space. On a
-//! copy-on-write file system such as btrfs or ZFS, such a write can still run out of space, and then counts as an ordinary failed write. A
-//! spare becomes an editlog when it gets a header.
+//! Future editlogs are created in advance as *spares*: preallocated files of zeros. Writing to a spare normally needs no further space. The
+//! exception is a copy-on-write file system such as btrfs or ZFS. There such a write can still run out of space, and then counts as an
+//! ordinary failed write. A spare becomes an editlog when it gets a header.
 //!
 //! Free space is `Low` when spares can't be made, or when they are used faster than they are made. The node must then stop admitting data.
 //! The remaining spares (the *reserve*) are left for *control entries*: elections, leases and other entries that keep the log working. Free
-//! space is `None` when the reserve runs out too.
+//! space is `None` when less than half of the reserve is left.
 //!
 //! A file that the log no longer needs is zeroed and becomes a spare. So if the log removes as many bytes as it writes, it neither
 //! allocates nor frees space.
 //!
-//! The node can trim its log only after it has written a new base (H4). This module therefore makes no spare from the space that the next
-//! base needs ([`NextBase`]). The exception is a disk that has too little free space for that base anyway.
+//! The node can trim its log only after it has written a new *base*, a snapshot of the dataset that replaces the older entries (H4). This
+//! module therefore makes no spare from the space that the next base needs ([`NextBase`]). The exception is a disk that has too little free
+//! space for that base anyway.
 //!
 //! An *essential call* is a file operation without which the log can't continue (`retry_when_full.rs`). Such a call may still find no
 //! space. Spares are then removed to free space, and no new spares are made until the call succeeds. The log can still be trimmed

@@ -72,11 +72,11 @@ impl LogState {
         self.cache.written(number, cache_bytes);
     }
 
-    /// Returns one pair for each file that has live records, in log order: the number of the file's first editlog, and the file's first log
-    /// index.
+    /// Returns one pair for each file that has live records (records that are neither truncated nor trimmed), in log order. The pair is the
+    /// number of the file's first editlog, and the file's first log index. A file holds several editlogs if they were merged.
     ///
     /// A patch holds records that a repair fetched. If a patch comes directly before a file's first entry in `places`, the result omits
-    /// that file, because this function can't know whether the patch's records belong to it.
+    /// that file, because this function can't know whether the patch's records belong to that file.
     pub(crate) fn file_starts(&self) -> Vec<(u32, u64)> {
         // The first log index of each editlog that appears in `places`.
         let mut first_indexes = BTreeMap::new();

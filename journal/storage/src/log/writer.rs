@@ -1,8 +1,8 @@
-//! Appends to the log. The writer encodes records and writes them in batches. When an editlog is full, the writer *rolls*: it continues in
-//! a new editlog.
+//! Appends to the log. The writer encodes records and writes them in batches. When an editlog (a file of the log) is full, the writer
+//! *rolls*: it continues in a new editlog.
 //!
-//! No byte is written twice, and no batch begins before the previous one is synced. Each header states the position up to which the log is
-//! durable. That position is correct only if the writer keeps these two rules.
+//! The writer keeps two rules: no byte of a record is written twice, and no batch begins before the previous one is synced. Each header
+//! states the position up to which the log is durable. That position is correct only if the writer keeps these two rules.
 
 use super::sync_latency::SyncTimes;
 use crate::files::editlog;
@@ -259,7 +259,8 @@ impl Writer {
             .write_to(&*self.active.file, at)
             .map_err(Failure::new("write", &self.path))?;
         // The writer fills the file with zeros beyond the last record, so that later syncs don't have to store a new file length. For large
-        // batches it writes no zeros. Syncing their data costs more than syncing the length, so zeros would only double the bytes written.
+        // batches the writer skips the zeros. Syncing a large batch's data costs more than syncing the length, so the zeros would save
+        // little and would double the bytes written.
         let large = u64::from(self.options.zero_ahead_bytes / LARGE_BATCH_DIVISOR);
         self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes) / 8;
         self.space.set_large_batches(self.usual_batch_bytes >= large);

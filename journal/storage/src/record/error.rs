@@ -168,8 +168,10 @@ pub enum ReadError {
     },
 }
 
-/// A failed write or sync, which is fatal for this process. The state of all unsynced data is unknown, and a second fsync would prove
-/// nothing. Every later operation therefore fails too.
+/// A failed write or sync. If the only problem is a full disk (see `is_out_of_space`), the storage may try again once there is space.
+///
+/// Any other failure is fatal for this process. The state of all unsynced data is unknown, and a second fsync would prove nothing. Every
+/// later operation therefore fails too.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("could not {verb} {path}: {message}; nothing can be written any more, the process must end")]
 pub struct Failure {

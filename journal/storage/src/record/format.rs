@@ -383,8 +383,9 @@ pub(crate) const fn record_span(payload_bytes: usize) -> u64 {
     (RECORD_HEADER_BYTES as u64 + payload_bytes as u64).next_multiple_of(RECORD_ALIGN as u64)
 }
 
-/// Returns the CRC-32 of `bytes`, seeded with the file's generation and the record's position. A stale record from a recycled file, a
-/// misdirected write or a copied sector has the wrong seed (H7).
+/// Returns the CRC-32 of `bytes`, seeded with the file's generation and the record's position. So a record fails its check if it is read in
+/// another file or at another position than it was written for (H7). This detects a stale record in a recycled file, a misdirected write
+/// and a copied sector.
 pub(crate) fn checksum(generation: u64, at: Position, bytes: &[u8]) -> u32 {
     let mut seed = [0; 16];
     if !redoubt_env::planted::on("h07_no_generation") {

@@ -77,7 +77,8 @@ impl FoundEditlog {
     }
 }
 
-/// The maximum number of missing editlogs. Each missing header must be rebuilt from the next editlog or from the file `end`.
+/// The maximum number of missing editlog files that recovery tolerates. Recovery must rebuild the header of each missing editlog from a
+/// copy, which is in the next editlog or in the file `end`.
 const MISSING_EDITLOGS_MAX: usize = 8;
 
 /// The files of a log that a directory holds.
@@ -225,8 +226,8 @@ pub(crate) fn find(
         };
         let from_end_file = witness.map(|w| w.header).filter(|h| h.editlog == number);
         let from_table = merged_locations.get(&number).map(|(_, header)| *header);
-        // Use the header from the merged file's table only if the rebuilt block has the original checksum. The editlog's first record
-        // stores that checksum, so the checksum must not change.
+        // Use the header from the merged file's table only if that header encodes to a block with the original block's checksum. The
+        // editlog's first record stores the original checksum, so a block with another checksum would not match that record.
         let from_table = from_table.filter(|(header, crc)| header.encode().1 == *crc);
         read[at].header = from_table.or_else(|| from_next_header().or(from_end_file).map(with_crc));
     }

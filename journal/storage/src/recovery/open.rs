@@ -309,7 +309,7 @@ impl RecoveredLog {
         generations.insert(active.header.editlog, active.header.generation);
         let mut layout = scan.layout;
         // A crash can leave a later editlog that was created before the active editlog was sealed. The header of the later editlog states
-        // where the active editlog ends. Ignore that end.
+        // where the active editlog ends. Ignore that end, because the log continues in the active editlog and will grow past it.
         layout.ends.retain(|number, _| *number < active.header.editlog);
         let first_editlog = scan.beginning.as_ref().map_or(0, |b| b.editlog);
         if active.header.follows != Follows::Nothing {

@@ -1,14 +1,16 @@
 //! Derives the log's contents and its end from the bytes of the editlogs.
 //!
 //! Recovery classifies all damage (H7). A *torn* write was never acknowledged, and is cut off. *Corruption* affects data that was durable,
-//! and is never cut off. A *patch* holds records from other nodes that replace corrupt ones. The module takes bytes and returns decisions.
+//! and is never cut off. A *patch* holds records from other nodes that replace corrupt ones. The part of the log that can't be read is
+//! called a *gap*. The module takes bytes and returns decisions.
 //!
 //! Every header contains a *durable position*: the log was durable up to that position when the header was written. This stays true even if
 //! the rest of that write was lost. So everything below the highest durable position in any valid header must be readable, and damage there
 //! is corruption.
 //!
-//! If a valid header lies after the damage, recovery does not accept its record, and uses only its durable position. This is safe, because
-//! a header's checksum is valid only in the file and at the position where the header was written.
+//! If a valid header lies after the damage, recovery does not accept the header's record, and uses only the header's durable position. That
+//! position can be trusted, because a header's checksum is valid only in the file and at the offset where the header was written. So the
+//! header can't be a stray copy from elsewhere.
 
 use super::gap;
 use crate::files::index::{EditlogChanges, LogIndex};
@@ -211,7 +213,8 @@ impl RecoveredEditlog {
 }
 
 /// Maps the position of a gap to the term of a later record that contradicts the records before the gap. Such a contradiction shows that a
-/// truncation was lost in the gap. That truncation removed all earlier records whose term is higher than this term.
+/// truncation was lost in the gap. That truncation removed all earlier records whose term is higher than the later record's term. For
+/// example, if a record of term 5 follows the gap, the records of term 6 before the gap were removed.
 pub(crate) type TermsAfterGaps = BTreeMap<Position, u64>;
 
 /// Reads one editlog and decides how it ends. `next` is the following editlog, if there is one.

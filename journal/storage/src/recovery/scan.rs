@@ -48,8 +48,8 @@ pub(crate) struct Scan {
     pub(crate) patches: Patches,
     /// The highest number of a patch.
     pub(crate) patch_number: u32,
-    /// The editlog in which the log ends. A later editlog exists only if the node crashed after it created the later editlog, and before it
-    /// sealed this one.
+    /// The editlog in which the log ends. A node creates the next editlog first, and then *seals* the current one with a final record. So
+    /// an editlog after `last` exists only if the node crashed between these two steps.
     pub(crate) last: FoundEditlog,
     /// The log's end within that editlog.
     pub(crate) end: Cursor,
@@ -65,9 +65,10 @@ pub(crate) struct Scan {
 impl Scan {
     /// Reads all editlogs except those with a valid summary in `metadata`. Calls `progress` with the size of each file.
     ///
-    /// A record after a gap may have an older term than the records before the gap. The gap then contained a truncation, which removed the
-    /// records with the newer term. If the scan finds the older term only in a later file, it notes that term for the gap and starts again.
-    /// Each restart notes a gap's first term or lowers its noted term, so the scan terminates.
+    /// A record after a gap may have an older term than the records before the gap. Terms never decrease along a log, so such a gap must
+    /// have contained a truncation, which removed the records with the newer term. If the scan finds the older term only in a later file,
+    /// it notes that term for the gap and starts again. Each restart notes a gap's first term or lowers its noted term, so the scan
+    /// terminates.
     pub(crate) fn read_directory(
         env: &Env,
         dir: &Path,

@@ -71,8 +71,8 @@ pub(crate) fn check(
 ) -> Checked {
     let mut checked = Checked::default();
     scrub(core).run(&mut checked, &mut |bytes| !core.is_closed() && throttle(bytes));
-    // The vote and the identity are each stored as two copies, and the writing thread checks them. On any other thread, a copy that is
-    // being written would look damaged.
+    // The vote and the identity are each stored as two copies. Let the thread that writes these copies check them. If any other thread
+    // checked them, a copy that is being written would look damaged.
     let (sender, receiver) = mpsc::channel();
     core.submit(Op::CheckSlots(Box::new(move |mended| drop(sender.send(mended)))));
     work();

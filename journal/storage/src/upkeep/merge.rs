@@ -239,8 +239,8 @@ impl Merge<'_> {
         let (files, dir) = (self.scrub.files.clone(), self.scrub.dir.clone());
         // These errors are not fatal, because nothing depends on the file yet.
         let refused = |e: io::Error| MergeError::NotNow(format!("{} can't be made: {e}", path.display()));
-        // Creating the file needs the directory's lock, because the directory may have another owner by now. The same is true of every
-        // change to the directory.
+        // Create the file only while this storage still holds the directory's lock. If the storage was closed during the merge, the
+        // directory may have another owner by now. The same rule applies to every change to the directory.
         let new = self.with_dir_lock(|| {
             editlog::remove(&*files, temp_path)?;
             files.open(temp_path, Mode::CreateNew).map_err(refused)
@@ -353,8 +353,8 @@ impl Merge<'_> {
             .and_then(|()| sync())
             .and_then(|()| merged.write_contents_file(&**files, dir));
         if let Err(failure) = named {
-            // If the disk is full, remove the new files. But keep them if the rename overwrote an input that had the same name as the
-            // merged file.
+            // If the disk is full, remove the new files. But keep them if an input had the same name as the merged file. The rename may
+            // have overwritten that input, and the merged file would then be the only copy of its editlogs.
             if failure.is_out_of_space() && sources.iter().all(|location| *location.path != *path) {
                 merged::remove(&**files, dir, merged.range())?;
                 let contents = merged::contents_path(dir, merged.range());
@@ -434,7 +434,8 @@ impl Merge<'_> {
     fn remove_or_recycle(&self, old: &Path, number: u32, may_recycle: bool) -> Result<Option<u32>, Failure> {
         let (shared, dir, files) = (&self.scrub.shared, &self.scrub.dir, &self.scrub.files);
         if let Some(range) = merged::range_of_path(old) {
-            // The file may still hold other editlogs, or be the new merged file under the same name.
+            // Keep the file if the layout still refers to its path. That happens if the file still holds other editlogs, or if the new
+            // merged file has the same name.
             if !lock(shared).layout.merged.values().any(|m| *m.path == *old) {
                 merged::remove(&**files, dir, range)?;
             }

@@ -18,8 +18,9 @@ type Step = Box<dyn FnMut() -> Option<Duration> + Send>;
 ///
 /// - Two runs never overlap.
 /// - A run begins after every [`RecurringJob::wake`]. Several wake-ups may share one run.
-/// - A job has only one alarm, which keeps the earliest requested time and forgets later times. So the step may run early, and every run
-///   MUST return the delay until the step is due again.
+/// - A job has only one alarm, which keeps the earliest requested time and forgets later times. For example, after requests for 1 s and 5
+///   s, the step runs only after 1 s. So the step may run before it is due, and every run MUST return the delay until the step is due
+///   again.
 /// - A step that panics is dropped, and never runs again.
 #[derive(Clone)]
 pub struct RecurringJob(Arc<Runner>);

@@ -1,4 +1,4 @@
-//! Copies bases into an archive, and removes expired objects from it.
+//! Copies bases into an archive, and removes expired objects from it. A *base* is an RDB file with the whole dataset at one offset.
 
 use super::WriterProgress;
 use crate::limits::{BASE_CHUNK_DEADLINE, BASES_EVERY};

@@ -29,8 +29,8 @@ impl NextSpan {
         }
     }
 
-    /// Chooses the object that follows `last`, the newest object. The journal begins at `beginning`, and its nodes hold `bases`, oldest
-    /// first. Returns `None` if the journal was trimmed and has no base to start from.
+    /// Chooses the object that follows `last`, the newest object. The journal begins at `beginning`, and its nodes hold `bases` (RDB
+    /// snapshots), oldest first. Returns `None` if the journal was trimmed past the archive's end and has no base to start from.
     pub(super) fn choose(last: Option<&Span>, beginning: Offset, bases: &[Base]) -> Option<Self> {
         let mut next = last.map_or_else(NextSpan::first, NextSpan::after);
         if next.start.at >= beginning {

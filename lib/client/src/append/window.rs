@@ -22,9 +22,9 @@ pub struct AppendStart {
     pub epoch: Epoch,
     /// The lineage's last replid.
     pub replid: ReplId,
-    /// The journal's pending end.
+    /// The journal's pending end: the end of all admitted bytes, including the fragments of an incomplete transaction.
     pub start: Offset,
-    /// The chain of the stream before `start`.
+    /// The chain (the running checksum) of the stream before `start`.
     pub chain: Chain,
 }
 

@@ -359,8 +359,8 @@ impl TailTask {
         }
     }
 
-    /// Verifies one message, and returns whether it was useful. Every valid message is useful, except a mark that shows that the node is
-    /// behind this tail.
+    /// Verifies one message, and returns whether it was useful. Every valid message is useful, with one exception: a mark (the node's
+    /// report of where its journal ends) which shows that the node is behind this reader.
     async fn verify_message(
         &mut self,
         node: usize,

@@ -1,5 +1,6 @@
 //! Decides what a tail may deliver. Here, *a tail* is a stream that reads the journal from an offset. *The journal's tail* is the offset
-//! where the journal ends.
+//! where the journal ends. The *chain* is a running checksum of all bytes before an offset. The *lineage* lists the journal's replids, each
+//! with the offset from which it applies.
 //!
 //! A tail delivers nothing whose checksum, offset or chain is wrong. It delivers each lineage change once, before the bytes that follow the
 //! change. The verifier keeps its position when the reader switches nodes. The new node's stream must exactly continue the delivered bytes.

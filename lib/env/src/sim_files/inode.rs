@@ -70,7 +70,8 @@ impl Inode {
         self.change(Change::Write { pos, bytes });
     }
 
-    /// Sets the length. Frees preallocated space after the new end, unless the file grows.
+    /// Sets the length. If `len` is at most the current length, this also frees the preallocated space after the new end. A larger `len`
+    /// keeps all preallocated space.
     pub(super) fn set_len(&mut self, len: u64) {
         if len <= self.current.len() as u64 {
             self.preallocated = self.preallocated.min(len);

@@ -9,8 +9,9 @@
 //! - the projection's input dimension and matrix;
 //! - for each element, its name, attributes, vector, and a list of numbers that is preceded by its length.
 //!
-//! The last number of that list holds the vector's length and range. The other numbers describe the graph. Only vectors that are quantized
-//! to bytes have a range. For other vectors, the bits of the range hold whatever was in the server's memory.
+//! All numbers of that list except the last describe the graph. The last number holds the vector's length in its low 32 bits, and the
+//! vector's range in its high 32 bits. Only vectors that are quantized to bytes have a range. For other vectors, the high bits hold
+//! whatever was in the server's memory, so the digest ignores them.
 
 use super::tag;
 use crate::digest::{Digest, FieldHasher, UnorderedSum};

@@ -158,7 +158,8 @@ impl Observer {
                     .insert(name.clone(), deployed.containers.clone());
             }
         }
-        // The master may still be serving, even on a host that is no longer declared.
+        // If the recorded master's site does not answer, list the master anyway. The master may still be serving, even on a host that is no
+        // longer declared.
         let is_silent = |name: &String| sites.get(name).is_none_or(ObservedSite::is_silent);
         if let Some(master) = record.master.as_ref().filter(|master| is_silent(&master.site)) {
             self.known_containers

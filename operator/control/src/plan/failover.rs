@@ -43,8 +43,9 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     }
 }
 
-/// Chooses the successor among cells. A standby cell takes over from a failed master by itself, usually before the operator notices the
-/// failure. If a cell already serves as master, that cell is chosen, because another choice would interrupt the clients again.
+/// Chooses the successor among cells (servers that each have a proxy and use the journal). A standby cell takes over from a failed master
+/// by itself, usually before the operator notices the failure. If a cell already serves as master, that cell is chosen, because another
+/// choice would interrupt the clients again.
 fn choose_among_cells<'a>(
     inputs: &PlanInputs<'a>,
     writer: Option<&str>,
@@ -147,7 +148,8 @@ fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> Successor
     }
 }
 
-/// Returns the server with the most keys. Returns a reason to wait until every server that may have data has replied.
+/// Returns the server with the most keys, but prefers a master that has any keys to every replica. If the instance holds data and a site or
+/// a server has not replied yet, returns a reason to wait instead.
 fn server_with_most_keys<'a>(inputs: &PlanInputs<'a>) -> Result<&'a ObservedContainer, String> {
     let is_silent = |name: &&String| {
         inputs

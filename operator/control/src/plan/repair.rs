@@ -153,8 +153,9 @@ fn should_restart_for_settings(
         && (container.has_ended() || unchanged_for >= inputs.delays.down_after)
 }
 
-/// Whether the container's silence proves that it hangs. A plain server (one without a journal) may be silent only because this operator
-/// can't reach it. If the operator restarted such a healthy server, the operator could not promote that server again.
+/// Whether the container's silence proves that it hangs. A plain server (one without a journal) may be healthy, and silent only because
+/// this operator can't reach it. Restarting such a server does harm: the server gets a new run ID, so a failover no longer counts it among
+/// the servers that were in sync.
 fn silence_proves_hang(inputs: &PlanInputs<'_>, container: &ObservedContainer) -> bool {
     let is_master = inputs.record.master_name() == Some(container.name());
     inputs.record.instance.journal

@@ -3,7 +3,7 @@
 //! A command's *weight* is its priority, with a rank from 0 (low) to 3 (critical). A *poll* is a command that gets only one try.
 //!
 //! ```text
-//! timeout = first timeout × (1 + rank of the weight / 2) × 1.5 ^ earlier failures × (1 + load)
+//! timeout = first timeout × (1 + rank of the weight / 2) × 1.5 ^ earlier failures × (1 + load_percent / 100)
 //! ```
 
 use crate::scheduler::WAIT_MAX;

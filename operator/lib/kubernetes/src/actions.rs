@@ -1,16 +1,19 @@
 //! Carries out actions in such a way that a delayed request never undoes a later request.
 //!
-//! Each action carries a token, which shows whether the action is outdated. An action reads the resource, compares its own token with the
-//! resource's token, and writes with the resource version as a precondition. These steps do not protect a creation, which has no
-//! precondition and may arrive after a later removal. So a creation only makes a *placeholder*: a resource without a spec, which runs
-//! nothing. A removal stores its token in a ConfigMap. Apply and Remove take their steps in opposite orders:
+//! Each action carries a *token*, a number that orders the actions on one workload. An action reads the resource, and is refused as
+//! outdated if its own token is lower than the resource's token. Otherwise it writes with the resource version as a precondition.
+//!
+//! These steps do not protect a creation, which has no precondition and may arrive after a later removal. So a creation only makes a
+//! *placeholder*: a resource without a spec, which runs nothing. A removal stores its token in a ConfigMap, where the token outlasts the
+//! resource. Apply and Remove take their steps in opposite orders:
 //!
 //! ```text
 //! Apply:   read the resource, or create a placeholder ─▶ check the ConfigMap ─▶ write the spec
 //! Remove:  write the ConfigMap ─▶ read the resource ─▶ delete it
 //! ```
 //!
-//! Either the Apply sees the removal's token, or the Remove sees the resource.
+//! So when an outdated Apply races with a Remove, at least one of them notices the other. Either the Apply sees the removal's token and is
+//! refused, or the Remove sees the resource and deletes it.
 
 use crate::api::{Api, Error, ObjectKind, is_deleted, list_items};
 use crate::resource::{FINALIZER, Removals, WorkloadSpec, check_token};

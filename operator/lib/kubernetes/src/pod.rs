@@ -143,8 +143,9 @@ impl PodBuilder<'_> {
             Some(_) => self.config.dns_cache_seconds.unwrap_or(DNS_CACHE_SECONDS),
             None => 0,
         };
-        // There is no liveness probe, because the operator restarts hung containers. The readiness probe requests `/ready` with a query
-        // string, because the image of an earlier release lacks the route `/caught-up`.
+        // There is no liveness probe, because the operator restarts hung containers. The readiness probe requests `/ready?caught-up`
+        // instead of `/caught-up`, because the image of an earlier release lacks the route `/caught-up`. A current proxy treats both URLs
+        // alike, and an earlier proxy ignores the query string.
         proxy["readinessProbe"] = json!({
             "httpGet": { "path": format!("/ready?caught-up&after={delay_seconds}s"), "port": "metrics" },
             "periodSeconds": 2,

@@ -74,8 +74,9 @@ impl Etcd {
                 cluster: Some(format!("{:x}", header.cluster_id)),
                 known_members: Vec::new(),
             };
-            // A member may be listed with a new client URL at which a process of another cluster answers. That foreign response must
-            // replace the member's own response in the report, or the conflict would go unnoticed.
+            // The file may list a member with a new client URL at which a process of another cluster answers. The member itself may still
+            // answer at its old URL, and the report keeps only one response for each peer URL. The foreign response must replace the
+            // member's own response, or the conflict would go unnoticed.
             let roster = report.roster.as_ref();
             let is_foreign = roster.is_some_and(|roster| response.cluster.as_ref() != Some(&roster.cluster));
             match (is_foreign, member, &report.roster) {

@@ -98,8 +98,9 @@ impl JournalAdapter {
         Ok(report)
     }
 
-    /// Builds the roster from the leader's status and the list of journals. The list must be fetched after the status. An older list could
-    /// report the previous change as complete, while the status already shows the members after the next change.
+    /// Builds the roster from the leader's status and the list of journals. The list shows whether each named journal has applied the
+    /// latest change of members, so it must be fetched after the status. An older list could report the previous change as complete, while
+    /// the status already shows the members after the next change.
     async fn roster(&mut self, cluster: ClusterId, status: NodeStatus) -> Result<Roster, Failure> {
         let addresses = vec![status.identity.address];
         let leader = self.leader.get(&self.env, addresses, Some(cluster));

@@ -131,8 +131,9 @@ impl Outages {
         };
         match verb {
             HostAction::Revive | HostAction::Restart { .. } => outage.restarted_at = Some(outage.duration),
-            // A restart has not helped the member, and now the member gets new settings. Reset only `duration_with_quorum`, which postpones
-            // the member's replacement. Keep the outage itself, because a new outage would delay the restart that applies the settings.
+            // A restart has not helped the member, and now the member gets new settings. Reset only `duration_with_quorum`, so that the
+            // member's replacement is postponed. Keep the outage itself, because a new outage would delay the restart that applies the
+            // settings.
             HostAction::Configure if outage.restarted_at.is_some() => {
                 outage.duration_with_quorum = Duration::ZERO
             }

@@ -51,8 +51,8 @@ impl Planner<'_> {
     }
 
     fn first_rule(&self) -> Plan {
-        // The first two rules read nothing from the members file except a duration. So they apply even if `find_contradiction` refuses the
-        // file.
+        // `seal` and `restart_failed` read nothing from the members file except the duration `hung_after`. So these two rules apply even if
+        // `find_contradiction` refuses the file.
         self.seal()
             .or_else(|| self.restart_failed())
             .or_else(|| self.find_contradiction().map(Plan::Refuse))

@@ -129,7 +129,8 @@ impl Quorum {
     }
 
     /// Returns the sorted client addresses of the voters in the last roster. A roster is the membership as a quorum has confirmed it. Until
-    /// `plan` has seen a roster, the function returns the addresses of the members that are running or are listed in the file.
+    /// `plan` has seen a roster, the function returns the addresses of the members that are running or are listed in the file. If those
+    /// members belong to different clusters, it returns no address.
     pub fn endpoints(&self) -> Vec<String> {
         let clients: BTreeSet<_> = match &self.memory.roster {
             Some(roster) => roster.voters().filter_map(|voter| voter.client.clone()).collect(),
@@ -143,7 +144,7 @@ impl Quorum {
     /// refuse.
     async fn decide(&mut self) -> Result<Plan, Plan> {
         let file = self.read_file().await;
-        // A bad file must not keep the operator from finding the journal.
+        // Observe the members before returning the file's error, because a bad file must not keep the operator from finding the journal.
         let observed = self.observe().await;
         let file = file?;
         let observed = observed.map_err(|failure| match failure {

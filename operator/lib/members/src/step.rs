@@ -41,8 +41,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Whether the step needs the operator's lease. Every step needs the lease, except the steps that create or revive the journal. Any
-    /// operator may take those steps, with `Token::NONE`.
+    /// Whether the step needs the operator's lease. The lease is stored in the journal, so the steps that create the journal or bring it
+    /// back into service can't wait for the lease. Any operator may take those steps, with `Token::NONE`. All other steps need the lease.
     pub fn needs_lease(&self) -> bool {
         self.needs_lease
     }

@@ -2,8 +2,9 @@
 //! a base covers.
 //!
 //! It is not enough to write a base only after many bytes of commits. Lease renewals also fill the log, although they do not advance the
-//! offset. A node must keep the whole log, including these renewals, from the first commit after the base onwards. So even one small commit
-//! must eventually lead to a new base. If no commit follows the base, the nodes trim the renewals by themselves.
+//! offset. A node must keep the whole log, including these renewals, from the first commit after the base onwards. So after even one small
+//! commit, the log grows until a new base covers that commit. If no commit follows the base, no new base is needed, because the nodes trim
+//! the renewals by themselves.
 
 use crate::writer::Writer;
 use bytes::Bytes;

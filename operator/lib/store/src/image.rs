@@ -78,9 +78,9 @@ impl Image {
 
     /// Returns the epoch for a new lease holder, and the first changes that the holder must commit.
     ///
-    /// The journal's own epoch can't be used, because it starts at 1 again if the journal is lost. The sites have seen higher epochs, so
-    /// they would then refuse every token of the operator. So the epoch is the time in milliseconds, or the previous epoch plus one,
-    /// whichever is higher.
+    /// The operator sends this epoch in a token with each action, and a site refuses a token that is lower than one it has seen. So the
+    /// epoch must never go back. The journal's own epoch can't be used, because it starts at 1 again if the journal is lost. Instead, the
+    /// epoch is `max(now in milliseconds, previous epoch + 1)`.
     pub(crate) fn next_epoch(&self, now: WallTime) -> (u64, Vec<Change>) {
         let previous = self.reserved.get(EPOCH_KEY).and_then(|epoch| epoch.parse().ok());
         let epoch = now.ms().max(previous.unwrap_or(0u64).saturating_add(1));

@@ -22,7 +22,8 @@ const QUEUED_MAX: usize = 64;
 /// A lease that expires is not lost at once. If no other operator has taken the lease, the next renewal makes it valid again. So the lease
 /// survives an election among the nodes.
 ///
-/// If the receiver of an action does not itself reject an outdated epoch, check [`Lease::is_valid`] before the action.
+/// Before the holder sends a request to another system, it must check [`Lease::is_valid`], unless that system itself rejects requests with
+/// an outdated epoch.
 pub struct Lease {
     writer: Arc<Writer>,
     commits: mpsc::Sender<Commit>,

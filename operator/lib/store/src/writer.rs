@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 const RENEWALS_PER_LEASE: u32 = 4;
-/// The holder treats each lease as shorter by `1 / MARGIN_DIVISOR` of its duration, in case its clock is slower than the leader's.
+/// The holder treats each lease as shorter by `1 / MARGIN_DIVISOR` of its duration, in case the holder's clock is slower than the leader's.
+/// For example, the holder relies on a lease of 10 s for only 9 s.
 const MARGIN_DIVISOR: u32 = 10;
 /// The minimum time that one node gets to answer a renewal.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);

@@ -104,8 +104,8 @@ pub(crate) fn overlap_end(
     master_location: MasterLocation,
     now: BootTime,
 ) -> Option<BootTime> {
-    // Without a journal, nothing stops a former master from accepting writes. The writes that it accepted during an overlap would be lost,
-    // so there is no overlap.
+    // If Sentinels or the operator's store name the master, no journal stops a former master from accepting writes. The writes that it
+    // accepted during an overlap would be lost, so these setups have no overlap.
     if !matches!(question, MasterQuery::Writer(_)) {
         return None;
     }

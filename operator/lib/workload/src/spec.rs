@@ -32,8 +32,8 @@ pub enum Kind {
     /// the container's name.
     Cell(Cell),
     /// A server without a journal. It keeps an append-only file, and the operator makes it a master or a replica. It MUST always start as a
-    /// replica of an address where nothing listens. Otherwise a master that restarts without its data could take writes and empty its
-    /// replicas.
+    /// replica of an address where nothing listens. Otherwise a master that restarts without its data would be a master again at once. It
+    /// could take writes, and its replicas would copy its empty dataset.
     Plain(Server),
     /// A journal node.
     Node(Node),

@@ -231,8 +231,9 @@ impl Connection {
                 None => {
                     let polled = self.poll(charge, cx);
                     if self.cache.is_some() {
-                        // The client has just begun to cache, so its cache has no waker yet. Poll again to register one. Otherwise the
-                        // reply to every write would wait for this client.
+                        // The client has just begun to cache, so its cache has no waker yet. Poll again to register one. The reply to
+                        // another client's write waits until this task confirms that it has sent this client's invalidations. Without a
+                        // waker, the cache could not wake this task for that confirmation.
                         cx.waker().wake_by_ref();
                     }
                     polled
@@ -270,7 +271,8 @@ impl Connection {
         // Register the waker before checking for released replies. In the opposite order, a release between the two steps would wake no
         // task.
         self.replies.waiter().register(cx.waker());
-        // Note the current invalidation round before reading, so that the reads happen in that round or a later one.
+        // Each barrier begins an *invalidation round*, which this task confirms once it has passed on the client's invalidations. Note the
+        // current invalidation round before reading, so that the reads happen in that round or a later one.
         let invalidation_round = self.cache.as_ref().map(|cache| cache.begin_reading());
         for round in 1.. {
             let mut progress = false;

@@ -269,9 +269,14 @@ impl Replies {
         }
     }
 
-    /// Whether this client's invalidations count as delivered for `round`. Each barrier begins a new round of invalidations.
+    /// Whether this client's invalidations count as delivered for `round`. An invalidation tells a client that a key in its cache has
+    /// changed. Each barrier begins a new round of invalidations.
     ///
-    /// The invalidations count as delivered if they wait only for the client to read, or only for replies that themselves wait for `round`.
+    /// The invalidations count as delivered in two cases:
+    ///
+    /// - They wait only for the client to read them.
+    /// - They wait only behind replies that are themselves held until `round` is delivered.
+    ///
     /// The proxy may not yet have read an invalidation that follows a very large reply. Such an invalidation is ignored, because a server
     /// without a proxy would deliver it just as late.
     pub fn has_delivered_invalidations(&self, round: Round) -> bool {

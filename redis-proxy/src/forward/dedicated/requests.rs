@@ -51,7 +51,8 @@ pub struct Passed {
     pub caches: bool,
     /// How long forwarding must stop. [`Duration::MAX`] means that the client gave no timeout, so the caller chooses the limit.
     pub pause: Option<Duration>,
-    /// Whether the client sent CLIENT PAUSE or UNPAUSE. Nothing more may be forwarded before the reply.
+    /// Whether the client sent CLIENT PAUSE or UNPAUSE. Nothing more may be forwarded until the server has replied to the command that
+    /// replaced it.
     pub asked: bool,
     /// The replies to redact, each with the number of its command on this connection.
     pub redacted: Vec<(u64, Redacted)>,
@@ -71,8 +72,8 @@ pub enum ProtocolError {
     Midway(String),
 }
 
-/// Why a command is not forwarded now. This applies to commands such as scripts, whose reply could look like the `BUSY` error of a busy
-/// server.
+/// Why a command is not forwarded now. This applies only to commands whose own reply could look like the `BUSY` error of a busy server. A
+/// script is such a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotForwarded {
     /// The server is busy. The proxy must refuse the command once all earlier commands are answered.
@@ -374,7 +375,9 @@ impl Requests {
                         }
                         CommandAction::Pause(asked, _) if self.multi.is_none() => {
                             let marker = format!("{}{}", self.marker_prefix, asked.code());
-                            // This command needs the same permissions as a pause, and its error repeats the marker.
+                            // `CLIENT KILL` needs the same permissions as `CLIENT PAUSE`. It kills no client here, because the marker is
+                            // not a valid client type. If the user has the permissions, the server replies with an error that repeats the
+                            // marker.
                             encode_command(&[b"CLIENT", b"KILL", b"TYPE", marker.as_bytes()], output);
                             self.replace_last_kind(RequestKind::Command);
                             passed.markers += 1;
@@ -392,7 +395,8 @@ impl Requests {
                         self.last_whole_command = self.commands;
                     }
                     if let Route::ForwardUnlessSetRepl(code) = self.route {
-                        // Always search the same number of bytes, no matter how the command was split into reads.
+                        // Search the first `REQUEST_HOLD_BYTES_MAX` bytes of the command for `set_repl`. Collect those bytes first, so that
+                        // the result does not depend on how the command was split into reads.
                         self.undecided.extend_from_slice(&bytes);
                         if !last && self.undecided.len() < REQUEST_HOLD_BYTES_MAX {
                             continue;

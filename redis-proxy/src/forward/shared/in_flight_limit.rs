@@ -1,8 +1,9 @@
 //! Limits how many commands a client may have in flight while it shares a server connection with other clients.
 //!
-//! The proxy must keep each whole reply in memory until the server has answered the barrier that follows the reply's pipeline batch. A
-//! reply's size is unknown until the reply arrives, so the limit depends on the sizes of the client's recent replies. The limit starts low,
-//! grows with each small reply, and shrinks when replies get larger.
+//! The proxy sends commands in pipeline batches. Each batch ends with a *barrier*, a request for the server's replication offset. The proxy
+//! must keep each whole reply in memory until the server has answered the barrier of that reply's batch. A reply's size is unknown until
+//! the reply arrives, so the limit depends on the sizes of the client's recent replies. The limit starts low, grows with each small reply,
+//! and shrinks when replies get larger.
 //!
 //! This module sees only sizes and counts, and does no I/O.
 

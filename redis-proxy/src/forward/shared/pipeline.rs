@@ -2,12 +2,12 @@
 //!
 //! A server answers the commands of one connection in order, with one reply each. Only commands that follow this rule may be sent here
 //! ([`super::shareable`]). The commands are sent in *pipeline batches*. Each batch ends with a *barrier* on the same connection. The
-//! barrier's reply gives the offset that must be committed before this connection's [`Gate`] releases the batch. This module does not
-//! decide when replies are released. It must not do I/O, access a client or read a clock.
+//! barrier's reply gives the *barrier offset*, which must be committed before this connection's [`Gate`] releases the batch. This module
+//! does not decide when replies are released. It must not do I/O, access a client or read a clock.
 //!
 //! **If a server sent one reply too many**, every later reply would go to the wrong client. To detect this, a barrier here consists of two
 //! commands: `ECHO` with the batch's number, and `INFO`. The gate gets a barrier offset only if both replies arrive at their expected
-//! positions. An extra reply makes that impossible.
+//! positions. An extra reply would shift both replies, so the gate would get no offset for the batch.
 //!
 //! An error reply at one of those positions is allowed, because a server that is busy with a script refuses barriers. Such an error
 //! releases nothing. Any other unexpected reply ends the connection, and the replies since the last barrier are discarded

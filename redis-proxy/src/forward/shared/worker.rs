@@ -1,8 +1,10 @@
 //! The worker is one task that moves the bytes of all clients of a shared connection.
 //!
-//! It decides when to read and send. A client gets a reply only after the barrier of the reply's batch has released it. Each client's
-//! commands are executed and answered in order, even across a move to a dedicated connection. A client is dropped if the outcome of its
-//! command is unknown. A read never overtakes the same client's earlier write, because both use the same connection in order.
+//! It decides when to read and send. It sends the clients' commands in batches. Each batch ends with a *barrier*, which asks for the
+//! server's replication offset. A client gets a reply only after the barrier of that batch is answered, and the journal has committed what
+//! the reply depends on. Each client's commands are executed and answered in order, even across a move to a dedicated connection. A client
+//! is dropped if the outcome of its command is unknown. A read never overtakes the same client's earlier write, because both use the same
+//! connection in order.
 //!
 //! The worker polls its parts in a fixed order. [`SharedConnection`] reads from the server, [`ReplyReleaser`] follows the journal's
 //! progress, [`ClientTable`] writes to the clients, and [`BatchSender`] reads from the clients and sends batches.
@@ -130,10 +132,11 @@ impl Worker {
     /// without clients, since the worker for the other RESP version may still pass clients to it.
     async fn run(mut self) {
         let session = Arc::clone(&self.session);
-        // This guard ends the session whenever the worker ends, for any reason. So no task waits for the worker for ever.
+        // This guard ends the session when the worker ends, unless the proxy is stopping. So no task waits for ever for a worker that is
+        // gone.
         let end = session.end_with_guard("nobody serves those who share a connection any more");
-        // The guard does not end the session while the proxy stops. In that case the worker is dropped after its last client has left, but
-        // the session still has bytes to commit.
+        // While the proxy stops, the worker is dropped once the clients have left. The session must outlive the worker in that case,
+        // because the session still has bytes to commit.
         let _end = end.unless(self.common.draining.clone());
         if self.server.protocol == Protocol::Resp2 && self.common.env.threads() > 1 {
             // Connect now, because the server may no longer accept connections by the time this thread gets its first client.
@@ -208,7 +211,7 @@ impl Worker {
     fn admit(&mut self, mut arrival: IncomingClient) {
         arrival.permit.enter(&self.session.client_count);
         if matches!(self.server.link, Link::Unopened) {
-            // Connect only now, since not every session has clients of both RESP versions.
+            // Connect at the first client, because not every session has clients of both RESP versions.
             self.server.open_link();
         }
         let key = self.clients.insert(arrival);

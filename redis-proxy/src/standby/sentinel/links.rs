@@ -1,8 +1,9 @@
-//! Keeps an idle connection (a *link*) to the Sentinel port of every other cell, to learn at once when that cell's proxy ends.
+//! Keeps an idle connection (a *link*) to the Sentinel port of every other cell, to learn at once when that cell's proxy ends. A *cell* is
+//! a Redis server with its proxy and its replay.
 //!
-//! The journal shows only after seconds that a cell is dead. A stock Sentinel sets the flag `disconnected` as soon as its link closes, and
-//! node-redis depends on that flag. Without the flag, node-redis would try to connect to the dead address for ever, and block all commands
-//! meanwhile.
+//! The journal shows only after seconds that a cell is dead. That is too late for node-redis, which depends on the flag `disconnected`. A
+//! stock Sentinel sets that flag as soon as its own link closes. Without the flag, node-redis would try to connect to the dead address for
+//! ever, and block all commands meanwhile.
 
 use super::SharedState;
 use super::view::Address;
@@ -34,8 +35,9 @@ impl Links {
     }
 }
 
-/// Keeps a link to `address` open. The link counts as lost only if it has worked before and can't be opened again. Other failures prove
-/// nothing: a firewall may block the port, and a TLS port closes a silent client.
+/// Keeps a link to `address` open. The link counts as lost only if it has worked before and can't be opened again. A link that has never
+/// opened proves nothing, because a firewall may block the port. A link that closes but opens again proves nothing either, because a TLS
+/// port disconnects a client that sends nothing.
 async fn keep_link_open(common: Arc<SharedState>, address: Address) {
     let (env, name) = (&common.env, address.to_string());
     let (mut has_worked, mut was_brief) = (false, false);
@@ -46,7 +48,8 @@ async fn keep_link_open(common: Arc<SharedState>, address: Address) {
             common.update(|topology, _| topology.regain_link(&address));
             // The port never sends anything, so the read returns only when the link ends.
             let _ = conn.read_u8().await;
-            // A process that is ending may accept one more connection. So reconnect at once, and pause only after two brief links in a row.
+            // A process that is ending may accept one more connection, so it may take two attempts to see that the port is closed.
+            // Reconnect at once, and pause only after two brief links in a row.
             let is_brief = env.now().since(began) < PAUSE;
             if !(std::mem::replace(&mut was_brief, is_brief) && is_brief) {
                 continue;

@@ -40,8 +40,8 @@ pub(super) async fn run(common: Arc<SharedState>, client: Client, config: Client
         let (since, why) = failure
             .take()
             .unwrap_or_else(|| (started_at, NO_LEADER.to_owned()));
-        // A poll waits for each silent node in turn, so it may end long after `DOWN_AFTER`. So if the timeout expires, record a failure at
-        // once, and let the poll continue.
+        // The master must count as down once polls have failed for `DOWN_AFTER`. But a poll waits for each silent node in turn, so it may
+        // end much later. So if the timeout expires, record a failure at once, and let the poll continue.
         let timeout = DOWN_AFTER.saturating_sub(started_at.since(since)).max(PAUSE);
         let mut poll = pin!(poller.poll());
         let in_time = env.timeout(timeout, &mut poll).await;

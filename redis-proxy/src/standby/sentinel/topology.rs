@@ -1,8 +1,9 @@
 //! Decides which instances (master, replicas and Sentinels) exist, and which are down. This module does no I/O: the caller passes in the
 //! journal's responses and the time.
 //!
-//! The Sentinels don't vote. The master is the journal's writer. It is `s_down` (subjectively down) once this cell has not seen it serve
-//! for [`DOWN_AFTER`]. It is also `o_down` (objectively down) if the journal's leader confirms that no cell serves.
+//! A *cell* is one server with its proxy, and the proxy also acts as the cell's Sentinel. The Sentinels don't vote. The master is the cell
+//! that is the journal's writer. The master is `s_down` (subjectively down) once this Sentinel has not seen it serve for [`DOWN_AFTER`].
+//! The master is also `o_down` (objectively down) if the journal's leader confirms that no cell serves.
 //!
 //! The address given for a replica is the stale-reads port of a standby's proxy, never the server's own address. A client that connected
 //! directly to the server would get uncommitted replies after the server's promotion (H27). A replica is up only while its standby has
@@ -189,7 +190,8 @@ impl Topology {
 
     fn update_master(&mut self, writer: &Writer, now: BootTime) {
         let epoch = writer.epoch.map_or(0, |epoch| epoch.get());
-        // The nodes also push each new writer to this cell. Ignore a poll result whose epoch is older than that of the last known master.
+        // The nodes also push each new writer to this cell, so this cell may already know a newer master than the poll shows. Ignore a poll
+        // result whose epoch is older than that of the last known master.
         let Some(master) = self.master.as_mut().filter(|master| master.epoch <= epoch) else {
             return;
         };

@@ -182,7 +182,8 @@ impl Connection<'_> {
     /// Forwards the next bytes of the command.
     async fn forward_body(&mut self, bytes: &[u8], is_last: bool) {
         if let (Some(Command::Forwarded(prefix)), Some(server)) = (&mut self.command, &mut self.server) {
-            // Use one write, so that no other command comes between `INFO` and a read.
+            // A read is preceded by the proxy's `INFO`, whose reply shows whether the server's data is recent enough. Send both in one
+            // socket write, so that no other command comes between them.
             let mut all = prefix.split();
             all.extend_from_slice(bytes);
             if is_last && self.replies.awaited == Awaited::Marker {

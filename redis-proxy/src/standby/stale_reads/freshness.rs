@@ -26,7 +26,8 @@ use tokio::sync::watch;
 
 /// How many times the proxy asks for the tail within `age_max`, the maximum age of the data.
 const TAIL_SAMPLES: u32 = 16;
-/// The longest pause between two requests to the journal. After a takeover, reads are refused until the new replid is known.
+/// The longest pause between two requests to the journal. The pause is short because a takeover gives the server a new replid, and reads
+/// are refused until a response from the journal lists that replid.
 const LINEAGE_EVERY: Duration = Duration::from_millis(100);
 /// The pause between two checks of the server on behalf of subscribers.
 const STATUS_EVERY: Duration = Duration::from_millis(50);
@@ -144,8 +145,8 @@ async fn check_while_subscribed(common: &SharedState) -> io::Result<()> {
             fresh_at = common.env.now();
         }
         let replication = reply.as_bytes().and_then(|text| parse_replication(text).ok());
-        // A full sync takes the server back to a base. The server then delivers the messages that were published after that base a second
-        // time.
+        // A full sync takes the server back to a base, which is a snapshot of the data at an earlier offset. The server then delivers the
+        // messages that were published after that base a second time. So disconnect the subscribers.
         let reloads = replication.is_some_and(|replication| {
             replication.offset < std::mem::replace(&mut offset, replication.offset)
                 || replication.sync_in_progress

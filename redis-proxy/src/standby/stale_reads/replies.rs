@@ -4,7 +4,7 @@
 //!
 //! | the client sends | the server gets | why |
 //! |---|---|---|
-//! | a read | `INFO replication`, then the read | The offset decides whether the client gets the read's reply |
+//! | a read | `INFO replication`, then the read | The server's offset in the `INFO` reply decides whether the client gets the read's reply |
 //! | a command with any number of replies | that command, then an unknown command: the *marker* | The marker's error follows the last reply |
 //!
 //! Published messages may come at any time, and go to the client. In RESP3 they are pushes. In RESP2 they are arrays. Such an array can't

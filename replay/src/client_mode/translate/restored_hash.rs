@@ -1,8 +1,9 @@
 //! Handles a `RESTORE` command in the stream, if the restored value is a hash with expiring fields.
 //!
-//! The replay must defer all expiry times (see the module `expiry`), but the fields' times are inside the serialized value. So the replay
-//! sends the hash field by field, as it does for a hash in a base (an RDB snapshot). To reuse the code for bases, this module wraps the
-//! value in an RDB. This module does no I/O.
+//! The replay must *defer* all expiry times: it moves them far into the future, so that the target server expires nothing by its own clock
+//! (see the module `expiry`). But the fields' times are inside the serialized value, which the replay does not edit. So the replay sends
+//! the hash field by field, as it does for a hash in a base (an RDB snapshot). To reuse the code for bases, this module wraps the value in
+//! an RDB. This module does no I/O.
 
 use crate::client_mode::expiry::HASHES_WITH_TIMES;
 use redoubt_rdb::single_key_rdb;

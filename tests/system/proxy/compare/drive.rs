@@ -253,8 +253,8 @@ impl Comparison {
         self.steps += 1;
         let token = format!("token-{}-{c}", self.steps);
 
-        // `PING` and `ECHO` alternate as sentinels. The server reports only the name of a client's last command, so this step's sentinel
-        // must differ from the previous one.
+        // `PING` and `ECHO` alternate as sentinels. If a sentinel gets no reply, the test asks CLIENT LIST whether the server has processed
+        // it. CLIENT LIST shows only the name of a client's last command, so this step's sentinel must differ from the previous one.
         let sentinel = self.matchers[c].next_sentinel();
         for (side, plain) in [(&mut self.plain, true), (&mut self.proxied, false)] {
             let bytes = side.encode(&step, plain, &[sentinel, &token]);

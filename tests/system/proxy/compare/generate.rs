@@ -120,8 +120,8 @@ pub(crate) struct ConnectionState {
     pub(crate) subscribed: bool,
 }
 
-/// The number of connections. The first two neither subscribe nor stay blocked. The next two may subscribe. The rest may also block without
-/// a timeout.
+/// The number of connections. Connections 0 and 1 neither subscribe nor stay blocked. Connections 2 and 3 may subscribe. The rest may
+/// subscribe, and may also block without a timeout.
 pub(crate) const CONNECTIONS: usize = 8;
 const SUBSCRIBERS: usize = 2;
 const BLOCKERS: usize = 4;

@@ -157,8 +157,8 @@ impl Space {
         }
     }
 
-    /// Checks that another spare leaves enough space for the next base. Also fails while an essential call has found no space, because all
-    /// free space then goes to that call.
+    /// Checks that another spare leaves enough space for the next base. Also fails while an essential call (a file operation that the log
+    /// can't do without) waits for space, because all free space then goes to that call.
     fn check_space_for_spare(&self) -> io::Result<()> {
         let (next_base, is_claimed) = {
             let state = lock(&self.state);

@@ -146,7 +146,8 @@ impl BatchRun<'_> {
         loop {
             let mut result = core.trim_log(new_editlog, trimmed, &state);
             if matches!(&result, Err(failure) if failure.is_out_of_space()) {
-                // Wait outside `DirLockHandle::run_if_locked`, because freeing space may need its lock.
+                // Wait for space here, and not inside `trim_log`. That function holds the lock of `DirLockHandle::run_if_locked`, and
+                // freeing space may need the same lock.
                 match core.space.free_or_wait_for_space() {
                     Ok(true) => {
                         waited = true;

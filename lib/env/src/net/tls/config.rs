@@ -34,8 +34,8 @@ impl<C> LoadedConfig<C> {
     /// Checks the peer of an established connection.
     ///
     /// A client's certificate must be valid now. For a server's certificate, it is enough that it was valid at the handshake. The reason is
-    /// that a server renews its certificate without notifying its clients. The expiry of the old certificate must not disconnect the proxy
-    /// from its server.
+    /// that a server renews its certificate without notifying its clients, so an established connection still has the old certificate. The
+    /// expiry of that old certificate must not disconnect the proxy from its server.
     pub(super) fn check(&self, peer: &Peer) -> Result<(), Error> {
         let (leaf, rest) = peer.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         match (&self.trust, &peer.server_name) {

@@ -94,8 +94,8 @@ impl Planner<'_> {
     fn prepare_node(&self, listed: &ListedMember) -> Option<Plan> {
         let host = listed.host.as_ref()?;
         let processes = || self.processes();
-        // A node may still run at this address under a former name. Use that node for now: the operator needs its lease to discard a node,
-        // and there is no lease without a quorum.
+        // A node may still run at this address under a former name. Use that node for now, because it can't be discarded yet. The operator
+        // needs its lease to discard a node, and the journal can't grant that lease without a quorum.
         if processes().any(|process| process.obstructs(listed) && !process.has_host_and_name_of(listed)) {
             return None;
         }
@@ -132,8 +132,8 @@ impl Planner<'_> {
                 if flags::is_sealed(&process.workload) {
                     return process_step(HostAction::Discard, process, NEW_CLUSTER_REASON);
                 }
-                // Seal the member before discarding it. Otherwise its agent could still start it, and the discard would then destroy a
-                // running cluster.
+                // Seal the member before discarding it. Otherwise the host's agent could still start the member, which would found a
+                // cluster. The discard would then destroy that running cluster.
                 let sealed = flags::sealed_workload(&process.workload);
                 let why = "it has no data, and must not start with its former settings";
                 host_step(HostAction::Seal, &process.host, sealed, why)

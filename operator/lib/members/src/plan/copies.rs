@@ -18,8 +18,9 @@ impl Planner<'_> {
         if self.wait_for_voters(roster, None).is_some() {
             return None;
         }
-        // Consider a node only if every journal can work without it. A journal can work without the node if the journal has applied the
-        // last membership change, or if the journal's copy on that node has already failed.
+        // Consider a node only if no journal needs it. A journal that has applied the last membership change can work without the node. A
+        // journal that has not applied the change is *lagging*, and may still need the node. The exception is a lagging journal whose copy
+        // on this node has already failed.
         let unneeded_nodes = roster.voters().filter(|node| {
             let mut lagging = roster.lagging_journals.keys();
             lagging.all(|name| node.failed_copies.contains_key(name))

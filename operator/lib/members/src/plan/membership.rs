@@ -62,7 +62,8 @@ impl Planner<'_> {
     /// voter and then failed, only two of four voters would be alive, which is no quorum.
     fn remove_useless(&self, roster: &Roster) -> Option<Plan> {
         roster.members.iter().find_map(|member| {
-            // If a restart may still bring the voter back, keep it until its successor is a voter.
+            // An unlisted voter counts as down only after it has been down for `hung_after` while the others had a quorum. Before that
+            // time, a restart may still bring the voter back, so keep the voter until its successor is a voter.
             let outage = self.memory.down_outages.get(&member.peer.address);
             let is_down = self.observed.health(member) == Health::Down
                 && outage.is_none_or(|outage| outage.duration_with_quorum >= self.file.hung_after);
@@ -121,7 +122,8 @@ impl Planner<'_> {
         if self.observed.health(learner) != Health::Healthy {
             return None;
         }
-        // Only the host can confirm that the learner is sealed, which means that it can't start without its data. Apply new settings now,
+        // A learner must be sealed before it votes: it must have flags that keep it from starting without its data. Only the learner's host
+        // can confirm the seal, so wait until the host reports the learner's process. Also apply any new settings before the promotion,
         // because restarting a learner does not affect the quorum.
         let update = match listed.host {
             Some(_) => self.update(listed, self.observed.process(listed)?),

@@ -97,8 +97,9 @@ impl Planner<'_> {
     }
 
     pub(super) fn discard(&self, roster: &Roster, process: &Process) -> Option<Plan> {
-        // If no member of the roster runs on our hosts, the members file may name a foreign cluster while our own cluster is down. In that
-        // case, keep the data of a process that does not respond.
+        // If no member of the roster runs on our hosts, the roster may belong to a foreign cluster that the members file names by mistake.
+        // Our own cluster may then just be down, and its processes would look like leftovers. So in that case, keep the data of a process
+        // that does not respond.
         let mut members = roster.members.iter();
         let is_own_cluster = members.any(|member| self.observed.process_of(member).is_some());
         let is_safe = is_own_cluster

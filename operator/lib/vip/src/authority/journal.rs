@@ -46,7 +46,8 @@ impl WriterWatch {
         let interpret = |response: &Description| match self.newest.get(&response.cluster) {
             Some(writer) if writer.holder_name != self.host => Vote::Elsewhere,
             Some(writer) if !writer.released => Vote::Here,
-            // No writer is known, or this host has released its lease. No other host has taken over, and this cell may be the next writer.
+            // No writer is known, or this host's cell has released its lease. No other host has taken over, so this host's cell may be the
+            // next writer.
             _ => Vote::Abstain,
         };
         self.polls.votes(now, lease.unwrap_or(LEASE), interpret)

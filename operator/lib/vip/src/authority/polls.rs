@@ -41,8 +41,10 @@ pub(super) struct Polls<A> {
 }
 
 impl<A: Send + Sync + 'static> Polls<A> {
-    /// Starts polling. Until a voter first responds, it counts as abstaining rather than as silent. So a virtual IP stays on its host when
-    /// the keeper (the task that manages the addresses) restarts, or when the set of voters changes.
+    /// Starts polling. Until a voter first responds, it counts as abstaining rather than as silent. The difference is that a silent voter
+    /// may have helped to appoint a master on another host, while an abstaining voter can't have. So a virtual IP stays on its host when
+    /// the polls start anew. That happens when the keeper (the task that manages the addresses) restarts, or when the set of voters
+    /// changes.
     pub(super) fn start(env: &Env, voters: &Voters, probe: &impl Probe<Response = A>) -> Self {
         let abstention = |voter: &String| VoterResponse {
             voter: voter.clone(),

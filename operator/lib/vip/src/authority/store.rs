@@ -71,7 +71,7 @@ impl Snapshot {
             _ if self.behind_since.is_some_and(is_overdue) => Vote::Silent,
             // The store has a change that this host has not read yet. Most changes concern other keys, so the vote is to abstain. If this
             // host already has the virtual IP, abstaining keeps it. Abstaining never adds a virtual IP, so a host that returns from a
-            // partition must read the change first.
+            // partition can add the virtual IP only after it has read the change.
             _ => Vote::Abstain,
         }
     }

@@ -36,7 +36,8 @@ impl Connection {
         }
         if let Some(pause) = &mut self.pause {
             if pause.as_mut().poll(cx).is_pending() {
-                // Requests that follow a CLIENT PAUSE must still be forwarded. So a drain must not end while `input` holds such requests.
+                // Requests that follow a CLIENT PAUSE must still be forwarded. So a drain (see `begin_drain`) must not end while `input`
+                // holds such requests.
                 let has_more_input = !self.requests.is_paused() && !self.input.is_empty();
                 return if has_more_input {
                     Step::Idle
@@ -69,8 +70,8 @@ impl Connection {
         let has_barrier_reply = std::mem::take(&mut self.has_barrier_reply);
         let busy_state = self.session.hold.busy_state(self.env.now());
         self.requests.server_is(match busy_state {
-            // This client has already waited for a barrier to learn whether the server is busy. Treat the server as free, even if that
-            // barrier's reply is old by now.
+            // This client has already waited for a barrier (the proxy's `INFO replication`) to learn whether the server is busy, and no
+            // `BUSY` is on record. Treat the server as free, even if that barrier's reply is old by now.
             BusyState::Unasked if has_barrier_reply => BusyState::Free,
             known => known,
         });

@@ -109,9 +109,10 @@ impl ClientTable {
         !read_ahead_list.is_empty()
     }
 
-    /// Reads a little input from a waiting client. The release deadline, which limits the wait of held replies, also limits the wait of
-    /// this client's commands. It is safe to close the client at that deadline, because none of these commands has been executed. The
-    /// client may also have left long ago.
+    /// Reads a little input from a waiting client, and starts the deadline for its unsent commands.
+    ///
+    /// That deadline is the release deadline, which also limits the wait of held replies. It is safe to close the client at the deadline,
+    /// because none of its unsent commands has been executed. By then, the client may have left long ago anyway.
     fn read_ahead_of_client(&mut self, slot: ClientKey) {
         let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return;

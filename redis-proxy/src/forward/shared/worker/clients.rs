@@ -1,7 +1,8 @@
 //! Keeps the clients of one worker, and writes their released replies.
 //!
-//! Commands go to the server in batches, and a barrier follows each batch. A client gets a reply only after the barrier of that batch has
-//! released the reply. A client that must leave the worker first gets all its replies. It is then closed, or moved to a dedicated
+//! Commands go to the server in batches. Each batch ends with a *barrier*, a request for the server's replication offset. The proxy holds
+//! the batch's replies until they are safe to send, normally until the journal has committed that offset, and then *releases* them. A
+//! client that must leave the worker first waits for the release of all its replies. The client is then closed, or moved to a dedicated
 //! connection.
 
 use super::super::ready::ReadyList;
@@ -145,8 +146,8 @@ impl ClientTable {
                 }
                 Poll::Pending => {
                     if matches!(client.after_replies, AfterReplies::Stays) && client.is_backlogged() {
-                        // The client might not read until it has sent all its commands. Move it to a dedicated connection, where the server
-                        // buffers its replies until then.
+                        // The client might not read any reply until it has sent all its commands. Move the client to a dedicated
+                        // connection, where the server buffers the replies until the client reads them.
                         client.after_replies = AfterReplies::Moves(None);
                     }
                     break;

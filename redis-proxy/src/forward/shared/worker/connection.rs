@@ -183,7 +183,8 @@ impl SharedConnection {
         self.link = Link::open(session, self.protocol, env);
     }
 
-    /// Ends the open batch and sends its barrier. If that batch is empty, the barrier serves as a retry for the earlier batches.
+    /// Ends the open batch and sends its barrier. If that batch is empty, the barrier serves as a retry for the earlier batches whose own
+    /// barriers have failed.
     pub(super) fn send_barrier(&mut self) {
         let mark = self.session.mark(self.env.now());
         self.pipeline.seal(mark, &mut self.outbound);

@@ -18,7 +18,7 @@ pub(super) struct SendQueue {
     stall: Option<Timer>,
     completed_at_stall: Option<u64>,
     /// Whether sending has been blocked for unusually long. The worker then reads ahead: it reads a few bytes from each waiting client, but
-    /// does not send those bytes to the server.
+    /// does not send those bytes to the server. In this way it finds a command that could end the stall, such as `SCRIPT KILL`.
     stalled: bool,
     /// The clients from which the worker must read ahead during a stall.
     read_ahead_list: Vec<ClientKey>,
@@ -87,8 +87,8 @@ impl SendQueue {
         while poll_timer(cx, &mut self.stall, env, STALL_AFTER) {
             if self.completed_at_stall == Some(completed) {
                 self.stalled = true;
-                // A script may be keeping the server busy, possibly a script that was sent on this connection. The reply to a barrier shows
-                // whether the server is busy.
+                // A script may be keeping the server busy, possibly a script that was sent on this connection. So request a barrier, which
+                // asks the server for its replication offset. A busy server answers the barrier with a `BUSY` error.
                 hold.request_barrier();
                 self.mark_all_ahead();
                 return true;

@@ -28,7 +28,8 @@ pub(super) struct BatchSender {
     scripts: Vec<(ClientKey, Bytes)>,
     /// Whether the last batch had scripts.
     last_batch_had_scripts: bool,
-    /// Whether the last batch was a probe. Before a waiting script is sent, a probe checks that the server is not busy.
+    /// Whether the last batch was a probe: a batch during which a script was kept waiting. The reply to the probe's barrier shows that the
+    /// server is not busy, so the script can be sent in the next batch.
     probed: bool,
     /// The server's error while a script keeps it busy.
     busy: Watched<Option<Busy>>,
@@ -105,8 +106,8 @@ impl BatchSender {
     /// Fills a batch with commands from the queued clients. Ends the batch with a barrier, unless there is nothing to send.
     ///
     /// A script is sent only if the server has just answered. Otherwise the script first waits for the reply to one barrier, because
-    /// another connection's script may be running. In that case the server would reply `-BUSY` to the new script, and the proxy would have
-    /// to hold that reply until the running script ends.
+    /// another connection's script may be running. If the new script were sent while the other one runs, the server would reply `-BUSY` to
+    /// it, and the proxy would have to hold that reply until the running script ends.
     fn fill_batch(&mut self, server: &mut SharedConnection, clients: &mut ClientTable) {
         let is_free = self.probed || self.session.hold.busy_state(self.common.env.now()) == BusyState::Free;
         let (mut script_bytes, mut waiting) = (0, Vec::new());

@@ -381,7 +381,8 @@ fn h22_an_unserved_adopted_server_is_never_fed_or_replaced() {
         (granted(4, adopted()), "look"),
         (server(), "capture 1 at 500 overlap 20"),
         (Event::Captured(id(1)), "record session 4 at 500"),
-        // The server may have cut the link meanwhile.
+        // The session record fails. The takeover begins again instead of retrying, because the server may have cut the capture link by the
+        // time of a retry.
         (Event::Failed("no quorum".into()), "begin again"),
         (Event::Done, "look"),
         (server(), "describe"),

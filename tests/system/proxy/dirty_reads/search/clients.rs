@@ -62,7 +62,8 @@ impl Client {
                 return;
             }
             self.on_closed().await;
-            // Writes in flight may still be executed, so abandon these registers.
+            // The server may or may not execute the writes that were in flight, so the writer does not know which version comes next.
+            // Abandon these registers.
             let replacements = registers
                 .iter()
                 .map(|old| self.state.open_register(old.shape, Some(old)));

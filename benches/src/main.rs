@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Compares Redoubt with what does less.
+/// Compares Redoubt with simpler systems, such as a stock Redis server.
 #[derive(Parser)]
 struct Args {
     #[command(subcommand)]
@@ -35,7 +35,7 @@ struct Args {
 enum Benchmark {
     /// The main figures, and whether each reaches its goal.
     Targets(targets::TargetsArgs),
-    /// A whole cluster beside stock servers, and beside a proxy that keeps nothing.
+    /// Compares a whole Redoubt cluster with stock servers, and with twemproxy in front of a server without persistence.
     Stock(targets::stock::StockArgs),
     /// The load generator of `stock` beside redis-benchmark.
     Generator,
@@ -56,7 +56,7 @@ enum Benchmark {
         #[arg(default_value_t = connections::CLIENTS)]
         clients: usize,
     },
-    /// How long a journal node takes to open what it holds, and how much memory.
+    /// Measures a journal node's start-up time and memory use for journals of several sizes.
     Open {
         /// Size of the largest journal, GiB.
         gib: Option<u64>,

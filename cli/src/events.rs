@@ -115,7 +115,7 @@ pub(crate) async fn run(
         ));
     }
     let printed = tokio::select! {
-        biased; // only the events end
+        biased; // Only `print_events` can finish, because `actions.follow` never returns.
         printed = print_events(env, client, follow, output, &actions) => printed,
         never = actions.follow(env, &mut reader), if follow && has_actions => match never {},
     };

@@ -25,8 +25,8 @@ pub(crate) struct Span {
     pub(crate) until: Option<WallTime>,
 }
 
-/// Prints a span of the journal. If `span` names no start, the output starts at the journal's beginning. With `follow`, it starts at the
-/// journal's tail instead.
+/// Prints a span of the journal. If `span` names no start, the output starts at the journal's tail when `follow` is true, and at the
+/// journal's beginning when `follow` is false.
 ///
 /// # Errors
 /// When no quorum confirms the tail, the span starts outside the journal, or the journal can't be read.

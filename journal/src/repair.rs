@@ -13,9 +13,11 @@
 //! The record just before the gap must also be the same in both logs, which proves that all earlier records match. If that record differs,
 //! the lost data included a truncation of this node's log. The repair then moves the start of the gap back to where both logs agree.
 //!
-//! The peer's record may have a later term than this node's record after the gap. Terms never decrease along a log, so the peer's record
-//! can't be one of the lost records. If the peer's record is committed, this node's lost records from that index on must have been
-//! truncated. An uncommitted record proves nothing, because an isolated leader has records that no other node will ever have.
+//! At an index inside the gap, the peer's record may have a later term than a record that this node wrote after the gap. Terms never
+//! decrease along a log, so the record that this node lost at that index differs from the peer's record. If the peer's record is committed,
+//! the lost record can never be committed, and neither can the records that followed it. The repair then treats this node's records from
+//! that index on as truncated, and does not fetch the lost ones. An uncommitted record of the peer proves nothing, because an isolated
+//! leader has records that no other node will ever have.
 //!
 //! **Open-ended gaps.** Sometimes nothing after the gap shows how many records are missing. This node may have been part of the majority
 //! that committed those records, and a leader may still believe that this node has them. So the node asks a leader where the leader's log
@@ -444,8 +446,9 @@ impl GapFetch {
                 _ => Ok(FetchProgress::Incomplete),
             };
         }
-        // This check applies even if no record is missing. In that case the peer's commit index must still prove that the record before the
-        // gap is right, or that the log was truncated.
+        // A gap may need no records, for example if the lost data was only a truncation. The check below applies to such a gap too. The
+        // peer's commit index must then prove that the record before the gap is committed. If `later_term_at` is set, the peer's record at
+        // that index must be committed too, because only a committed record proves that this node's log was truncated there.
         let needed = end.max(self.later_term_at.map_or(0, |index| index + 1));
         if !by_term && response.committed_end < needed {
             return Err(format!(

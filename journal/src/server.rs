@@ -120,7 +120,7 @@ async fn run_until(
     };
     let mut default = pin!(maybe_done(lifecycle::run(&host, &host.default, copy_config)));
     let served = tokio::select! {
-        biased; // an ordered stop is not a failure
+        biased; // Check `stop` first, so that a requested stop takes priority over a simultaneous error from `serve`.
         () = stop => Ok(()),
         () = &mut default => Ok(()),
         served = serve(&host, &mut copies) => served,

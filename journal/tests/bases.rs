@@ -175,7 +175,7 @@ async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
         put_all(&client, &trio, base, &bytes).await;
         let result = client.commit_base(base, previous, DEADLINE).await;
         assert_eq!(describe(&client, &trio.nodes[leader]).await.base, None);
-        // The nodes keep the upload, so they would refuse another manifest for the same RDB.
+        // The nodes keep the uploaded base, although the commit was refused.
         for i in 0..3 {
             let path = trio.dirs[i].path().join("bases");
             assert!(std::fs::read_dir(path).unwrap().count() > 0);
@@ -201,7 +201,8 @@ async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
         ("tail is", changed(&|b| b.name.at = Offset::new(past_the_tail))),
     ];
     for (n, (why, mut false_manifest)) in false_manifests.into_iter().enumerate() {
-        // Each manifest gets its own RDB and number of keys, so that the bases differ.
+        // Each manifest gets its own RDB and number of keys, so that the bases differ. The nodes keep every uploaded base, and would refuse
+        // a second manifest for the same RDB and offset.
         let mut other = bytes.clone();
         other[n] ^= 0xff;
         false_manifest.keys = n as u64;
@@ -476,7 +477,8 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
     let (leader, grant) = trio.acquire(7).await;
     let value = "x".repeat(3 * LARGE_BYTES);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()).into_bytes();
-    // The first and last fragments of a transaction are small, so each file begins with a fragment from the middle.
+    // The first and last fragments of a transaction are small, and fit into the current editlog file. Only the large fragments between them
+    // need a new file. So each new file begins in the middle of a transaction.
     let fragments = || std::iter::once(&set[..20]).chain(set[20..].chunks(LARGE_BYTES));
     let (mut stream, mut requests) = (Vec::new(), Vec::new());
     // The fourth transaction stays unfinished, as on a full disk.

@@ -319,7 +319,8 @@ async fn a_recreated_journal_starts_empty_under_a_higher_epoch() {
     timeout(SOON, old.lost()).await.unwrap();
     assert!(new.epoch() > old.epoch());
     new.commit(vec![set("new", "1")]).await.unwrap();
-    // As long as one node is down, a client of the old journal never gets a final refusal. The reader must find the new journal anyway.
+    // The reader's client is still bound to the deleted journal. With one node down, the client can't get every node to confirm that this
+    // journal is gone. The reader must find the new journal anyway.
     eventually("three copies", SOON, || nodes.all_copies_vote()).await;
     nodes.kill(2).await;
     assert_eq!(*reader.read(SOON).await.unwrap(), entries(&[("new", "1")]));

@@ -1,8 +1,8 @@
 //! Accepts RESP clients, and passes each to the task that serves it.
 //!
 //! During a session, the proxy serves a limited number of clients. A client that connects between two sessions gets no reply while it
-//! waits, and waits at most until the release deadline. A client receives only bytes that the session has released. The one exception is
-//! the error that refuses the connection itself. This module must not access the journal.
+//! waits. The option `--release-deadline-ms` limits that wait. A client receives only bytes that the session has released. The one
+//! exception is the error that refuses the connection itself. This module must not access the journal.
 //!
 //! A client connects at one of the [`listeners`], where `proxy_protocol` reads a load balancer's header. `thread_choice` assigns the client
 //! to a thread, and [`client_limit`] gives the client a slot. The module `incoming` represents such a new client. `route` then passes the

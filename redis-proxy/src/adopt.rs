@@ -10,8 +10,9 @@
 //! journal has caught up. A proxy then acquires the next epoch. The proxy finds the server's replid at the end of the lineage (the
 //! journal's list of replids), just as it would after a restart of the proxy.
 //!
-//! At that point the journal has no session record, because no proxy has served yet. From the missing record, every proxy can tell that the
-//! adopted server has writes that exist nowhere else. So if a proxy can't continue with that server, it leaves all servers unchanged.
+//! Clients keep writing directly to the adopted server even after the journal has caught up. So until a proxy serves, that server may have
+//! writes that exist nowhere else. Every proxy can recognize this state, because the journal has data but no session record yet. If a proxy
+//! in this situation can't continue with the adopted server, the proxy leaves all servers unchanged.
 //!
 //! If no proxy takes the lease, the adopter acquires an epoch again and appends the new writes. The journal thus never lags by more than
 //! the server's replication backlog holds.

@@ -57,9 +57,12 @@ pub struct Capture {
     env: Env,
     session: Arc<Session>,
     terms: CaptureTerms,
-    /// Marks the current link and the previous link as the proxy's own connections. Both are needed: the server's client list may still
-    /// show the broken link, and may show the new link before the proxy has registered it. This field is declared before `source`, so that
-    /// it is dropped before the link.
+    /// Marks the current link and the previous link as the proxy's own connections, which the proxy hides from clients. A broken link stays
+    /// registered for two reasons. First, the server's client list may still show the broken link. Second, `INFO` and `ROLE` may show the
+    /// new link before the proxy has registered the new link. Those replies identify a link by its IP address and announced port, so the
+    /// broken link's registration hides the new link too.
+    ///
+    /// This field is declared before `source`, so that the registrations are dropped before the link is closed.
     registered: [Option<Registered>; 2],
     source: Source,
     buffer: DoubleBuffer,

@@ -238,11 +238,12 @@ pub struct Config {
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     pub clean_reads: bool,
 
-    /// What it shows to journal nodes.
+    /// The files for mutual TLS between the proxy and Redoubt's other programs, such as the journal nodes.
     #[command(flatten)]
     pub cluster_tls: ClusterTls,
 
-    /// The most dedicated connections that shared clients may have. It follows from the limit of open files.
+    /// The maximum number of dedicated connections for clients that began on a shared connection. The proxy computes this number from the
+    /// limit of open files.
     #[arg(skip = usize::MAX)]
     pub own_max: usize,
 }

@@ -192,8 +192,10 @@ impl Hold {
         });
     }
 
-    /// Waits until a quorum must confirm the epoch. That is needed when replies depend on a barrier, and the proxy does not know whether it
-    /// was still the only writer after that barrier was answered. Cancel-safe.
+    /// Waits until there is a reason to ask a quorum to confirm the epoch. Cancel-safe.
+    ///
+    /// Before the proxy releases the replies that depend on a barrier, it needs proof that it was still the only writer after the server
+    /// answered that barrier. This function returns when the proxy lacks that proof for the newest such barrier.
     pub async fn wants_round(&self) {
         let release_point = self.release_point();
         let mut barrier_replied_at = self.shared.barrier_replied_at.subscribe();

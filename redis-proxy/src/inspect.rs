@@ -41,8 +41,9 @@ pub enum CommandAction {
     ForwardUnlessSetRepl(RefusalCode),
     /// Answer it in place of the server.
     Answer(Wait),
-    /// Pause clients in the proxy, if the server would allow this client to run `CLIENT PAUSE`. The proxy learns that from a reply of the
-    /// server. If the proxy can't see that reply, it refuses the command with this code.
+    /// Pause clients in the proxy, if the server would allow this client to run `CLIENT PAUSE`. To check that permission, the proxy sends
+    /// the server a harmless command that needs the same permission, and reads the reply. Inside `MULTI`, the server would only queue the
+    /// harmless command, so the proxy refuses a `CLIENT PAUSE` there with this code.
     Pause(PauseRequest, RefusalCode),
     /// Refuse it.
     Refuse(RefusalCode),

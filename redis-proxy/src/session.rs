@@ -71,7 +71,7 @@ impl fmt::Display for EndReason {
 pub struct Session {
     /// The writer's epoch.
     pub epoch: Epoch,
-    /// The replid that the server writes under. It is the last of the lineage.
+    /// The replid that the server writes under. It is the newest replid in the journal's history of replids (the lineage).
     pub replid: ReplId,
     /// The server process.
     pub run_id: RunId,

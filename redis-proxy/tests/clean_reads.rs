@@ -159,8 +159,8 @@ async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
     writer.expect_silence().await;
     reader.send_unanswered("GET b\r\n").await;
     lab.commit(written);
-    // The barrier of the second GET has an offset past the writer's SET. The GET need not wait for that SET, because the SET does not touch
-    // the key `b`.
+    // After the second GET, the proxy asks the server for its replication offset. That offset includes the writer's SET, which is not
+    // committed yet. The GET need not wait for that SET, because the SET does not touch the key `b`.
     reader.expect("+OK\r\n$1\r\n1\r\n$1\r\n1\r\n").await;
     writer.expect_silence().await;
 }

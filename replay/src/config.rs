@@ -87,8 +87,8 @@ pub(crate) const SMALL_BASE_LINK_BYTES: usize = 1536 << 10;
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// How often a replica's offset is compared with the tail, until the replica has caught up.
 pub(crate) const CATCH_UP_POLL_EVERY: Duration = Duration::from_millis(100);
-/// The journal's leader lists the cells' servers for the replay. This is how long the replay keeps using that list when no new list
-/// arrives, for example during an election.
+/// The journal's leader sends the replay a list of the Redis servers that run behind the proxies. This is how long the replay keeps using
+/// that list when no new list arrives, for example during an election.
 pub(crate) const UPSTREAMS_AGE_MAX: Duration = Duration::from_secs(5);
 /// The replay remembers a replica's full syncs after the replica's link has closed. It does so for at most this many replica addresses.
 pub(crate) const REPLICA_ADDRESSES_MAX: usize = 1024;

@@ -1,5 +1,5 @@
-//! Builds a replay's metrics about its replicas and compactions; docs/reference/metrics.md lists them. In client mode the target counts as
-//! the only replica.
+//! Builds a replay's metrics about its replicas and compactions; docs/reference/metrics.md lists them. In client mode, the replay writes to
+//! one server as an ordinary client, and the metrics show that server as the only replica.
 
 use crate::config::METRICS_DESCRIBE_DEADLINE;
 use crate::error::Error;

@@ -71,8 +71,10 @@ pub enum RebuildError {
 /// Makes the server at `into` (`host:port`) equal to the journal at `moment`. Reports the progress a few times a second.
 ///
 /// The server must need no password, run version 7.0 or later, be a master without replicas, and hold no keys and no functions (H22). The
-/// server must also be able to connect to this machine, at the local address of this function's connection to the server. The server's
-/// `masterauth` is replaced during the rebuild.
+/// server's `masterauth` is replaced during the rebuild.
+///
+/// This function connects to the server and asks which IP address the connection comes from. The server must be able to connect back to
+/// this machine at that IP address.
 ///
 /// Not cancel-safe: if the future is dropped midway, the server remains a replica of a master that is gone.
 ///

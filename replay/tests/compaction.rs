@@ -291,7 +291,9 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
 async fn a_failed_compaction_reports_its_reason() {
     let fixture = Fixture::new().await;
     let journal = &fixture.journal;
-    // The replay checks the writer's version before its first offer, and again 15 s later. The version must change between the two checks.
+    // The replay checks the writer's version before its first offer, and again 15 s later. If such a check finds a version that is too new,
+    // the replay starts no compaction. This test needs a compaction that starts and then fails, so the test raises the version between the
+    // two checks.
     until("the first offer", async || !journal.bases.offers().is_empty()).await;
     journal.set_server("redis 99.0.0, 16 databases");
     let why = fixture.compact().await.unwrap_err();

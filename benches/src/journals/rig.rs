@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use redoubt_tests::{Cell, NodeSet};
 use std::time::{Duration, Instant};
 
-/// With these flags, a node that holds a single journal uses the same editlog size as a named journal. With the defaults, each node would
+/// These flags make the editlogs of the journal `default` as small as the editlogs of a named journal. Without the flags, each node would
 /// take 200 MB of disk.
 const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
 /// The disk space of one journal on three nodes. Each node needs four preallocated editlogs, one more for the load, and metadata.

@@ -18,7 +18,7 @@ const MEASURED: Duration = Duration::from_millis(1200);
 /// The time before the measurement begins.
 const WARM_UP: Duration = Duration::from_millis(200);
 
-/// What is to be measured; of lists, what is not empty.
+/// The options that choose what to measure. An option that takes a list restricts the benchmark only if the list is not empty.
 #[derive(clap::Args)]
 pub(crate) struct StockArgs {
     /// The number of rounds. The report gives their median.

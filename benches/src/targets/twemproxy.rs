@@ -21,7 +21,7 @@ impl Twemproxy {
     pub(crate) async fn start(server: u16) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = dir.path().join("nutcracker.yml");
-        // Both ports are free, because they lie in a block that is reserved for a whole cluster.
+        // `free_port` reserves only the port for clients. The port for statistics is assumed to be free, and is not checked.
         let port = redoubt_tests::free_port();
         let stats = port + 101;
         let text = format!(

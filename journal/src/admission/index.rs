@@ -24,7 +24,7 @@ pub struct IndexEntry {
 /// The position at which a reader continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seek {
-    /// The entry that holds the byte after this offset.
+    /// The entry that holds the next byte to read. Offset `n` means that the reader continues after the first `n` bytes of the stream.
     Offset(Offset),
     /// The first entry at or after this log index.
     Log(u64),

@@ -217,8 +217,10 @@ impl Admission {
             since: a.sent,
             lease: a.lease,
             released: false,
-            // Keep the later of the two writers' clock times. Otherwise a writer that never served clients could overwrite the higher time
-            // of an earlier writer that did serve (H10).
+            // Before a new writer serves clients, it waits for its wall clock to pass the previous writer's `renewed_wall`, so that expired
+            // keys do not reappear (H10). Keep the later of the two writers' times here. Otherwise a writer whose clock is behind could
+            // lower `renewed_wall` and then die while it waits. The next writer would then not wait for the clock of the last writer that
+            // served clients.
             renewed_wall: self.writer().map_or(a.sent, |w| w.renewed_wall.max(a.sent)),
         });
         self.renewals += 1;

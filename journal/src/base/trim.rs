@@ -5,9 +5,10 @@
 //! already trimmed. That follower receives the journal's state at the start of the leader's log (openraft's snapshot). It then fetches the
 //! base from any node that holds the base.
 //!
-//! The log is cut inside a file, at the first boundary between two transactions. Only whole files can be removed, and the journal's state
-//! can be saved only between two transactions (H3). The cut can't simply be at a file's start: with large values, every file begins inside
-//! a transaction.
+//! A trim chooses a file, and makes the log begin at that file's first boundary between two transactions. The earlier files are removed.
+//! The chosen file stays on disk in full, because only whole files can be removed. The log must begin at such a boundary, because the
+//! journal's state can be saved only between two transactions (H3). So the log can't always begin at a file's start: with large values,
+//! every file begins inside a transaction.
 //!
 //! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
 

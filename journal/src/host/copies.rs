@@ -1,7 +1,7 @@
 //! Runs this node's copy of every named journal, and removes the copies of deleted journals.
 //!
-//! A copy that is already on the disk starts without waiting for the catalog. The journal `default` stores the catalog, so damage to
-//! `default` does not delay such a copy.
+//! The catalog (the list of named journals) is stored in the journal `default`. A copy that is already on the disk starts without waiting
+//! for the catalog, so that damage to `default` does not delay that copy.
 
 use super::{CopyHandle, CopyState, Host, lifecycle};
 use crate::host::catalog::{JOURNALS, copy_dir, parse_copy_dir};
@@ -143,8 +143,10 @@ async fn run_copy(host: Arc<Host>, handle: Arc<CopyHandle>, disk: SharedDisk) {
     };
     let deleted = async {
         let mut catalogs = host.catalog.subscribe();
+        // If the copy is stopping and its journal is also deleted, the copy's directory stays on the disk for now. The node removes that
+        // directory after its next start.
         tokio::select! {
-            biased; // the next start removes what a stop leaves
+            biased; // a stop takes priority over a deletion
             () = handle.stopping() => return false,
             _ = catalogs.wait_for(|catalog| catalog.is_deleted(handle.number)) => {}
         }

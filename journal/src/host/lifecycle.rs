@@ -135,7 +135,7 @@ impl<'a> Lifecycle<'a> {
         let open = OpenCopy::new(copy.clone(), self.disk_counters, closed);
         let open = self.publish(CopyState::Open(Arc::new(open)));
         let result = tokio::select! {
-            biased; // an ordered stop is not a failure, whatever ends with it
+            biased; // Check for a stop request first. A requested stop is not a failure, even if the copy fails at the same time.
             () = self.handle.stopping() => Ok(CloseReason::Stopped),
             // One cause of a Raft failure is an unreadable record, which a repair can fix.
             error = copy.failed() => if copy.can_be_repaired() { Ok(CloseReason::ForRepair) } else { Err(error) },
@@ -187,8 +187,9 @@ impl<'a> Lifecycle<'a> {
                 }
                 tracing::info!(id = %identity.node, "this node has a new copy of the journal");
             }
+            // Wait for a new catalog or a new invitation. `changed` cannot fail here, because both senders outlive this loop.
             tokio::select! {
-                biased; // either is a reason to look again; both senders outlive this loop
+                biased; // The order of the branches does not matter, because both only repeat the loop.
                 _ = catalogs.changed() => {}
                 _ = invitations.changed() => {}
             }

@@ -10,8 +10,9 @@
 //! - **No change makes the cluster lose its quorum.** A majority of the new voters must respond before the first half of the change is
 //!   written. The reason is that from then on, even undoing the change needs a majority of the old voters and a majority of the new voters.
 //! - **No acknowledged write is lost.** Between the two halves of a change, every entry needs a majority of the old voters and a majority
-//!   of the new voters. openraft writes a second change only after the first is committed. This node writes a change only after it has
-//!   applied an entry of its own term. `model.rs` checks all interleavings for a few nodes, with leader crashes between any two steps.
+//!   of the new voters. openraft starts a new membership change only after the previous membership change is committed. This node writes a
+//!   change only after it has applied an entry of its own term. `model.rs` checks all interleavings for a few nodes, with leader crashes
+//!   between any two steps.
 //!
 //! The caller repeats its request, and each call takes one step (`plan.rs`).
 

@@ -29,7 +29,8 @@ impl RepairService {
         let records = salvage
             .read(request.first, request.end, RAFT_BATCH_BYTES_MAX as u64)
             .map_err(|e| e.to_string())?;
-        // The response does not name this node's last record, because the end of a log with gaps proves nothing.
+        // The response does not name this node's last record. The peer would take that record as the end of this node's log. But this log
+        // has gaps, so its true end may be missing.
         fetch_response(records, before, None, salvage.committed_end())
     }
 

@@ -188,7 +188,8 @@ fn h07_an_unproven_truncation_is_dropped_for_the_next_peer() {
 fn only_unproven_records_are_fetched_from_the_next_peer() {
     let gap = gap([1, 1, 1, 1, 1, 1, 1, 1, 1, 1], 9);
     assert!(gap.is_open_ended(), "only a mark stands behind it");
-    // The damaged bytes could hold more records than were lost, so the repair fetches records up to the end of the peer's log.
+    // This node can't tell how many records it lost: the damaged bytes held one record, but are large enough for several. So the repair
+    // fetches records up to the end of the peer's log.
     let mut fetch = GapFetch::new(gap, 12);
     let first = response((1, 8), vec![record(1, 9), record(1, 10)], 10);
     let progress = fetch.accept_response(first, EMPTY_LOG);

@@ -210,8 +210,8 @@ fn decode_base(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
     if base.server.len() > TEXT_BYTES_MAX {
         return Err(invalid_field("base.server", "is too long"));
     }
-    // Readers escape line breaks in other text. But they must forward a base's manifest (the `Base` that describes the RDB) unchanged, so
-    // the manifest must contain no line break.
+    // A client escapes the line breaks in most text that it receives from a node, so that the text is safe to print. But a client must
+    // forward a base's manifest (the `Base` that describes the RDB) unchanged, so the manifest must contain no line break.
     if base.server.contains('\n') {
         return Err(invalid_field("base.server", "has more than one line"));
     }
@@ -268,8 +268,8 @@ pub(crate) async fn offer(
     };
     // A replay without a replica reports load 0, so it would normally be chosen first. But it must check the result of a compaction against
     // the replica of another replay. If that replica listens on loopback, its address means a different server on each host. For example,
-    // the replay of the serving cell would reach that cell's own master there. So if a replica listens on loopback, a replay without a
-    // replica is chosen last.
+    // the serving cell's replay has no replica, and on that replay's host the loopback address would lead to the cell's own master. So if a
+    // replica listens on loopback, a replay without a replica is chosen last.
     let load = match r.load {
         0 if replica_reports.has_loopback_replica(copy.env()) => Offer::LAST_RESORT,
         load => load,

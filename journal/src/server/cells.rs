@@ -184,7 +184,8 @@ impl Cells {
             // The writer continues with its own server, and no other server is nearer to the tail.
             return None;
         }
-        // A claimant that has sent no report has no server that could lag, so it need not wait.
+        // If this leader has no report from the claimant, there is no offset to compare, so the claimant does not wait. Such a claimant
+        // may not be a cell at all (the operator is one example), and then has no server that could lag.
         let claimant_offset = reports.cells.get(&claimant.get())?.0.offset;
         let since = match reports.free {
             Some((known, since)) if known == epoch => since,

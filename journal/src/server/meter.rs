@@ -1,8 +1,9 @@
 //! Counts the memory for calls from readers against the node's [budget](crate::budget).
 //!
-//! A connection is *privileged* once it has made a call that needs the writer, admin or node role. After that, only its `Tail` and
-//! `GetBase` calls are charged to the budget. Redoubt's programs open a separate connection for each of these calls, so the budget never
-//! closes a connection that carries appends or Raft messages.
+//! A connection is *privileged* once it has made a call that needs the writer, admin or node role. On a privileged connection, only `Tail`
+//! and `GetBase` calls are charged to the budget. The budget frees memory by closing connections that have charges. Redoubt's programs open
+//! a separate connection for each `Tail` or `GetBase` call. Their connections for appends and Raft messages therefore have no charges, and
+//! the budget never closes those connections.
 
 use super::connection_limits::Peer;
 use crate::budget::{BufferCharge, CallCharge, Exhausted};

@@ -157,7 +157,8 @@ pub(crate) async fn serve(
         .add_service(GroupsServer::new(router.clone()))
         .serve_with_incoming(incoming(&host.env, listener, port_open, to_frames));
     tokio::select! {
-        biased; // the other ends only after it
+        // Poll `grpc` first, so that its result is returned. `frames` can end only after `grpc` has dropped the sender `to_frames`.
+        biased;
         served = grpc => Ok(served?),
         () = frames => Ok(()),
     }

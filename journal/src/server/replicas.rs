@@ -73,8 +73,9 @@ impl ReplicaReports {
     /// runs a compaction. A replay that has no replica of its own compares its result with another replay's replica, and must be able to
     /// reach that replica. So if this function returns true, a replay without a replica is chosen last.
     ///
-    /// A replica that is still catching up counts too, so that its own replay is preferred even then. That replay waits until the replica
-    /// has caught up. A replay without a replica would fail at once if it runs an earlier release of Redoubt.
+    /// A replica that is still catching up counts too, so that the replay that feeds this replica is preferred even then. That replay waits
+    /// for the replica to catch up. The preference matters if a replay without a replica runs an earlier release of Redoubt. Such a replay
+    /// would not wait for the replica, and its compaction would fail at once.
     pub(crate) fn has_loopback_replica(&self, env: &Env) -> bool {
         let statuses = self.recent_reports(env).into_iter();
         let mut reports = statuses.filter_map(|status| status.report);

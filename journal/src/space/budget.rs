@@ -84,8 +84,8 @@ pub(crate) struct DiskBudget {
     /// Whether the free space covers the next base's minimum size.
     fits: bool,
     /// The bases that seem abandoned. A base seems abandoned if three conditions hold: it has been complete for a while, this node hears
-    /// from its leader, and another base didn't fit on the disk. Without the last condition, a base that is still being uploaded to other
-    /// nodes would also seem abandoned.
+    /// from its leader, and another base didn't fit on the disk. A base that is still being uploaded to other nodes can meet the first two
+    /// conditions. The third condition keeps such a base on the disk unless its space is needed.
     pub(crate) abandoned_bases: BTreeSet<BaseName>,
 }
 

@@ -32,7 +32,8 @@ pub struct Usage {
     pub editlogs_bytes: u64,
     /// The size of the editlogs and bases, as last measured.
     measured_bytes: u64,
-    /// The end of the journal's admitted bytes when the last measurement began.
+    /// The offset that the journal's stream had reached at the start of the last measurement. This offset also counts the bytes of an
+    /// unfinished transaction.
     measured_end: Option<Offset>,
     tail: Offset,
     measure_at: BootTime,

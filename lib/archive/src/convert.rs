@@ -51,7 +51,7 @@ pub(crate) fn piece(p: &Piece) -> v1::ArchivedPiece {
     }
 }
 
-/// Converts a span, the header of an object that holds a part of the stream, to its message.
+/// Converts a span's header to its message. A span is a part of the stream, and the type `Span` is the header that describes that part.
 pub(crate) fn span(s: &Span) -> v1::ArchivedSpan {
     let gap = |gap: &Gap| v1::ArchivedGap {
         from: gap.from.get(),

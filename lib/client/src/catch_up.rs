@@ -1,4 +1,5 @@
-//! Decides when a follower of the journal has caught up with the tail (H29).
+//! Decides when a follower has caught up with the journal's tail (H29). Here a *follower* is a Redis server that receives the journal's
+//! stream, not a Raft follower.
 //!
 //! A busy journal's tail keeps moving, so a follower may never be exactly at the tail. The follower therefore gets a goal: a tail that a
 //! quorum has confirmed. The follower has caught up if it reaches the goal within [`GOAL_AGE_MAX`]. If the follower takes longer, the

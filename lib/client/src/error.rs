@@ -78,7 +78,7 @@ pub enum AppendError {
 /// still serve the read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TailError {
-    /// The wanted offset lies beyond the journal's end, as a quorum has confirmed that end.
+    /// The wanted offset lies beyond the journal's end. A quorum has confirmed where the journal ends.
     #[error("the offset lies beyond the journal's confirmed tail {tail}")]
     BeyondEnd {
         /// The confirmed tail.

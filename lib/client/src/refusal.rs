@@ -180,8 +180,8 @@ impl NodeFailures {
     }
 
     /// Returns the refusal if all nodes have refused permanently. Normally the result is `None` if any node did not answer. There is one
-    /// exception, in which the journal counts as gone despite silent nodes. It applies if the silent nodes are a minority, and each other
-    /// node lacks the journal or has a different journal of the same name.
+    /// exception, in which the journal counts as gone despite silent nodes. It applies if the silent nodes are a minority, and every node
+    /// that answered either lacks the journal or has a different journal of the same name.
     pub(crate) fn permanent_refusal(&self) -> Option<Refusal> {
         let (mut last, mut silent) = (None::<Refusal>, 0);
         for (node, failure) in self.nodes.iter().enumerate() {

@@ -288,9 +288,9 @@ pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io
     }
     file.allocate(len)
         .map_err(|refusal| match file.len().and_then(|len| file.set_len(len)) {
-            // The truncation failed too, and not for lack of space, so the disk can't change this file. The caller must stop using the
-            // file. If this function returned the allocation's error, the caller could see only a lack of space and would continue. So
-            // return the truncation's error.
+            // The truncation failed too, and not for lack of space, so the disk can't change this file. Return the truncation's error, so
+            // that the caller stops using the file. The allocation's error might report only a lack of space, and the caller would then
+            // keep using the file.
             Err(failure) if !is_out_of_space(failure.kind()) => failure,
             _ => refusal,
         })

@@ -122,8 +122,10 @@ impl SimFiles {
     }
 
     /// Simulates a killed process. All open files and locks become invalid. The page cache survives, so nothing is lost and nothing is
-    /// synced. If calls are already failing because of `power_off_after`, the process counts as killed at the first failed call, and calls
-    /// work again.
+    /// synced.
+    ///
+    /// This method also ends the failures that [`SimFiles::power_off_after`] causes. A test can therefore simulate a kill in the middle of
+    /// a call: the test makes that call fail with `power_off_after`, and then calls this method.
     pub fn kill(&self) {
         let mut sim = self.sim();
         sim.disk.kill();

@@ -134,7 +134,8 @@ impl<C: Conn> Connection<C> {
     }
 
     /// Runs a replica's handshake, and asks for the stream `replid` after the offset `held`. `read_deadline` returns the time limit for the
-    /// next read. While the server is not ready to reply, it sends newlines, and each of them completes a read.
+    /// next read. While the server is not ready to reply, the server sends newlines. Each newline restarts the time limit, so the whole
+    /// handshake may take longer than that limit.
     pub async fn psync(
         &mut self,
         env: &Env,

@@ -53,7 +53,8 @@ pub enum PsyncAnswer {
 ///
 /// `tail` MUST be confirmed by a quorum. Otherwise a replica that is ahead of a lagging tail would get a full resync (H8).
 ///
-/// A replica asks for the byte *after* those that it holds, so both ends are inclusive. With begin 100 and tail 200:
+/// A replica holds the stream up to the offset `held`, and asks for the *next* byte. So a replica with the newest replid may continue if
+/// `begin <= held <= tail`. With begin 100 and tail 200:
 ///
 /// | held | replid | next byte | answer |
 /// |---|---|---|---|

@@ -177,8 +177,8 @@ pub const SHARED_CLIENT_IN_FLIGHT_MAX: usize = 256;
 /// The maximum reply size for a client on a shared connection. After a larger reply the client moves to a dedicated connection, where the
 /// proxy reads from the server no faster than the client reads.
 pub const SHARED_CLIENT_REPLY_BYTES_MAX: usize = 64 * 1024;
-/// The default budget for the unread replies of all of a proxy's clients, in bytes. A cell needs memory in addition to its server's memory,
-/// and this budget is half of that extra memory.
+/// The default budget for the unread replies of all of a proxy's clients, in bytes. The deployment guide (docs/setup/deploy.md) asks for
+/// 512 MiB per cell for clients and replicas, in addition to the server's memory. This budget is half of those 512 MiB.
 pub const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The limit for all buffered replies, in bytes. It includes the large replies that clients are still reading, which don't count against
 /// the budget for unread replies. If that budget is set higher than this limit, the budget is the limit. The value is twice the default

@@ -4,8 +4,8 @@ use std::fmt;
 
 /// A byte count in the master's replication stream: the journal's offset *is* the replication offset.
 ///
-/// Offset `n` lies after the `n`-th byte, so the byte at index 0 covers offsets `0..1`. A stock server that holds everything up to offset
-/// `n` asks for byte `n + 1` in `PSYNC`: see [`Offset::psync`].
+/// Offset `n` is the position after the first `n` bytes, so the first byte lies between offsets 0 and 1. A stock server that holds
+/// everything up to offset `n` asks for byte `n + 1` in `PSYNC`: see [`Offset::psync`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Offset(u64);
 
@@ -120,8 +120,8 @@ impl Db {
     }
 }
 
-/// Milliseconds since the Unix epoch, by some machine's wall clock. It is used for display and for point-in-time restore. No safety
-/// decision compares two wall times.
+/// Milliseconds since the Unix epoch, by some machine's wall clock. It is used for display, for point-in-time restore, and to keep a new
+/// master from serving while its clock is behind the previous master's (H10). No lease and no commit depends on a wall time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(u64);
 

@@ -16,7 +16,8 @@ use std::time::Duration;
 #[derive(Debug, Parser)]
 #[command(name = "redoubt-agent", version)]
 pub(crate) struct Flags {
-    // This is a positional argument, because the configuration file could not supply the required flags of a clap subcommand.
+    // `command` is a positional argument, not a clap subcommand. With a subcommand, the configuration file would supply only that
+    // subcommand's flags, so required top-level flags such as `--name` and `--dir` would be missing.
     /// Do this and exit, instead of running the agent.
     #[arg(value_enum)]
     pub(crate) command: Option<Command>,

@@ -90,7 +90,9 @@ impl Record {
         if token == Token::NONE {
             let is_node = |workload: &Workload| matches!(workload.kind, Kind::Node(_));
             let is_allowed = match action {
-                // Applying the same description again only repeats the creation, and changes nothing.
+                // An operator without the lease sends `Token::NONE`. That operator may create or change a journal node only if the agent
+                // has accepted no other token for the node. Applying the node's current description again is always allowed, because that
+                // action changes nothing.
                 Action::Apply(new) => {
                     is_node(new) && (self.token <= Some(Token::NONE) || self.current_workload() == Some(new))
                 }

@@ -42,8 +42,8 @@ async fn a_hung_command_gets_longer_timeouts() {
         command_timeout: Duration::from_millis(100),
         ..flags_without_timeouts()
     });
-    // The first timeout is 100 ms. Load on the machine can at most double it, to 200 ms. So a timeout of 225 ms proves that the retries
-    // increased the timeout.
+    // The first timeout is 100 ms. The executor lengthens its timeouts when the machine is busy, but at most by a factor of two, which
+    // gives 200 ms. So a timeout of 225 ms proves that the retries increased the timeout.
     let third_timeout = Duration::from_millis(225);
     for (command, runs) in [(command(Weight::Low), 1), (command(Weight::Low).once(), 3)] {
         let mut last_start = Instant::now();

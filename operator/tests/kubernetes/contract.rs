@@ -223,7 +223,8 @@ impl Test {
         let revived = self.wait_running(&new.incarnation).await;
         let error = run_command(&revived, "DEL kept").await.unwrap_err();
         assert_eq!(error.code(), Some("READONLY"));
-        // Applying the same description again changes nothing.
+        // The controller applies the StatefulSet each time it reconciles, but an unchanged spec must not raise the generation. So the
+        // generation counts only the creation and the change of the port.
         let set = self.cluster.admin.get("statefulsets/cache").await.unwrap();
         assert_eq!(set["metadata"]["generation"], 2);
     }

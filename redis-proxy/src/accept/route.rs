@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// Serves a client here, or forwards it to the serving cell.
 pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: IncomingClient) {
     tokio::select! {
-        biased; // what has arrived is still answered
+        biased; // Input that has already arrived from the client takes priority over a request to drain.
         read = relay::confirm_introduction(&common, &mut arrival) => if read.is_none() { return },
         () = drain_requested(&common) => return,
     }

@@ -38,7 +38,7 @@ impl LapseWatch {
                 self.env.sleep(left - self.period).await;
                 continue;
             }
-            // Ask the nodes before the lease lapses. Nodes that do not answer then can't delay the announcement of the lapse.
+            // Ask the nodes before the lease lapses, so that an unresponsive node can't delay the announcement of the lapse.
             let period = if left.is_zero() { self.period } else { left };
             let confirmation = self
                 .env

@@ -1,5 +1,5 @@
-//! Asks a quorum to confirm that this proxy is still the writer, whenever a reply to a client is held until that confirmation. One such
-//! request is a *round*.
+//! Asks a quorum to confirm that this proxy is still the writer. One such request is a *round*. A round starts when a reply to a client is
+//! waiting for this confirmation.
 //!
 //! With `--reads quorum`, a session does not rely on its lease, and uses rounds instead. Only one round is in flight at a time. The next
 //! round covers all replies that began to wait meanwhile. So there is at most one round per network round trip, however many clients read.

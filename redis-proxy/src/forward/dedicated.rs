@@ -1,7 +1,8 @@
 //! Moves clients from a shared connection to a dedicated one, and back. A connection is *proven* once the proxy has checked that it reaches
 //! the session's server process.
 //!
-//! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. If no
+//! When a client moves, the dedicated connection starts with the first command that the client has not run on the shared connection. The
+//! client keeps its RESP version and its *names*, which are the values that it set with `CLIENT SETNAME` and `CLIENT SETINFO`. If no
 //! connection is available, the client gets an error, and none of its pending commands has been executed.
 //!
 //! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. A client

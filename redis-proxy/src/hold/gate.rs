@@ -203,8 +203,8 @@ impl Gate {
     /// Records that this writer's lease lasts until `until`. That time is exclusive, and the safety margin is already subtracted.
     ///
     /// A renewal of the lease fails if another writer has taken over since the last renewal. So a successful renewal proves that this proxy
-    /// was the only writer in between. The renewal therefore also makes those batches current whose barrier replies were received before
-    /// it.
+    /// was the only writer in between. If a batch's barrier reply was received before the renewal, that batch therefore meets the condition
+    /// *current*.
     pub fn lease(&mut self, until: BootTime) {
         self.release_point.lease(until);
         self.advance();

@@ -20,8 +20,9 @@
 //! overtake earlier replies to the same client, or the client would cache an old value for ever.
 //!
 //! That rule could cause a deadlock between two writers that both cache: each writer's reply would wait for an invalidation that is queued
-//! behind the other writer's reply. So a client also confirms a round if its invalidations wait only behind a reply that waits for this
-//! same round. The reply and the invalidations are then sent together.
+//! behind the other writer's reply. To avoid the deadlock, there is one more exception. Suppose that a client's next reply waits for a
+//! round. The client may then confirm that round without first sending the invalidations that are queued behind the reply. The reply and
+//! those invalidations are later sent together.
 //!
 //! Most clients are *idle*: their task has read everything, and waits. When bytes arrive, the runtime wakes the task, and the client is
 //! active again. A round asks only the active clients to confirm, so idle clients cost nothing.
@@ -212,7 +213,9 @@ pub struct Cache {
 
 impl Cache {
     /// Registers `waker`, to be woken at the next request to confirm a round. Returns the last round that the client was asked to confirm.
-    /// Call this before reading: the bytes that the server had sent when that round began can be read by now.
+    ///
+    /// Call this method first, and then read from the server. Only a read after this call is certain to find all bytes that the server sent
+    /// before the returned round began.
     pub fn asked(&self, waker: &Waker) -> Round {
         self.client.task.register(waker);
         self.begin_reading()

@@ -24,7 +24,7 @@
 //! | any | committed, current, invalidated | Everything that it shows is durable, and no other writer had taken over. |
 //! | changes nothing | committed, current | It has caused no invalidation. |
 //! | clean read | indexed, current | No uncommitted effect has touched its keys ([`CleanReads`](super::CleanReads)). |
-//! | reveals nothing | none while the server is busy | It depends on no data ([`ExpectedReplies`](super::ExpectedReplies)). |
+//! | reveals nothing, and a script keeps the server busy | none | It depends on no data ([`ExpectedReplies`](super::ExpectedReplies)). |
 //! | invalidation | none | It shows no value ([`Cache`](super::Cache)). |
 //!
 //! The outbox must not parse RESP, do I/O or read a clock.

@@ -62,19 +62,23 @@ impl Waiter {
         }
     }
 
-    /// Whether the proxy has done its part to deliver the invalidations in `outbox`. A round is the set of invalidations that caching
-    /// clients confirm together. The result is true in two cases:
+    /// Whether this client's invalidations in `outbox` count as delivered for `round`.
     ///
-    /// - All invalidations in `outbox` would be released if the caching clients confirmed `round`.
-    /// - This client has not read its released bytes yet, so the client itself delays the invalidations.
+    /// The proxy delivers invalidations in numbered rounds. A reply to a write is held until the connection of every caching client has
+    /// confirmed delivery for that reply's round. An invalidation that is still in `outbox` counts as delivered in two cases:
+    ///
+    /// - The invalidation is delayed only by earlier replies that wait for the confirmation of `round`. If the confirmation also waited for
+    ///   this invalidation, neither could proceed.
+    /// - This client has not read its released bytes yet, so the client itself delays the invalidation.
     pub fn has_delivered_invalidations(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);
         outbox.would_deliver_invalidations(&released, self)
     }
 
-    /// Whether the ticket's batch is committed and current. The batch's *barrier* is the query for the server's stream offset that follows
-    /// the batch's commands. A batch is current if this proxy is proven to have been the only writer at some moment after the barrier's
-    /// reply.
+    /// Whether the ticket's batch is committed and current.
+    ///
+    /// After the server has run a batch's commands, the proxy asks the server for its stream offset. That query is the batch's *barrier*.
+    /// The batch is *current* if this proxy is proven to have been the only writer at some moment after the barrier's reply.
     pub fn is_released(&self, ticket: Ticket) -> bool {
         self.progress().allows_unchanging(ticket)
     }

@@ -1,5 +1,5 @@
-//! Lists the commands that some server versions replicate wrongly (H23). In the form in which such a command is replicated, it has a
-//! different result on a replica, or when it is replayed later.
+//! Lists the commands that some server versions replicate wrongly (H23). The master writes such a command to the replication stream in
+//! a form that does not always reproduce the master's result. The result can differ on a replica, or when the stream is replayed later.
 //!
 //! The flavor and version that the server reports determine which faults it has. For a version newer than the tested ones, the proxy
 //! assumes the worst. `docs/reference/semantics.md` lists the versions and the consequences.

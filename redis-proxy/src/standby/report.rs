@@ -17,7 +17,7 @@ use tokio::sync::watch;
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 /// If a cell's last report is older than this limit, the cell may be dead.
 pub(crate) const REPORT_AGE_MAX: Duration = Duration::from_millis(2500);
-/// The number of reports from one check of the server's settings and replication stream to the next check. Both rarely change.
+/// The proxy checks the server's settings and replication stream once every `SETTINGS_EVERY` reports. The results rarely change.
 const SETTINGS_EVERY: u32 = 10;
 
 /// The last observation of the cell's server.

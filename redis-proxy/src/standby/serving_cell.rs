@@ -1,8 +1,10 @@
 //! Tracks which other cell serves clients, if this one does not. A *cell* is a Redis server with its proxy and its replay.
 //!
-//! The journal nodes report which cell is the writer. Each new writer has a higher epoch. A report is accepted only if it names a newer
-//! writer than the known one, and a quorum confirms the first report from each node. So if cell A forwards clients to B, and B forwards
-//! them to C, each step leads to a higher epoch. Forwarding therefore never forms a loop.
+//! The journal nodes report which cell is the writer. Before a node sends its first report to this cell, a quorum must confirm that the
+//! node is up to date.
+//!
+//! Each new writer has a higher epoch, and a cell accepts a report only if the report is newer than what the cell already knows. So if cell
+//! A forwards clients to B, and B forwards them to C, each step leads to a higher epoch. Forwarding therefore never forms a loop.
 
 use super::holder;
 use redoubt_client::{Client, Description, Writer};

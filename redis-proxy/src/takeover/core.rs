@@ -339,8 +339,8 @@ impl Takeover {
         // Do not demote any server during an adoption, not even a replica of the adopted server. If the adopted server is gone, its
         // replicas may still hold its data.
         if last_writer.is_unserved() && !planted::on("h22_demotes_what_is_being_adopted") {
-            // Allow another try to resume this server. If the adoption continues, the journal's tail may advance to an offset that the
-            // server's backlog still holds.
+            // Allow another try to resume this server. Capture starts at the journal's tail, so the server refuses capture if its backlog
+            // no longer reaches back to the tail. If the adoption continues, the tail advances, and a later try may succeed.
             self.unresumable = None;
             return self.refuse(unserved_adoption_reason(state));
         }

@@ -123,8 +123,9 @@ impl Server {
         Ok(value.unwrap_or_default().to_owned())
     }
 
-    /// Configures the replica's backlog so that it is never freed. Also makes the backlog large enough for the writes that a burst of
-    /// expiring keys causes while the proxy's replication link is down (H13). If the backlog is already larger, its size stays.
+    /// Configures the replica's backlog so that the backlog is never freed, and holds at least [`BACKLOG_BYTES`]. A larger backlog keeps
+    /// its size. The size matters after the promotion: if many keys expire at once, the master writes a burst of `DEL` commands. If the
+    /// proxy's replication link is down at that moment, the backlog must hold the whole burst (H13).
     ///
     /// This is done while the server is still a replica, because some versions empty the backlog when it is resized.
     pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), ServerError> {

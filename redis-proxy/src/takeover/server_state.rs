@@ -48,9 +48,9 @@ impl From<Description> for LastWriter {
 }
 
 impl LastWriter {
-    /// Whether the journal comes from an adoption, and no proxy has served the adopted server yet. An adoption begins a journal with the
-    /// data of a server that is already running. Until a proxy serves that server, the server has writes that exist nowhere else, and no
-    /// client was promised that the journal's data is durable (H22).
+    /// Whether the journal comes from an adoption, and no proxy has served clients from the adopted server yet. An adoption begins a
+    /// journal with the data of a server that is already running. While this function returns true, the adopted server has writes that
+    /// exist nowhere else (H22). Also, no client has yet been promised that the journal's data is durable.
     ///
     /// A proxy records a session before it appends a byte, and an adoption never records a session. So a journal that has bytes but no
     /// session must come from an adoption.

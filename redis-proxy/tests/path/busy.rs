@@ -1,5 +1,5 @@
-//! While a script keeps the server busy, every client gets the replies that the server would give. Replies to executed commands are still
-//! held.
+//! While a script keeps the server busy, every client gets the replies that the server would give. The proxy still holds the reply to an
+//! executed command until the journal has committed the writes that the reply depends on.
 
 use crate::fake_journal::{Client, Lab, eval_command, set_command};
 use redoubt_env::planted::assert_catches;

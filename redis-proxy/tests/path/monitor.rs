@@ -65,7 +65,8 @@ async fn an_idle_monitor_causes_no_barriers() {
     lab.env.sleep(Duration::from_millis(300)).await;
     let stats = call(&mut control, "INFO commandstats").await;
     assert!(!stats.as_str().unwrap().contains("cmdstat_info"), "{stats:?}");
-    // A monitor's own command causes only a few barriers, although each monitor sees every barrier.
+    // The server reports each barrier in a MONITOR line, which the proxy hides. If such a line caused another barrier, the barriers would
+    // never stop. So send one command from each monitor, and check that only a few barriers follow.
     for watching in [&mut watching, &mut other] {
         watching.exchange("PING\r\n", "+").await;
     }

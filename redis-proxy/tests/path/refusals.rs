@@ -22,7 +22,8 @@ async fn refusals_come_in_their_place_in_a_pipeline() {
 async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_error() {
     let lab = Lab::committing().await;
     let (mut direct, mut client) = (lab.direct_client().await, lab.client().await);
-    // A dedicated connection's first reply waits until the proxy has read the server's command table.
+    // The proxy needs the server's command table to check the number of arguments, so wait until the proxy has read the table. `SELECT 1`
+    // moves this client to a dedicated connection, and the first reply on such a connection arrives only after the table has been read.
     let mut first = lab.client().await;
     first.exchange("SELECT 1\r\nINCR n\r\n", "+OK\r\n:1\r\n").await;
     for command in [

@@ -24,9 +24,10 @@ use redoubt_env::planted;
 use std::borrow::Cow;
 use std::str::FromStr;
 
-/// The milliseconds added to every expiry time: about 1,100 years, in whole seconds. The shift must exceed any real expiry time, so that a
-/// shifted time can be recognized. A shifted time is therefore less than twice the shift. Redis accepts no hash field time past 2^46 ms
-/// (the year 4199), so the shift must be less than half of that limit.
+/// The shift that is added to every expiry time, in milliseconds. The shift is about 1,100 years, and is a whole number of seconds. An
+/// expiry time T counts the milliseconds since 1970. `DEFER_MS` must exceed every real T, so that a shifted time can be recognized by its
+/// size. Because T < `DEFER_MS`, the shifted time T + `DEFER_MS` is less than 2 * `DEFER_MS`. Redis accepts no hash field time past 2^46 ms
+/// (the year 4199), so `DEFER_MS` must be less than half of that limit.
 pub(crate) const DEFER_MS: i64 = 35_000_000_000_000;
 /// The latest expiry time of a hash field, in milliseconds (tested on Redis 7.4 and 8.2).
 const FIELD_MS_MAX: i64 = (1 << 46) - 1;

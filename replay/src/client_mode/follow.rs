@@ -273,8 +273,8 @@ impl Follower {
         let position = Position::parse(&stored)
             .ok_or_else(|| self.unfit_error(Unfollowable::NotAPosition(self.config.position_key.clone())))?;
         let target_state = resume(&position, &self.own_position).map_err(|why| self.unfit_error(why))?;
-        // This process's last write of the position may never have been executed. The target then still has the position that this process
-        // read earlier. So that position does not show that another replay has taken over the target, even if it names another writer.
+        // A position that names another writer usually means that another replay has taken over the target. The exception is the position
+        // that this process last read. The target still holds that position if this process's last write was never executed.
         let is_own_position = position.writer == self.own_position.writer
             || self.last_read_position.as_ref() == Some(&position);
         if self.may_have_written && !is_own_position {

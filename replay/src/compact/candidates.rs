@@ -135,7 +135,8 @@ impl KnownServers<'_> {
 
     /// Whether `address` consists of a cell's host and the port of that cell's server. A replay trusts such an address only if no cell runs
     /// on the replay's own host. If a cell does run there, this function returns false, because the replay can reach that cell's server at
-    /// the address in the proxy's settings, which is safer.
+    /// the address in the proxy's settings. An address from the settings is safer than an address that a replica announces, because a
+    /// replica may lie.
     fn is_port_of_a_cell(&self, address: &str) -> bool {
         let matches =
             |u: &Upstream| u.cell_host == host_of(address) && port_of(&u.address) == port_of(address);

@@ -6,7 +6,7 @@ use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles};
 use redoubt_security::ClientRole;
 use std::path::PathBuf;
 
-/// What such replicas are shown.
+/// The address, certificate files and client checks of the replay's TLS port.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Replicas over TLS (tls-replication yes)")]
 pub(crate) struct TlsFlags {

@@ -113,8 +113,8 @@ impl LinkPlan {
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
     pub(crate) fn learn_step(&mut self, step: &LineageStep) -> Result<LinkAction, PlanError> {
         if !planted::on("h15_link_outlives_replid") && !self.knows_replid(&step.replid) {
-            // The link's replid ends at the new step with the lowest offset. The offsets of steps never decrease, so a later step changes
-            // nothing.
+            // The link may learn of several steps that are not in `psync_lineage`. The link's replid ends at the lowest offset of those
+            // steps. Offsets never decrease along a lineage, so a step that comes after the successor changes nothing.
             let nearer = self.successor.is_none_or(|s| step.from < s.from);
             if nearer {
                 self.successor = Some(*step);

@@ -18,7 +18,7 @@ impl PausePoint {
         PausePoint {
             _dir: dir,
             path,
-            // Leaks a few bytes per test process, so that the options can be constants.
+            // Leak the string, because `Options::bugs` takes a `&'static str`. The leak costs only a few bytes per test process.
             planted: planted.leak(),
         }
     }

@@ -72,7 +72,8 @@ named! {
         AdmitsAtProposal = "admits_at_proposal",
         /// A repeated append is recognized by its offset alone (H2).
         RepeatedByOffset = "repeated_by_offset",
-        /// A claim for the lease is granted although the lease was renewed after the leader had decided to grant the claim (H1).
+        /// The leader proposes a claim for the lease. Before the claim is applied, the current holder renews the lease. The claim is still
+        /// granted (H1).
         ClaimIgnoresRenewals = "claim_ignores_renewals",
         /// A grant does not count as a renewal, so two claims in flight are both granted (H1).
         GrantIsNoRenewal = "grant_is_no_renewal",

@@ -16,8 +16,8 @@ pub(crate) struct Message {
     /// the request was *sent*.
     pub(crate) lease: u8,
     /// One bit for each client request whose barrier had been answered when this message was sent. A *barrier* is the proxy's query for the
-    /// server's offset, which follows the client's request. If this message succeeds, it proves that the proxy was still the writer after
-    /// those barriers.
+    /// server's offset. The proxy sends that query after the client's request. If this message succeeds, it proves that the proxy was still
+    /// the writer after those barriers.
     pub(crate) covers: u8,
     pub(crate) body: Body,
 }

@@ -120,8 +120,9 @@ impl Steps<'_> {
 
     /// Advances the clock. All actors share one clock, because the lease's safety margin covers the differences between real clocks.
     fn time(&mut self) {
-        // The clock does not advance while a healthy proxy holds the epoch and that proxy's replay hangs. Such a proxy renews its lease in
-        // time, so the lease never expires. It ends only if the proxy releases it.
+        // During a takeover, a proxy holds the epoch and waits for its replay to feed the journal's stream to its server. If the replay
+        // hangs, the proxy itself is still healthy and renews its lease in time. The lease then never expires, and ends only if the proxy
+        // releases it. To model this case, the clock does not advance while a proxy waits for a hanging replay.
         let renews = |(at, proxy): (usize, &Proxy)| {
             let is_current = proxy.epoch == self.state.journal.epoch;
             proxy.phase == Phase::Feeding && is_current && self.state.server_of(at).is_unfed

@@ -54,7 +54,8 @@ async fn included_keys_equal_those_of_the_master() {
     filter_args.push("--until-tail");
     let [first, late, all] = [
         Feed::new(&cluster, Server::start(&[]).await),
-        // This target runs Valkey, because Redis and Valkey each report their own key positions for their commands.
+        // The filter learns which arguments of a command are keys from the target's reply to `COMMAND`. This target runs Valkey, so that
+        // the test covers Valkey's reply as well as the reply of Redis.
         Feed::new(
             &cluster,
             Server::start_debuggable(&stock_server("valkey-9.1.2"), &[]).await,

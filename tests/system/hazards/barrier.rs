@@ -274,8 +274,8 @@ async fn h25_a_master_amid_a_failover_gives_no_barrier_offset() {
         .assert_silent(Duration::from_millis(300), "a reply without a fence")
         .await;
     // Send FAILOVER directly to the master, because the proxy refuses this command. The master sees the proxy's capture link as an
-    // up-to-date replica, and so tries to become a replica of the proxy. The master keeps its replid, and retries an address that never
-    // answers.
+    // up-to-date replica, and so tries to become a replica of the proxy. While the failover is in progress, the master keeps its replid
+    // but reports the role of a replica.
     exec(&mut master, "FAILOVER").await;
     eventually("the shape of a replica", SOON, || async {
         let mut master = master.clone();

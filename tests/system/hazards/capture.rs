@@ -42,7 +42,8 @@ async fn h13_a_backlog_overrun_during_a_capture_cut_causes_a_full_sync() {
     tokens.wait_for_progress(50, SOON).await;
     let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
     let mut master = cluster.connect("master-1").await;
-    // Read a value that will be lost. The read's barrier is delayed.
+    // Read a value that will be lost. Before the proxy replies to a read, it asks the master for the replication offset. The test delays
+    // that query (the *barrier*), so the reply stays in the proxy.
     let mut reader = RawClient::connect(port).await;
     reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     barrier.hold();

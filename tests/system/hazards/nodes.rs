@@ -96,8 +96,9 @@ async fn a_wiped_node_returns_while_a_peer_dies(
     tokens.wait_for_progress(50, SOON).await;
     let roles = NodeRoles::assign(&cluster, lagging_is_leader).await;
     let (wiped, lagging, dying) = (&roles.wiped, &roles.lagging, &roles.dying);
-    // Kill the node before `stop` can stop it cleanly. The node may be the leader, and its stored vote must then still say that it leads.
-    // In a clean stop, the node would hand over its leadership, and that vote would change.
+    // If the lagging node is the leader, the test checks that this node does not resume as leader after a restart. That check needs the
+    // node's disk to still name the node as leader, which openraft records in the stored vote. A clean stop would hand over the leadership
+    // and change that vote. So kill the node before `stop` can stop it cleanly.
     cluster.kill(&lagging.name);
     cluster.dev("stop", &lagging.name).await;
     tokens.wait_for_progress(100, Duration::from_secs(30)).await;

@@ -38,7 +38,8 @@ async fn every_node_refuses_a_tail_from_an_invalid_position() {
         from: description.position.tail.get() + (1 << 40),
         follow: true,
     };
-    // Offsets are unsigned, so -1 is the largest offset and lies beyond the end. The beginning stays at 0 until a base exists.
+    // Offsets are unsigned, so -1 is the largest offset and lies beyond the end. No case tests an offset before the journal's beginning,
+    // because the journal begins at offset 0 until it has a base (a snapshot of the dataset).
     for (case, reason, request) in [
         ("beyond the end", Reason::BeyondEnd, good.clone()),
         (

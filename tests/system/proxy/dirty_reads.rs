@@ -73,7 +73,8 @@ async fn past_the_deadline_the_proxy_closes_a_reader_without_a_reply() {
         .assert_closed_without_data(Duration::from_secs(8), "a read of it")
         .await;
     cluster.set_quorum_stopped(false);
-    // The write was never acknowledged, so it may or may not survive. A read now returns only durable data.
+    // The write was never acknowledged, so a client can't rely on it. In this test the write survives, because the proxy keeps running and
+    // the journal commits the write once the quorum is back. A read returns only durable data, so the read below waits for that commit.
     let mut later = client(&cluster).await;
     later.exchange(&[b"GET", b"k"], "$3\r\nnew\r\n", SOON).await;
     cluster.down().await;

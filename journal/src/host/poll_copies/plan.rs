@@ -138,8 +138,8 @@ impl Survey {
     }
 
     /// Returns a new journal's voters, once a majority of the nodes have copies. A node without a copy gets a *placeholder*: a member with
-    /// the id that the node has in `default`. A placeholder never votes, but it counts as a voter, so a commit needs as many disks as in
-    /// `default`. The node's copy replaces the placeholder later.
+    /// the id that the node has in `default`. A placeholder never votes. Its purpose is to keep the journal's majority as large as the
+    /// majority of `default`, so that a commit must reach equally many nodes in both. The node's copy replaces the placeholder later.
     pub(super) fn first_voters(&self, number: u64) -> Option<Vec<SeedMember>> {
         if 2 * self.voters.iter().filter_map(|voter| voter.copy(number)).count() <= self.voters.len() {
             return None;

@@ -13,8 +13,8 @@
 //!    once its own log has that entry.
 //!
 //! A node's directory may also be copied while the node is paused. When the original node resumes, its address has not changed, but it must
-//! still learn of the copy. A follower learns of it because it hears from no leader and therefore calls its peers. A leader learns of it
-//! because a leader calls its peers periodically.
+//! still learn of the copy. The peers report the copy when the original node calls them. If the original node is a follower, it makes that
+//! call because it no longer hears from a leader. If the original node is a leader, it makes that call periodically anyway.
 //!
 //! A member that finds no leader also calls `Meet`, to ask the others for all addresses. If all members moved at once, none can find
 //! another, so `--peers` must supply a first address.
@@ -483,9 +483,9 @@ impl AddressKeeper {
         if let (Some(member), Some((id, peer))) = (announced, known) {
             let verified = caller.verify(&self.peers, &member, request.life, &peer.address);
             match verified.await {
-                // The caller has the identity of the leader, which contacted this node recently from another process. The leader's old
-                // address is silent. The leader may only be paused, and the caller may be a copy of the leader, so refuse the new address.
-                // A node that really moved will call again.
+                // The process that sent this request claims to be the node that leads. But a different process recently contacted this node
+                // as that leader, and the leader's old address is now silent. The leader may only be paused, and the sender may be a copy
+                // of the leader, so refuse the new address. A node that really moved will call again.
                 Ok(true) if self.is_led_by(id.get(), request.life) => {
                     let (name, at) = (&peer.name, &peer.address);
                     response.refused = Some(format!("{name} led from {at} a moment ago"));

@@ -8,7 +8,7 @@
 //! - A deposed leader may continue until it learns of the new term.
 //!
 //! The model represents a crash as a leader that takes no further step. An administrator may repeat the command for a membership change.
-//! The model represents that as a step of the change that is taken later, or by another leader.
+//! To represent such a repetition, the model lets the same leader or another leader take a step of that change later.
 //!
 //! When a rule is deliberately broken, the search must find a lost entry. This shows that the search covers the right cases.
 

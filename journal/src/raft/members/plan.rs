@@ -211,7 +211,8 @@ fn align(membership: &MembershipView, wanted: &[SeedMember]) -> Result<Step, Str
     if unwanted().next().is_none() {
         return Ok(Step::Done);
     }
-    // Remove all unwanted voters at once. After a single removal, the remaining dead voters might still prevent a majority.
+    // Remove all unwanted voters at once, because several of them may be dead. A change needs a majority of the new voters to respond. If
+    // this step removed only one voter, the other dead voters would be among the new voters, and might prevent that majority.
     voters.retain(is_wanted);
     Ok(Step::SetVoters { voters, new: None })
 }

@@ -91,7 +91,8 @@ impl<S: Stream<Item = Request>> BatchedRequests<S> {
                 drop(self.env.timeout(remaining, is_needed).await);
             }
             tokio::select! {
-                biased; // a late answer already holds the next request back
+                // Check `is_surplus` first. If a response has just made the follower surplus, the next request must wait for the pause.
+                biased;
                 Ok(()) = self.is_surplus.changed() => {}
                 request = self.requests.next() => break request?,
             }

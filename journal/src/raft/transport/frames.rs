@@ -278,7 +278,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 self.buffer = larger;
             }
             tokio::select! {
-                biased; // bytes that waited while nobody asked for them are no silence
+                // Try the read before the timer. While this reader was not polled, the timer may have expired although the peer's bytes
+                // were waiting in the socket. Such a peer must not count as silent.
+                biased;
                 read = self.input.read_buf(&mut self.buffer) => {
                     if read? == 0 {
                         return Err(io::Error::other("the peer closed the connection"));

@@ -172,8 +172,10 @@ struct StreamPart {
 
 impl StreamPart {
     async fn next_request(mut self) -> Option<(RaftAppendRequest, StreamPart)> {
+        // End this part as soon as the `SplitStream` is dropped, which closes `remainder_sender`. Otherwise the part would keep waiting for
+        // openraft's next request, and that wait would prevent openraft from beginning a new stream.
         let next = tokio::select! {
-            biased; // openraft can't begin another stream while this one waits for its next request
+            biased; // a dropped `SplitStream` takes priority over the next request
             () = self.remainder_sender.closed() => return None,
             next = self.env.timeout(PERIOD, self.later_requests.next()) => next,
         };

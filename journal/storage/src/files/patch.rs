@@ -137,8 +137,9 @@ impl Gap {
     /// Returns this gap, extended back to `index`. At that index, this node's record differs from the committed record. `term` is the
     /// committed record's term, and `before` is the record before `index`.
     ///
-    /// If any record after the gap has a lower term than `term`, the records from `index` on were truncated after the gap. Otherwise the
-    /// gap itself began with a truncation, which removed the records from `index` on.
+    /// The difference means that a truncation removed this node's records from `index` on. [`Gap::is_later`] decides when that happened. If
+    /// it returns true for `term`, the truncation happened after the gap's records were written. Otherwise the gap itself began with the
+    /// truncation.
     #[must_use]
     pub fn stepped_back(mut self, index: u64, term: u64, before: Option<LogId>) -> Gap {
         if self.is_later(term) {
@@ -150,7 +151,8 @@ impl Gap {
         self
     }
 
-    /// Whether a committed record of `term` proves that this node truncated its log after the gap, from that record's index on.
+    /// Whether this node must have truncated its log at a later time than it wrote the gap's records. `term` is the term of a committed
+    /// record. If the result is true, the truncation removed the local records from the committed record's index on.
     ///
     /// The proof needs a local record that was written after the gap and has a lower term than `term`. The local record's index is at least
     /// the committed record's index. Terms never fall within a log, so a log can't hold both records at once. For example, a committed

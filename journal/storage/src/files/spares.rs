@@ -39,8 +39,10 @@ const PREFIX: &str = "spare-";
 const USED_PREFIX: &str = "used-";
 /// The name of the spare for the file that records where the log begins. A trim uses this spare if the disk has no space for a new file.
 const BEGINNING_SPARE: &str = "spare-beginning";
-/// The size of `BEGINNING_SPARE`. If editlogs are smaller than this, the spare has the size of an editlog. The file holds two copies of the
-/// journal's state. A state takes 100 KB if it has a thousand events and the data that identifies retried appends.
+/// The size of `BEGINNING_SPARE`. If editlogs are smaller than this, the spare has the size of an editlog.
+///
+/// The spare becomes the file that records where the log begins. That file also holds two copies of the journal's state. Each copy takes
+/// 100 KB if the state has a thousand events and the data that identifies retried appends.
 const BEGINNING_SPARE_BYTES: u64 = 512 * 1024;
 /// How long a call that found no space waits before its retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);

@@ -14,7 +14,7 @@ pub(crate) struct BackgroundJobs {
     pub(crate) remove: RecurringJob,
     /// Merges small editlogs. Due after the log opens, and after the writer starts a new editlog.
     pub(crate) merge: RecurringJob,
-    /// Rereads all files to find damage. While the log is idle, no other job has a timer.
+    /// Rereads all files to find damage. Due at the interval `scrub_every`. This is the only job that has a timer while the log is idle.
     pub(crate) scrub: RecurringJob,
     /// Reopens the metadata store. Due while the store has failed and keeps its data only in memory.
     pub(crate) reopen_metadata: RecurringJob,

@@ -266,8 +266,9 @@ impl WriteQueue {
         self.is_closed() || lock(&self.queue).abandoned
     }
 
-    /// Wakes the writer. If the writer has a thread, that thread waits on `wake`. Otherwise the writer needs a worker thread. This function
-    /// sends a signal for each of the two cases. Only one case applies at a time, so at most one thread wakes.
+    /// Wakes the writer. The writer of a busy log keeps its worker thread, and waits on the condition variable `wake`. The writer of any
+    /// other log has no thread, so the job `jobs.write` must be scheduled on a worker thread. This function sends both signals. Only one
+    /// case applies at a time, so at most one thread wakes.
     fn wake_writer(&self) {
         self.jobs.write.wake();
         self.wake.notify_one();
@@ -310,8 +311,9 @@ impl WriteQueue {
     /// Updates the file `end`, which records where the log ends. Does nothing if the file is up to date, or was saved less than `min_age`
     /// ago.
     ///
-    /// The writer calls this function even while writes or lease renewals keep the log busy, because the file must not fall far behind. If
-    /// damage shortens an editlog, recovery can detect the loss only of the records that the file `end` covers.
+    /// The writer calls this function even while writes or lease renewals keep the log busy, because the file `end` must not fall far
+    /// behind. Recovery uses that file to detect that damage has shortened an editlog. The loss of records after the saved position would
+    /// go unnoticed.
     pub(crate) fn update_end_file(&self, min_age: Duration) {
         self.unless_failed(|io| {
             match io.writer.is_end_file_behind() && io.writer.end_file_due_in(min_age).is_zero() {
@@ -401,8 +403,9 @@ impl WriteQueue {
         let op = {
             let mut queue = lock(&self.queue);
             let shared = lock(&self.shared);
-            // `find` searches a sparse index of file positions, which lists some of the written records and no unwritten ones. Records are
-            // written in order. So the record at `index` has been written if that record or a later record is listed.
+            // `find` searches a list of file positions. The list has entries for only some records, and all those records are already
+            // written. Records are written in order. So the record at `index` is written if the list has an entry for a later record (`end
+            // != u64::MAX`) or for the record itself.
             let is_durable = |index| {
                 let found = shared.find(index);
                 found.is_some_and(|(place, end, _)| end != u64::MAX || place.first_index == index)

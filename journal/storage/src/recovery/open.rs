@@ -63,7 +63,8 @@ pub(crate) fn open(
     }
     let space = Space::open(env, dir, &options).map_err(OpenError::io("take over the spares in", dir))?;
     let space = Arc::new(space);
-    // From here on, a write waits if the disk is full. A write may skip this wait only if the log does not depend on that write.
+    // A write through `retrying` waits for space if the disk is full, but a write through `env` fails. From here on, every write that the
+    // log depends on must go through `retrying`.
     let retrying = RetryingFiles::new(env.files().clone(), space.clone());
     let retrying = env.clone().with_files(Arc::new(retrying));
     let (identity_slots, identity) = load_identity(&**retrying.files(), dir, name)?;

@@ -212,9 +212,11 @@ impl RecoveredEditlog {
     }
 }
 
-/// Maps the position of a gap to the term of a later record that contradicts the records before the gap. Such a contradiction shows that a
-/// truncation was lost in the gap. That truncation removed all earlier records whose term is higher than the later record's term. For
-/// example, if a record of term 5 follows the gap, the records of term 6 before the gap were removed.
+/// The terms that reveal truncations that were lost in gaps.
+///
+/// A record after a gap may fail to continue the log, because the record's term is lower than a term before the gap. The gap then held a
+/// truncation, which removed all earlier records with a higher term. For example, if a record of term 5 follows the gap, the records of
+/// term 6 before the gap were removed. The map's key is the position of the gap, and the value is the later record's term (5 in this case).
 pub(crate) type TermsAfterGaps = BTreeMap<Position, u64>;
 
 /// Reads one editlog and decides how it ends. `next` is the following editlog, if there is one.

@@ -67,8 +67,8 @@ impl Scan {
     ///
     /// A record after a gap may have an older term than the records before the gap. Terms never decrease along a log, so such a gap must
     /// have contained a truncation, which removed the records with the newer term. If the scan finds the older term only in a later file,
-    /// it notes that term for the gap and starts again. Each restart notes a gap's first term or lowers its noted term, so the scan
-    /// terminates.
+    /// it notes that term for the gap and starts again. The scan terminates, because each restart either notes a term for a gap that had
+    /// none, or lowers the term already noted for a gap.
     pub(crate) fn read_directory(
         env: &Env,
         dir: &Path,

@@ -100,7 +100,8 @@ fn assert_reads_are_correct(storage: &Storage, log: &[LogRecord]) {
         let index = want.id.index;
         match ready(storage.read(index, index + 1, u64::MAX)) {
             Ok(read) => assert!(read == [want.clone()], "record {index} is another one"),
-            // A missing file also gives this error, because peers can supply that file's records.
+            // `Damaged` means that the caller should read the record from a peer. The same remedy works for the records of a missing file,
+            // so the storage also reports those records as `Damaged`.
             Err(ReadError::Damaged { .. }) => {}
             Err(e) => panic!("{e}"),
         }

@@ -8,8 +8,8 @@ use redoubt_env::sim_files::{Call, Fault};
 use std::collections::BTreeMap;
 
 /// Returns a history with every kind of event: a first start, a bootstrap, votes, appends, new editlogs, truncations, marks, a clean close,
-/// and starts with and without a torn end. The history also corrupts a record, repairs it, and starts with the patch from that repair.
-/// Merges run before and after the repair.
+/// a restart with a torn end, and a restart without a torn end. The history also corrupts a record and repairs it. The repair writes a
+/// *patch*, a file that replaces the corrupt record, and the storage then restarts with that patch. Merges run before and after the repair.
 fn history() -> Vec<Action> {
     use Action::{Close, Identity, Idle, Kill, Merge, ProcessBatch, Read, Vote};
     let grow = |times: usize| {
@@ -35,7 +35,7 @@ fn history() -> Vec<Action> {
         &[Merge, Read],
         &grow(3),
         &torn,
-        // Corrupt the first editlog, so that sealed ones follow it.
+        // Corrupt a record in the first editlog. That editlog is chosen because sealed editlogs follow it.
         &[Action::Rot { record: 4, byte: 70 }, Read, Vote],
         &[Action::append(&[100], true), Idle, Read, Kill],
     ];

@@ -138,7 +138,8 @@ fn the_encoding_matches_the_golden_file() {
 
 #[test]
 fn an_editlog_whose_header_has_no_copies_is_read() {
-    // A newer header block also holds copies of header fields. Older files have zeros there, and the block's checksum covers those zeros.
+    // In the current format, a header block holds a second copy of its own fields, at byte 2048. Older files have zeros there, and the
+    // block's checksum covers those zeros.
     let node = Node::new(1);
     let storage = node.start();
     drop(storage);

@@ -61,7 +61,7 @@ fn a_merge_preserves_every_byte_of_every_editlog() {
 #[test]
 fn merged_files_are_merged_again() {
     let mut node = Node::new(1);
-    // Each restart ends the current editlog, in the same way as a torn write at the end of the log does.
+    // Let a merge start with only two files, so that a merged file can be merged again with a single neighbour.
     node.options.merge_at_files = 2;
     let mut largest = 0;
     for round in 0..24 {

@@ -104,8 +104,9 @@ fn a_log_closes_on_a_disk_that_has_no_space_for_its_last_mark() {
     assert_eq!(Simulation::new(SimFiles::new(seed), seed).run(&acts), Ok(()));
 }
 
-/// The disk fails twice as in `a_start_goes_on_without_a_spare_that_fails_twice`, but the spare is nearly complete. If the only problem
-/// were a lack of space, the storage would keep such a spare when it starts.
+/// While the storage starts, the disk refuses more space for a spare that is nearly complete. The storage normally keeps such a spare,
+/// because the spare is still usable. But here the disk also fails the call that frees the partial allocation, as in
+/// `a_start_goes_on_without_a_spare_that_fails_twice`. So the storage discards the spare.
 #[test]
 fn a_start_discards_a_usable_spare_that_the_disk_can_not_change() {
     let fail = |nth, fault| Action::Fail {

@@ -34,9 +34,10 @@ pub(super) struct Simulation {
     committed_floor: u64,
     term: u64,
     seed: u64,
-    /// These two flags apply to a simulated power failure and to a failed call, respectively. If a flag is set, that event only kills the
-    /// process, so the page cache survives.
+    /// If this flag is set, the next simulated power failure only kills the process, so the page cache survives.
     kill_when_off: bool,
+    /// If this flag is set, the restart after a failed call only kills the process, so the page cache survives. After a failed sync, the
+    /// simulation always cuts the power.
     kill_when_failed: bool,
     full: bool,
     /// The number of injected faults that have been handled.
@@ -288,8 +289,9 @@ impl Simulation {
             let opened = self.node.open();
             if opened.is_ok() {
                 let mut faults = self.new_faults();
-                // If the allocation of a spare fails during the start, the storage uses a write to free the space that was already
-                // allocated. If that write fails too, the storage discards the spare, which holds no data.
+                // If the allocation of a spare file fails during the start, the storage truncates the spare to free the partly allocated
+                // space. The simulated disk counts that truncation as a write. If the truncation fails too, the storage discards the spare,
+                // which holds no data. So ignore one such pair of faults for each spare that is gone.
                 for _ in 0..self.spares_gone_since(&before) {
                     let is_freeing =
                         |pair: &[_]| matches!(pair, [(Call::Allocate, _), (Call::Write, Fault::Io)]);

@@ -269,8 +269,8 @@ impl Merge<'_> {
         })
     }
 
-    /// Copies one editlog, and writes zeros in place of unreadable bytes. The later check of the copy fails unless a repair has already
-    /// replaced those bytes with a patch.
+    /// Copies one editlog, and writes zeros in place of unreadable bytes. The merge checks the copy afterwards. A copy with such zeros
+    /// passes the check only if a repair has already replaced the unreadable bytes with a patch.
     fn copy(
         &mut self,
         member: &Member,

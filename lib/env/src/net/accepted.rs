@@ -1,7 +1,7 @@
 //! Moves an accepted socket to the runtime of the thread that uses it.
 //!
-//! Otherwise the accepting thread would poll every socket, and wake another thread for each event. This module moves the TCP socket below
-//! the TLS layer, so it works for connections with and without TLS.
+//! Without the move, the accepting thread would poll every socket, and wake another thread for each event. The move also works for a TLS
+//! connection, because TLS reads and writes through the TCP socket that this module wraps.
 
 use crate::threads;
 use std::io::{self, IoSlice};

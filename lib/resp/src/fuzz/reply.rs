@@ -76,8 +76,9 @@ fn rewrite<'a>(
             out.truncate(ends.last().map_or(0, |f| f.end));
             return (out.to_vec(), ends, true);
         }
-        // The output for one piece can be only a little longer than the piece. The rewriter holds back at most the beginning of a line, and
-        // each replacement is built from such a beginning.
+        // The output for one piece can be only a little longer than the piece. From earlier pieces, the rewriter carries over at most the
+        // short beginning of one error line, or the replacement for that line. A replacement adds little, because this fuzz target builds
+        // the replacement from the marker in the replaced line.
         assert!(out.len() - before <= piece.len() + 4 * 128);
     }
     if rewriter.at_boundary() {

@@ -68,8 +68,8 @@ impl Systemd {
         if self.property(name, &unit, "NeedDaemonReload").await? == "yes" {
             self.systemctl(name, &["daemon-reload"]).await?;
         }
-        // The unit may still run a process that has no pid file, and whose command line is therefore unknown. `start` would keep that
-        // process, so use `restart`.
+        // The unit may still run an old process that has no pid file. The agent has no record of that process, so the agent can't know
+        // whether the process runs the current `command`. `systemctl start` would keep the old process, so use `systemctl restart`.
         self.systemctl(name, &["restart", &unit]).await?;
         let pid = self.property(name, &unit, "MainPID").await?;
         let pid = pid.parse().map_err(io::Error::other)?;

@@ -151,7 +151,7 @@ fn recover_with_record_of(cluster: Option<String>) {
     world.cluster += 1;
     assert_eq!(world.run(999), "");
     assert!(world.step().wait_reasons[0].contains("save their data"));
-    // Change the cells' settings. A change of the journal's members would also change them.
+    // Change the cells' settings. The settings include the journal's endpoints, so a recovery onto other nodes has the same effect.
     world.declare("", NEW_SETTING);
     assert_eq!(
         world.run(999),

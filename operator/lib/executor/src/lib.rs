@@ -1,4 +1,5 @@
-//! Runs every command on a host or in a container, so that a hung target delays no other target.
+//! Runs all commands that are sent to hosts or containers. The host or container that receives a command is the command's *target*. This
+//! crate schedules the commands so that a hung target delays no other target.
 //!
 //! A [`Command`] waits until the `scheduler` admits it, takes a connection ([`Pool`]), and is tried with growing timeouts (`policy`,
 //! `load`). If the [`Executor`] gives up, it logs the failure and raises an alarm (`history`, `alarm`).

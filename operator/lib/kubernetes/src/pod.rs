@@ -83,7 +83,8 @@ pub(crate) fn template(config: &KubernetesConfig, spec: &WorkloadSpec) -> Result
     }))
 }
 
-/// A cell's ports. A cell uses the same ports in a Pod as it would on a host, because all cells of an instance need the same peer port.
+/// A cell's ports. All cells of an instance need the same peer port, even if some cells run in Pods and others run on hosts. So a cell uses
+/// the same ports in a Pod as it would on a host.
 struct Ports {
     proxy: u32,
     server: u32,

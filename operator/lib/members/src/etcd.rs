@@ -74,9 +74,10 @@ impl Etcd {
                 cluster: Some(format!("{:x}", header.cluster_id)),
                 known_members: Vec::new(),
             };
-            // The file may list a member with a new client URL at which a process of another cluster answers. The member itself may still
-            // answer at its old URL, and the report keeps only one response for each peer URL. The foreign response must replace the
-            // member's own response, or the conflict would go unnoticed.
+            // The report keeps only one response for each peer URL, but two responses can have the same peer URL. Suppose that the file
+            // gives a member a new client URL, and that this URL leads to a process of another cluster. That foreign process answers at the
+            // new client URL, while the real member still answers at the old client URL. The report must keep the foreign response, or the
+            // conflict would go unnoticed.
             let roster = report.roster.as_ref();
             let is_foreign = roster.is_some_and(|roster| response.cluster.as_ref() != Some(&roster.cluster));
             match (is_foreign, member, &report.roster) {

@@ -135,8 +135,8 @@ impl Planner<'_> {
         outage.is_some_and(|outage| outage.duration_with_quorum >= self.file.replace_after)
     }
 
-    /// Allows a step for the journal to run without the operator's lease. That lease is stored in the journal, so the steps that start the
-    /// journal can't wait for the lease.
+    /// If the managed service is the journal, marks the plan's step as not needing the operator's lease. That lease is stored in the
+    /// journal, so the steps that start the journal can't wait for the lease.
     fn without_lease(&self, mut plan: Plan) -> Plan {
         if let (Plan::Take { step, .. }, Service::Journal) = (&mut plan, self.observed.service) {
             step.needs_lease = false;

@@ -9,8 +9,8 @@ use redoubt_types::{Base, ClusterId, Offset};
 use std::fmt::Display;
 use std::time::Duration;
 
-/// The size limit for a base that a Redis server wrote. The reader assumes that a larger one holds data other than the store's, and does
-/// not download it.
+/// The operator normally writes the store's bases (RDB snapshots) itself. This size limit applies only to a base that a Redis server wrote
+/// instead. If such a base exceeds the limit, the reader assumes that the base holds data other than the store's, and does not download it.
 const SERVER_BASE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Reads the store. A reader does not need to hold the journal's lease.

@@ -72,8 +72,9 @@ pub(crate) struct AddressState {
     pub(crate) overlap_end: Option<BootTime>,
 }
 
-/// Whether a voter's response still counts. The votes are counted only every `COUNT_VOTES_EVERY`. A response therefore expires that much
-/// earlier than the lease, so that a count notices the expiry before the lease ends.
+/// Whether a voter's response still counts. `lease` is the length of the master's lease in the journal, or the default length if there is
+/// no such lease. This host must notice that a voter is silent before that time has passed. But the host counts the votes only at intervals
+/// of `COUNT_VOTES_EVERY`. So a response stays valid for `lease` minus one interval, and at least for `RESPONSE_LIFETIME_MIN`.
 ///
 /// The age is measured from the time of the request. So a response that waited in a socket while the host was suspended counts as old.
 pub(crate) fn is_recent(requested_at: BootTime, now: BootTime, lease: Duration) -> bool {

@@ -9,8 +9,9 @@ pub(crate) const POLL_EVERY: Duration = Duration::from_millis(500);
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A voter's response counts for at least this long, however short the lease is.
 pub(crate) const RESPONSE_LIFETIME_MIN: Duration = POLL_EVERY.saturating_mul(2);
-/// How long a host may keep relying on its last read of the operator's store after the store has changed. The host can't read the store
-/// while the journal's nodes elect a leader, so this time is long enough for an election.
+/// How long a host may keep relying on an outdated read of the operator's store. The time starts when the host learns from a journal node
+/// that the store has changed. The limit is long enough for the journal's nodes to elect a leader, because the host can't read the store
+/// during an election.
 pub(crate) const UNREAD_MAX: Duration = Duration::from_secs(5);
 /// The longest reply of a Sentinel.
 pub(crate) const REPLY_BYTES_MAX: usize = 4096;
@@ -24,8 +25,9 @@ pub(crate) const LIFETIME_SECONDS: u32 = 2;
 /// How often an address is announced. Announcements never stop, since a host can't detect that a link elsewhere in the network has
 /// recovered.
 pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
-/// How long a failure to add an address is still reported after the last attempt. The attempts stop once the operator has moved the master
-/// away from this host. If the report stopped with them, the operator would move the master back to this host at once.
+/// How long a host keeps reporting a failure to add an address, counted from the last attempt. The attempts stop once the operator has
+/// moved the master away from this host. If the report stopped at the same time, the host would look healthy at once, and the operator
+/// could move the master back to this host.
 pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 /// How long this host keeps an address after the voters have named another host. The other host needs one poll and one count of the votes
 /// before it announces the address.

@@ -130,7 +130,8 @@ pub struct Container {
     /// Whether the agent on the container's host keeps the virtual IPs assigned when the agent stops cleanly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_addresses: bool,
-    /// Whether the container is a cell's Pod that fails its readiness probe. A roll-out waits until such a standby is ready.
+    /// Whether the container is a cell's Pod that fails its readiness probe. If the cell is a standby, a roll-out waits until the Pod is
+    /// ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unready: bool,
 }

@@ -94,8 +94,8 @@ pub(crate) struct Connection {
     /// When the client's requests began to wait.
     waiting_since: Option<BootTime>,
     deadline: Option<Timer>,
-    /// Delays the client's next requests in two cases: during a WAIT that asks for more replicas than exist, and until a CLIENT PAUSE is
-    /// answered.
+    /// Delays this client's next requests. The timer is set when this client sends a WAIT that asks for more replicas than exist. It is
+    /// also set when this client sends a CLIENT PAUSE. In that case, the server's reply ends the delay early.
     pause: Option<Timer>,
     /// Holds the reply to a CLIENT PAUSE, and the requests after it, until all threads obey the pause.
     pause_propagation: Option<BoxFuture<'static, ()>>,

@@ -275,7 +275,8 @@ impl Replies {
     /// The invalidations count as delivered in two cases:
     ///
     /// - They wait only for the client to read them.
-    /// - They wait only behind replies that are themselves held until `round` is delivered.
+    /// - They are queued behind held replies, and those replies wait only for all caching clients to confirm `round`. This client must
+    ///   confirm `round` without sending the invalidations first, or the replies and the invalidations would wait for each other.
     ///
     /// The proxy may not yet have read an invalidation that follows a very large reply. Such an invalidation is ignored, because a server
     /// without a proxy would deliver it just as late.

@@ -272,7 +272,7 @@ impl Requests {
         reply_count < self.last_blocking_command
     }
 
-    /// Whether the server has executed every command after `reply_count` replies.
+    /// Whether the server has certainly executed every command that was sent to it. `reply_count` is the number of replies so far.
     pub(crate) fn is_settled(&self, reply_count: u64) -> bool {
         !self.uncountable && self.multi.is_none() && reply_count >= self.commands
     }

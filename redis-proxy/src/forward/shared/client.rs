@@ -309,7 +309,8 @@ impl SharedClient {
             && match self.after_replies {
                 AfterReplies::Stays => false,
                 AfterReplies::Ends => self.outbox.is_empty(),
-                // A reply that is no longer held does not delay the move, even if it is not written yet. It moves with the client.
+                // The move waits until all replies are released, which means that the proxy may write them to the client. Released replies
+                // that are still in the outbox move with the client.
                 AfterReplies::Moves(_) => !self.outbox.has_held(),
             }
     }

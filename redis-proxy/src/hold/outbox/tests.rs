@@ -166,7 +166,7 @@ struct Model {
     /// Each reply, and the server's offset after its command.
     replies: Vec<(Reply, u64)>,
     /// For each reply, the first answered barrier that was sent after the reply. An item holds the barrier's offset, the time of its
-    /// answer, and the newest round of the clients that use client-side caching.
+    /// answer, and the newest round of invalidations at that time. Caching clients must confirm that round before a write's reply leaves.
     barriers: Vec<(u64, u64, Round)>,
 }
 

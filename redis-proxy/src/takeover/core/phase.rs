@@ -40,7 +40,7 @@ pub(super) struct FeedProgress {
 }
 
 impl FeedProgress {
-    /// Returns the initial progress, when the cell begins at `since` to feed the journal's stream to the server.
+    /// Returns the initial progress. `since` is the time at which the cell starts feeding the journal's stream to the server.
     pub(super) fn starting(since: BootTime) -> Self {
         FeedProgress { at: None, since }
     }

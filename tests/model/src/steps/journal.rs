@@ -156,8 +156,11 @@ impl Steps<'_> {
         self.add(Actor::Cell(at), description, next);
     }
 
-    /// Handles a successful response. Extends the lease if the request was recent enough, and confirms the replies that were held when the
-    /// request was sent.
+    /// Handles the journal's response to a successful message. The message gives the proxy a lease that counts from when the message was
+    /// sent. The proxy keeps its current lease if that lease lasts longer.
+    ///
+    /// Also marks the client requests in `response.covers` as confirmed. The server had answered their barriers (the proxy's queries for
+    /// the server's offset) before the message was sent. So the response proves that the proxy was still the writer after those barriers.
     fn extend_lease(&self, at: usize, response: &Message, next: &mut World) {
         let renewed = match (response.lease, self.config.has(Bug::LeaseFromAnswer)) {
             (_, true) => self.config.lease,

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const FLAGS: &str = "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --retain-seconds 0 --retain-bytes 0 \
     --merge-bytes 256KiB --merge-every 1s";
 /// The number and size of the writes that fill the editlogs. A node trims only whole files, so at least one file must end before the next
-/// base. These writes ensure that, because together they exceed `--merge-bytes`, the largest size of a merged file.
+/// base. Together these writes exceed `--merge-bytes`, the largest size of a merged file, so at least one file ends during the writes.
 ///
 /// Each write is small enough for one entry. A larger write would be split across entries, so a file could begin inside a transaction, and
 /// a log can't be trimmed to such a point.

@@ -90,9 +90,9 @@ impl QueueWorker {
     fn run_due_work(&mut self) -> Option<Duration> {
         let core = self.core.clone();
         while !core.has_ended() {
-            // The mark is written once the log has been idle for `idle_after`. `Op::Committed` does not count as activity. That operation
-            // does not wake the worker at once, so it may already have waited in the queue. It must not restart the idle time, which would
-            // delay the mark further.
+            // The mark is written once the log has been idle for `idle_after`. `Op::Committed` does not count as activity, because it
+            // does not wake the worker at once and may already have waited in the queue for `idle_after`. If `Op::Committed` restarted the
+            // idle time, the mark that records the commit would have to wait for a second `idle_after`.
             if core.process_batch_counting(|op| !matches!(op, Op::Committed { .. })) > 0 {
                 self.last_operation = self.env.now();
                 self.unswept_since.get_or_insert(self.last_operation);

@@ -62,8 +62,8 @@ impl Planner<'_> {
     /// voter and then failed, only two of four voters would be alive, which is no quorum.
     fn remove_useless(&self, roster: &Roster) -> Option<Plan> {
         roster.members.iter().find_map(|member| {
-            // An unlisted voter counts as down only after it has been down for `hung_after` while the others had a quorum. Before that
-            // time, a restart may still bring the voter back, so keep the voter until its successor is a voter.
+            // An unlisted voter is removed here only after it has been down for `hung_after` while the other voters had a quorum. During a
+            // shorter outage, a restart may still bring the voter back, so keep the voter until its successor is a voter.
             let outage = self.memory.down_outages.get(&member.peer.address);
             let is_down = self.observed.health(member) == Health::Down
                 && outage.is_none_or(|outage| outage.duration_with_quorum >= self.file.hung_after);

@@ -20,7 +20,8 @@ pub(super) trait Probe: Clone + Send + Sync + 'static {
 
     fn connect(&self, env: &Env, voter: &str) -> impl Future<Output = io::Result<Self::Connection>> + Send;
 
-    /// Asks the voter once. This method MUST NOT return `None` unless the voter is currently unable to appoint a master.
+    /// Asks the voter once. A result of `None` means that the voter abstains. If the voter may currently be able to appoint a master,
+    /// this method MUST NOT return `None`.
     fn query(
         &mut self,
         connection: &mut Self::Connection,

@@ -1,5 +1,6 @@
 //! Resolves the master's host name and remembers its last addresses. Each voter (a journal node or a Sentinel) names the host that has the
-//! master. If the DNS server fails or hangs, that vote keeps its meaning, provided that the host name stays the same.
+//! master. If the DNS server fails or hangs, the resolver returns the remembered addresses, provided that the voter still names the same
+//! host. A DNS outage therefore does not change which host the voter votes for.
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};

@@ -36,8 +36,8 @@ impl Connection {
         }
         if let Some(pause) = &mut self.pause {
             if pause.as_mut().poll(cx).is_pending() {
-                // Requests that follow a CLIENT PAUSE must still be forwarded. So a drain (see `begin_drain`) must not end while `input`
-                // holds such requests.
+                // If this client sent a CLIENT PAUSE, its later requests wait in `input` and must be forwarded after this delay. So a drain
+                // (see `begin_drain`) must not end while `input` holds such requests.
                 let has_more_input = !self.requests.is_paused() && !self.input.is_empty();
                 return if has_more_input {
                     Step::Idle
@@ -174,8 +174,8 @@ impl Connection {
     }
 
     /// Reads a few of the client's bytes without forwarding them. If a request waits longer than the release deadline, the connection is
-    /// closed, as it is for a held reply. Closing is safe, because the request has not been executed. Its client may also have left long
-    /// ago.
+    /// closed, as it is for a held reply (see `poll_deadline`). Closing is safe, because the request has not been executed. Closing may not
+    /// even affect anyone, because the client may have disconnected long before the deadline.
     pub(super) fn read_ahead(&mut self, cx: &mut Context<'_>) -> Step {
         if self.input.len() < CLIENT_READ_BYTES_MIN && self.drain.is_none() {
             self.input.reserve(CLIENT_READ_BYTES_MIN);

@@ -10,8 +10,10 @@ impl Connection {
         self.cache.is_some() || self.requests.has_subscribed()
     }
 
-    /// Closes the client's connection if the lease lapsed (expired) while the client was listening or blocked. A client that connected
-    /// during the lapse has received no reply yet. Its connection stays open, and it waits for its replies like any other client.
+    /// Closes the client's connection if the client was listening or blocked during a *lapse*, a period in which the lease is not valid.
+    ///
+    /// A client counts as listening only after it has received a reply. A client that connects during a lapse has no reply yet, so it does
+    /// not count as listening. Its connection stays open, and it waits for its replies like any other client.
     pub(super) fn poll_lapse(&mut self, cx: &mut Context<'_>) -> Option<ConnectionEnd> {
         let is_blocked = self.requests.is_blocked(self.replies.reply_count());
         if self.listening_since.is_none() && !is_blocked {

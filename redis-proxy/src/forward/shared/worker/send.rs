@@ -150,7 +150,8 @@ impl BatchSender {
         server: &mut SharedConnection,
         plain: &ShareableCommands,
     ) {
-        // If no client can share this connection, the server may refuse barriers on it.
+        // Send no barrier if `plain` is empty. No client shares this connection then, and one possible cause is that the server's default
+        // user lacks the permission to run a barrier's commands.
         let shares = !plain.is_empty();
         if shares && poll_timer(cx, &mut self.idle, &self.common.env, SHARED_BARRIER_EVERY) {
             server.send_barrier();

@@ -327,7 +327,9 @@ fn catches_the_planted_bugs_of_the_takeover() {
     }
 }
 
-/// A server that is being adopted has writes that exist nowhere else. The takeover may only resume it, and must change no other server.
+/// An *adoption* begins a journal with the data of a running server. Until a proxy serves that server, the server has writes that exist
+/// nowhere else. So the takeover may only *resume* the adopted server: keep it as the master, and capture its writes from the journal's
+/// tail. If the cell has any other server, the takeover must leave that server unchanged.
 #[test]
 fn h22_an_unserved_adopted_server_is_never_fed_or_replaced() {
     let adopted = || last_writer(None, &[(1, 0)], 500);
@@ -367,7 +369,8 @@ fn h22_an_unserved_adopted_server_is_never_fed_or_replaced() {
         (inspected(replica(60, 1, 500)), "release 3"),
         (Event::Done, "refused"),
         (Event::Done, "look"),
-        // The server is too far ahead of the journal. The gap is larger than the amount that a failover may lose.
+        // The adopted server is more than `UNCOMMITTED_BYTES_MAX` bytes ahead of the journal, so the takeover refuses to resume it. If the
+        // proxy served this server, a failover could lose all the writes that the journal still lacks.
         (inspected(master(50, 1, None, 500 + (1 << 26))), "describe"),
         (described(adopted()), "refused"),
         (Event::Done, "look"),

@@ -175,8 +175,8 @@ impl SharedState {
         self.written[usize::from(is_busy_writer)].notify_waiters();
     }
 
-    /// Waits until a writer of the kind that `is_busy_writer` selects announces a write, and returns the register of that write.
-    /// Cancel-safe.
+    /// Waits until a write is announced, and returns the register of that write. If `is_busy_writer` is true, only the writes of busy
+    /// writers count. Otherwise only the writes of the other writers count. This function is cancel-safe.
     pub async fn next_write(&self, is_busy_writer: bool) -> Option<Arc<Register>> {
         self.written[usize::from(is_busy_writer)].notified().await;
         self.register(self.last_written[usize::from(is_busy_writer)].load(Ordering::SeqCst) as usize)

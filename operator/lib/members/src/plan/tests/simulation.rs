@@ -35,7 +35,7 @@ pub(super) struct Simulation {
     pub(super) has_instances: bool,
     /// The true membership. The flag says whether the member is a voter.
     pub(super) members: Vec<(Peer, bool)>,
-    /// The seconds until the named journals have applied the last membership change.
+    /// The seconds until the named journals (all journals other than `default`) have applied the last membership change.
     pub(super) catch_up_seconds: u32,
     /// The membership before a recovery.
     lost_members: Vec<(Peer, bool)>,

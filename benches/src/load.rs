@@ -29,7 +29,7 @@ const DIGITS: u8 = 3;
 /// How many of every ten operations are writes, in a mixed load.
 const WRITES_OF_TEN: u64 = 1;
 
-/// What kinds of operations, on which keys.
+/// The kinds of operations in a load, and their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Test {
     Set,

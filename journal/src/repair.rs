@@ -13,11 +13,12 @@
 //! The record just before the gap must also be the same in both logs, which proves that all earlier records match. If that record differs,
 //! the lost data included a truncation of this node's log. The repair then moves the start of the gap back to where both logs agree.
 //!
-//! At an index inside the gap, the peer's record may have a later term than a record that this node wrote after the gap. Terms never
-//! decrease along a log, so the record that this node lost at that index differs from the peer's record. If the peer's record is committed,
-//! the lost record can never be committed, and neither can the records that followed it. The repair then treats this node's records from
-//! that index on as truncated, and does not fetch the lost ones. An uncommitted record of the peer proves nothing, because an isolated
-//! leader has records that no other node will ever have.
+//! The peer's record for an index inside the gap may have a higher term than a record that this node wrote after the lost records. For
+//! example, this node lost index 10 and still has index 12 with term 4, while the peer has index 10 with term 5. Terms never decrease along
+//! a log, so the record that this node lost at index 10 differs from the peer's record. If the peer's record is committed, the lost record
+//! can never be committed, and neither can the records that followed it. The repair then treats this node's records from that index on as
+//! truncated, and does not fetch the lost ones. An uncommitted record of the peer proves nothing, because an isolated leader has records
+//! that no other node will ever have.
 //!
 //! **Open-ended gaps.** Sometimes nothing after the gap shows how many records are missing. This node may have been part of the majority
 //! that committed those records, and a leader may still believe that this node has them. So the node asks a leader where the leader's log
@@ -339,8 +340,9 @@ struct GapFetch {
     bytes: u64,
     /// How many records at the start of `records` are proven to be the missing ones.
     proven: usize,
-    /// The lowest index at which the peer's record has a later term than this node's record after the gap. If the peer's record is
-    /// committed, this node's records from that index on were truncated.
+    /// The lowest index at which the peer's record has a higher term than some record that this node wrote after the lost records. If the
+    /// peer's record is committed, the repair concludes that a later truncation removed this node's records from that index on (see
+    /// [`Gap::is_later`]).
     later_term_at: Option<u64>,
 }
 

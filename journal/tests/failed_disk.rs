@@ -39,7 +39,8 @@ async fn a_failed_write_or_sync_ends_the_node() {
         let mut written = Written::default();
         let syncs = files.calls(Call::Sync);
         let inject_fault = async {
-            // After these syncs, the node has filled its editlog with zeros and has acknowledged some appends.
+            // Wait for ten more syncs. By then, the node has acknowledged some appends. The node has also written the zeros that prepare
+            // the unused part of its editlog for later records.
             while files.calls(Call::Sync) < syncs + 10 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

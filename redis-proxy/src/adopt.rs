@@ -14,8 +14,9 @@
 //! writes that exist nowhere else. Every proxy can recognize this state, because the journal has data but no session record yet. If a proxy
 //! in this situation can't continue with the adopted server, the proxy leaves all servers unchanged.
 //!
-//! If no proxy takes the lease, the adopter acquires an epoch again and appends the new writes. The journal thus never lags by more than
-//! the server's replication backlog holds.
+//! A proxy that takes over must read the writes that the journal still lacks from the server's replication backlog, which has a limited
+//! size. So if no proxy takes the lease, the adopter acquires an epoch again and appends the new writes. This keeps the journal's lag small
+//! enough to fit in the backlog.
 
 mod follow;
 pub(crate) mod snapshot;

@@ -59,8 +59,8 @@ pub struct Capture {
     terms: CaptureTerms,
     /// Marks the current link and the previous link as the proxy's own connections, which the proxy hides from clients. A broken link stays
     /// registered for two reasons. First, the server's client list may still show the broken link. Second, `INFO` and `ROLE` may show the
-    /// new link before the proxy has registered the new link. Those replies identify a link by its IP address and announced port, so the
-    /// broken link's registration hides the new link too.
+    /// new link before the proxy has registered the new link. Those replies identify a link only by its IP address and announced port. The
+    /// new link has the same IP address and announced port as the broken link, so the broken link's registration hides the new link too.
     ///
     /// This field is declared before `source`, so that the registrations are dropped before the link is closed.
     registered: [Option<Registered>; 2],

@@ -248,7 +248,7 @@ pub struct Config {
     pub own_max: usize,
 }
 
-/// What proves that no other cell has written anything that a reply should show.
+/// The proof that no other cell has written anything that a reply should show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Reads {
     /// A quorum of the journal, asked after the server had given the reply: right whatever the clock does, for a round trip.

@@ -70,8 +70,8 @@ pub enum BusyState {
 pub struct Busy {
     /// The server's error.
     pub says: Arc<str>,
-    /// When the proxy last asked the server. The server may be free again by now, so this refusal does not apply to commands that arrived
-    /// after this time.
+    /// When the proxy last asked the server. The proxy does not refuse a command with this error if the command arrived after `asked_at`,
+    /// because the script may have ended before the command arrived.
     pub asked_at: BootTime,
 }
 

@@ -28,7 +28,7 @@ use std::ops::Range;
 use std::str::FromStr;
 use wait::Wait;
 
-/// What to do with a command.
+/// The proxy's action on a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandAction {
     /// Forward it.

@@ -47,7 +47,7 @@ pub enum RebuildError {
     Unreachable {
         /// The server's `host:port`.
         target: String,
-        /// What happened.
+        /// The cause of the failure.
         why: String,
     },
     /// The moment does not exist, or the journal is unavailable. The server is unchanged.
@@ -61,7 +61,7 @@ pub enum RebuildError {
     Midway {
         /// The server's `host:port`.
         target: String,
-        /// What happened.
+        /// The cause of the failure.
         why: String,
         /// The state in which the server was left.
         left: String,

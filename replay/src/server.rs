@@ -11,7 +11,7 @@ use redoubt_resp_client::{Connection, Error};
 use std::io;
 use std::time::Duration;
 
-/// What went wrong with the server.
+/// A failure of the server.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerError {
     #[error("it can't be reached: {0}")]

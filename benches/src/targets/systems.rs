@@ -27,7 +27,7 @@ const FSYNC_ALWAYS_FLAGS: [&str; 6] = [
     "0",
 ];
 
-/// What is compared, in the order of the report.
+/// The compared systems, in the order of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Kind {
     /// A server without persistence.

@@ -298,8 +298,9 @@ impl Compaction {
     pub(crate) fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
         self.consensus.leading()?;
         let (bytes, editlogs) = self.space.since_base();
-        // `editlogs` counts only the editlogs that the stream's bytes would fill. Lease renewals also fill editlogs, although they are not
-        // part of the stream. So also check how many editlogs the storage really has.
+        // The log is stored in files called editlogs. The variable `editlogs` is an estimate: the size of the stream after the base,
+        // divided by the size of one file. The estimate leaves out lease renewals, which take space in the files but are not part of the
+        // stream. So also check how many files the storage really has.
         let would_free_editlogs = editlogs > 0 || self.storage.starts().len() > 2;
         let due = self.config.fold_after.is_due(bytes, editlogs)
             || (would_free_editlogs && self.space.should_compact_for_space(bytes));

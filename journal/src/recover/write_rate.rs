@@ -1,5 +1,5 @@
-//! Measures how fast a journal grew during the last minute of a log that survived a failure. Only this rate lets a recovery estimate how
-//! many later writes were lost. This module does no I/O.
+//! Measures how fast a journal grew during the last minute of a log that survived a failure. During a recovery, this rate is the only way
+//! to estimate how many later writes were lost. This module does no I/O.
 
 use crate::admission::Position;
 use redoubt_types::WallTime;

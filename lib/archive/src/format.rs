@@ -26,7 +26,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// The largest header message. A header grows by about 60 bytes for each failover in the journal's history.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What an object holds.
+/// The kind of an object's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ObjectKind {
     /// A part of the stream.

@@ -31,7 +31,7 @@ pub enum ArchiveError {
     Url {
         /// The URL as given, without credentials.
         url: String,
-        /// What is wrong with it.
+        /// A description of the fault.
         why: String,
     },
     /// The store failed.
@@ -47,7 +47,7 @@ pub enum ArchiveError {
     Object {
         /// Its name in the store.
         object: String,
-        /// What is wrong.
+        /// A description of the fault.
         source: FormatError,
     },
     /// Nothing is archived there.

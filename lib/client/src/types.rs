@@ -23,7 +23,7 @@ pub struct Position {
     pub db: Db,
 }
 
-/// The record of which server process an epoch promotes, and at which offset.
+/// A session record. It names the server process that an epoch's writer uses as the master, and the offset at which the session begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     /// The epoch.
@@ -314,8 +314,8 @@ pub struct MemberStanding {
 
 /// A member counts as missing after this long without a response to the leader.
 const MISSING_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(12);
-/// A member counts as lagging when it lacks at least this many log entries. A healthy member lacks only the entries that are on their way
-/// to it, and even in a busy journal those are fewer.
+/// A member counts as lagging when it lacks at least this many log entries. A healthy member lacks only the entries that are in transit.
+/// Even in a busy journal, the number of entries in transit stays below this threshold.
 const LAG_ENTRIES_MIN: u64 = 5000;
 
 /// How well a member follows the leader.

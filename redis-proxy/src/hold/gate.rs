@@ -10,8 +10,8 @@
 //!  join ─▶ open ─seal─▶ sealed ─barrier reply (offset, time, round)─▶ waiting ─▶ released
 //! ```
 //!
-//! Once its barrier is answered, a batch waits for four conditions. An older batch never meets a condition later than a newer batch. Once a
-//! batch has met a condition, that never changes.
+//! Once its barrier is answered, a batch waits for four conditions. When a batch meets a condition, all older batches meet that condition
+//! too. Once a batch has met a condition, that never changes.
 //!
 //! | condition | meaning |
 //! |---|---|

@@ -67,8 +67,8 @@ impl Waiter {
     /// The proxy delivers invalidations in numbered rounds. A reply to a write is held until the connection of every caching client has
     /// confirmed delivery for that reply's round. An invalidation that is still in `outbox` counts as delivered in two cases:
     ///
-    /// - The invalidation is delayed only by earlier replies that wait for the confirmation of `round`. If the confirmation also waited for
-    ///   this invalidation, neither could proceed.
+    /// - The invalidation is queued in `outbox` behind replies to this same client, and those replies wait only for the confirmation of
+    ///   `round`. If the confirmation also waited for this invalidation, the replies and the invalidation would wait for each other.
     /// - This client has not read its released bytes yet, so the client itself delays the invalidation.
     pub fn has_delivered_invalidations(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);

@@ -1,9 +1,10 @@
 //! Implements CLIENT PAUSE in the proxy.
 //!
-//! If the server executed a pause, it would pause the proxy's own connections too, and that would stop every barrier. So the server never
-//! executes the pause, and the proxy holds the clients' requests instead. The proxy follows the server's rules. When two pauses overlap,
-//! the combined pause lasts until the later end, and has the stronger kind (`ALL` is stronger than `WRITE`). UNPAUSE ends any pause. The
-//! server's command table says which commands may write.
+//! Before the proxy releases a batch of replies, it sends the server a *barrier*, which is the command `INFO replication`. If the server
+//! executed a pause, it would pause the proxy's own connections too, and no barrier would get a reply. So the server never executes the
+//! pause, and the proxy holds the clients' requests instead. The proxy follows the server's rules. When two pauses overlap, the combined
+//! pause lasts until the later end, and has the stronger kind (`ALL` is stronger than `WRITE`). UNPAUSE ends any pause. The server's
+//! command table says which commands may write.
 //!
 //! The server still decides whether the client has the permission to pause. The proxy sends a *marker* in place of the client's command,
 //! and the pause begins only if the server's reply to the marker confirms the permission. This module must do no I/O on a client's
@@ -49,7 +50,7 @@ pub enum PauseRequest {
     Unpause,
 }
 
-/// What to do with a `CLIENT PAUSE` or `UNPAUSE`.
+/// The proxy's action on a `CLIENT PAUSE` or `UNPAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseAction {
     /// The command is valid, and the proxy executes it.

@@ -379,8 +379,8 @@ impl Takeover {
     ) -> Action {
         let resumable = self.can_resume(&state, &held.last_writer);
         if held.last_writer.is_unserved() && !resumable {
-            // An adoption is unfinished. The adopted server is still running, and this cell's server does not have all writes of the
-            // adopted server.
+            // An adoption is unfinished, so the adopted server may hold writes that the journal lacks. Only resuming the adopted server
+            // keeps those writes. This cell's server can't be resumed, so this cell must not serve.
             return self.release(held.grant.epoch, unserved_adoption_reason(&state), true);
         }
         if !state.is_master() {

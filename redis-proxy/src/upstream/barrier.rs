@@ -34,7 +34,7 @@ const SLOW_SERVER_FACTOR: u32 = 4;
 /// The barrier's command.
 pub(crate) const BARRIER: &[&[u8]] = &[b"INFO", b"replication", OWN];
 
-/// What a barrier's reply means for the batch that waits for it.
+/// The meaning of a barrier's reply for the batch that waits for the barrier.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BarrierResult {
     /// The barrier offset.

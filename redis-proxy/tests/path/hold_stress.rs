@@ -12,7 +12,8 @@ use tokio::io::AsyncReadExt;
 const CLIENTS: usize = 6;
 const ROUNDS: usize = 120;
 
-/// Each token that a client wrote or read, with the offset that was committed just after the reply. A token is a unique value.
+/// The tokens that the clients wrote or read. A token is a unique value. As soon as a client gets the reply for a token, the client looks
+/// up the current committed offset, and stores that offset here with the token.
 type Observations = Arc<Mutex<Vec<(String, Offset)>>>;
 
 /// Simulates the capture and the journal. Reads the server's stream, starting before the first write, and commits the stream slowly in

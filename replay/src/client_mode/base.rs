@@ -32,7 +32,7 @@ pub enum BaseError {
     Rdb {
         /// Its offset.
         at: Offset,
-        /// What is wrong with it.
+        /// A description of the fault.
         error: RdbError,
     },
     /// The RDB is valid, but its digest differs from the manifest.

@@ -273,8 +273,9 @@ impl Follower {
         let position = Position::parse(&stored)
             .ok_or_else(|| self.unfit_error(Unfollowable::NotAPosition(self.config.position_key.clone())))?;
         let target_state = resume(&position, &self.own_position).map_err(|why| self.unfit_error(why))?;
-        // A position that names another writer usually means that another replay has taken over the target. The exception is the position
-        // that this process last read. The target still holds that position if this process's last write was never executed.
+        // If the stored position names another writer, another replay has usually taken over the target. But an earlier replay process may
+        // have left that position, and the target may never have executed this process's write to replace it. So a position that has not
+        // changed since this process last read it does not count as a takeover.
         let is_own_position = position.writer == self.own_position.writer
             || self.last_read_position.as_ref() == Some(&position);
         if self.may_have_written && !is_own_position {

@@ -1,12 +1,13 @@
 //! Loads the journal's base into an empty target server, so that the target can follow the stream from there.
 //!
-//! The replay converts the base into commands, called *effects*. The target stores a position, which says how much the target has. The
-//! position gets an offset only after the whole base is applied and its checksum has matched, so a partly loaded target never looks
-//! complete. Until then, the position only says which part of the base is loaded.
+//! The replay converts the base into commands, called *effects*. The target stores a record of its progress, called its *position*. During
+//! the load, the position only says which part of the base is loaded. The replay marks the load as complete only after the whole base is
+//! applied and the base's checksum has matched, so a partly loaded target never looks complete. From then on, the position holds the stream
+//! offset that the target has reached.
 //!
-//! A replay that finds such a position generates the same effects again, skips those that the target has, and continues. If the base is
-//! gone, or the loaded part does not match the base, the replay starts the load from the beginning. Its first batch then empties the
-//! target.
+//! A replay that finds the position of an unfinished load generates the same effects again, skips those that the target has, and continues.
+//! If the base is gone, or the loaded part does not match the base, the replay starts the load from the beginning. Its first batch then
+//! empties the target.
 
 use super::SinkError;
 use super::base::BaseEffects;

@@ -34,7 +34,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// The connection's name in the server's CLIENT LIST.
 const CLIENT_NAME: &[u8] = b"redoubt-replay";
 
-/// What went wrong with the target.
+/// A failure of the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TargetError {
     /// The connection broke or could not be made. Commands in flight may or may not have been executed.
@@ -142,9 +142,9 @@ impl Target {
         Ok(value.as_bytes().map(<[u8]>::to_vec))
     }
 
-    /// Whether the server can read serialized values of this RDB version (H24). To find out, this function tries to restore a dump without
-    /// a value under `key`. A server that accepts the version complains about the missing value. Any other server complains about the
-    /// version. Nothing is written in either case.
+    /// Whether the server can read serialized values of this RDB version (H24). To find out, this function sends a RESTORE for `key`. The
+    /// dump in that command has the RDB version but contains no value. A server that accepts the version complains about the missing value.
+    /// Any other server complains about the version. Nothing is written in either case.
     pub(crate) async fn reads_rdb_version(
         &mut self,
         key: &str,

@@ -42,7 +42,7 @@ pub enum TransactionError {
     Stream {
         /// The last transaction boundary.
         at: Offset,
-        /// What is wrong.
+        /// A description of the fault.
         error: StreamError,
     },
     /// A transaction is too large to be applied at once.

@@ -42,7 +42,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The most bytes of a key's name that a message shows.
 const NAME_BYTES_MAX: usize = 100;
 
-/// What to do with the server's existing keys.
+/// The treatment of the server's existing keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
     /// The server must have no keys.
@@ -58,7 +58,7 @@ pub enum Existing {
 pub struct Recipient {
     /// The server.
     pub into: Endpoint,
-    /// What to do with its existing keys.
+    /// The treatment of the server's existing keys.
     pub existing: Existing,
     /// The databases and key prefixes to restore.
     pub filter: Filter,
@@ -127,7 +127,7 @@ pub enum GiveError {
     Lost {
         /// Its address.
         target: String,
-        /// What happened.
+        /// The cause of the failure.
         why: String,
     },
     /// The RDB can't be read.

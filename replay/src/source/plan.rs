@@ -16,7 +16,7 @@ use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_types::{Lineage, LineageStep, Offset, ReplId};
 
-/// What to do with a link after an event.
+/// The action to take on a link after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkAction {
     /// Continue with the next event.

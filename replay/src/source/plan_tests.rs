@@ -171,7 +171,8 @@ proptest! {
 
 #[test]
 fn h15_a_promotion_before_the_tail_starts_ends_the_link_there() {
-    // PSYNC is answered under replid 1 at offset 10. When the tail starts, 2 and 3 exist, and 2 has no bytes.
+    // PSYNC is answered under replid 1 at offset 10. When the link's tail starts, the lineage already contains replids 2 and 3. Both begin
+    // at offset 12, so no bytes were written under replid 2.
     let mut plan = LinkPlan::new(lineage(&[step(0, 0), step(1, 4)]), Offset::new(10), None);
     let newer = lineage(&[step(0, 0), step(1, 4), step(2, 12), step(3, 12)]);
     assert_eq!(plan.learn_lineage(&newer), Ok(LinkAction::Continue));

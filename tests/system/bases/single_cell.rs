@@ -17,7 +17,8 @@ async fn single_cell() -> DevCluster {
 #[tokio::test]
 async fn h19_a_single_cell_compacts_while_it_is_written_to() {
     let cluster = single_cell().await;
-    // Restart the replay, so that the running replay process has never fed the master.
+    // Before its promotion, the master was a replica of the replay (the process that serves the journal to Redis servers). Restart the
+    // replay, to test that compaction also works in a new replay process, to which the master has never connected as a replica.
     cluster.dev("stop", "replay-1").await;
     cluster.dev("start", "replay-1").await;
     let mut client = cluster.connect("proxy-1").await;

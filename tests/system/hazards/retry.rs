@@ -146,7 +146,8 @@ async fn h02_other_bytes_at_the_same_offset_do_not_acknowledge_a_write() {
     cluster.signal_nodes(Signal::STOP);
     client.send(&[b"RPUSH", b"list", b"lost"]).await;
     until_pushed(cluster.port("master-1"), "lost").await;
-    // The barrier completes while the lease is still valid. So the proxy holds the reply for one reason only: the write is not committed.
+    // After the write, the proxy asks the server for its replication offset. This query is called a barrier. The server answers the barrier
+    // while the proxy's lease is still valid. So the proxy holds the client's reply for one reason only: the write is not committed.
     client
         .assert_silent(Duration::from_millis(500), "a write that no node has")
         .await;

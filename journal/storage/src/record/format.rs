@@ -269,7 +269,7 @@ pub(crate) enum Kind {
     Log(RecordKind),
     /// Removes every log record from `index` on. The records after this one replace the removed records.
     Truncate,
-    /// Has no payload. It only records two fields that every header has: the durable position and the committed end.
+    /// Has no payload. A mark is written only to store the current values of `durable` and `committed_end` in its [`RecordHeader`].
     Mark,
     /// Ends the editlog. `term` and `leader` hold the next editlog's number and generation.
     Seal,

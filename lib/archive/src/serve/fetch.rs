@@ -1,7 +1,8 @@
 //! Downloads objects from the store in the background.
 //!
-//! If a reader waits too long for an object, the reader assumes that the node is silent, and reconnects. The download continues meanwhile,
-//! so a slow connection to the store only delays the reader. Readers at almost the same offset share downloads.
+//! To a reader, the archive looks like a journal node. If the reader waits too long for an object, the reader assumes that this node has
+//! stopped responding, and reconnects. The download continues meanwhile, so a slow connection to the store only delays the reader. Readers
+//! at almost the same offset share downloads.
 
 use crate::format::StreamChunk;
 use crate::limits::RECENT_OBJECTS;

@@ -4,8 +4,9 @@
 //! The server replies with an error that quotes the marker, and this module replaces that error with the proxy's refusal. The refusal
 //! therefore arrives in order with the other replies, and the server itself aborts an open MULTI (EXECABORT).
 //!
-//! The proxy can also send a marker as an unknown client type in `CLIENT KILL`. The server replies with the error about the client type
-//! only if the user has permission to kill clients.
+//! The proxy also uses a marker to check whether a user may run `CLIENT PAUSE`, which needs the same permissions as `CLIENT KILL`. The
+//! proxy sends `CLIENT KILL TYPE <marker>`, which kills no client. If the user has the permissions, the server replies with an "Unknown
+//! client type" error that quotes the marker. This module replaces that error too.
 
 use super::{FrameEnd, ReplyError, ReplyScanner};
 use bytes::{Bytes, BytesMut};

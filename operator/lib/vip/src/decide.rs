@@ -22,7 +22,7 @@ use crate::limits::{ANNOUNCE_EVERY, COUNT_VOTES_EVERY, OVERLAP, RESPONSE_LIFETIM
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// What one voter says about the master.
+/// One voter's statement about the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
     /// The master is on this host.
@@ -48,7 +48,7 @@ pub(crate) enum MasterLocation {
     CutOff,
 }
 
-/// What to do with an address.
+/// The action to take on an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     /// Add or renew the address, and announce it to the neighbours.

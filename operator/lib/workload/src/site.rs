@@ -45,7 +45,7 @@ impl Token {
     pub const NONE: Token = Token { epoch: 0, task: 0 };
 }
 
-/// What a site is asked to do.
+/// An action that a site is asked to perform.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Action {

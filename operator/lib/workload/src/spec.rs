@@ -19,12 +19,12 @@ pub struct Workload {
     pub name: String,
     /// The number of containers. A host runs exactly one.
     pub containers: u32,
-    /// What each container runs.
+    /// The programs that each container runs.
     #[serde(flatten)]
     pub kind: Kind,
 }
 
-/// What a container runs.
+/// The programs that a container runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Kind {

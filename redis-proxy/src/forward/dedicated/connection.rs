@@ -271,8 +271,9 @@ impl Connection {
         // Register the waker before checking for released replies. In the opposite order, a release between the two steps would wake no
         // task.
         self.replies.waiter().register(cx.waker());
-        // Each barrier begins an *invalidation round*, which this task confirms once it has passed on the client's invalidations. Note the
-        // current invalidation round before reading, so that the reads happen in that round or a later one.
+        // Each barrier begins an *invalidation round*, which this task confirms once it has passed on the client's invalidations. The task
+        // may confirm a round only if it has read the server connection since that round began. So get the round's number before the loop
+        // below reads the server connection.
         let invalidation_round = self.cache.as_ref().map(|cache| cache.begin_reading());
         for round in 1.. {
             let mut progress = false;

@@ -31,7 +31,7 @@ use redoubt_types::limits::{LINE_BYTES_MAX, REQUEST_HOLD_BYTES_MAX};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What happens to the bytes of the command in progress.
+/// The treatment of the bytes of the command in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
     Forward,

@@ -52,7 +52,7 @@ pub(crate) struct BusyClientState {
     multi: Option<bool>,
 }
 
-/// What the proxy sends for a client's command, while the server may be busy.
+/// The bytes that the proxy sends for a client's command, while the server may be busy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Forwarding {
     /// The command itself, which concerns the connection or the running script.

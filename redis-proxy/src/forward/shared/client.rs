@@ -33,7 +33,7 @@ use std::task::Waker;
 /// replaces with its own. MONITOR does not show this command.
 const STAND_IN: &[u8] = b"*2\r\n$4\r\nPING\r\n$7\r\nredoubt\r\n";
 
-/// What happens to a client once it has all its replies.
+/// A client's next step once it has all its replies.
 #[derive(Debug)]
 pub(super) enum AfterReplies {
     /// It stays on the shared connection.
@@ -81,7 +81,7 @@ pub(super) struct SharedClient {
     pub(super) is_full: bool,
     /// The next command, if it was scanned ahead. Its body is still in the scanner.
     pub(super) next: Option<RequestHead>,
-    /// What happens once the client has all its replies.
+    /// The client's next step once it has all its replies.
     pub(super) after_replies: AfterReplies,
     /// Whether the client is on the list of clients that must wait to send.
     pub(super) deferred: bool,
@@ -180,7 +180,8 @@ impl SharedClient {
     }
 
     /// Answers the client's commands with `error`, which is the error of a busy server. None of the commands goes to the server. Returns
-    /// the reason why it stopped. All earlier commands MUST already have their replies.
+    /// `Incomplete` if more input is needed. Returns `Stopped` if the client must be closed or moved, or must first read some of its
+    /// replies. All earlier commands MUST already have their replies.
     pub(super) fn refuse(&mut self, plain: &ShareableCommands, error: &str) -> ParseOutcome {
         while matches!(self.after_replies, AfterReplies::Stays) && !self.is_backlogged() {
             let head = match self.next_head() {

@@ -39,14 +39,15 @@ pub(super) struct ClientKey {
     pub(super) id: u64,
 }
 
-/// What the server's next reply is expected to be.
+/// The kind of reply that the server is expected to send next.
 #[derive(Debug)]
 enum Expected {
     /// The reply to a client's command. If bytes are given, the client receives those bytes instead of the server's reply.
     Reply(Sent, Option<Bytes>),
     /// The reply to the `ECHO` that ends a batch.
     Number(BatchId),
-    /// The reply to the batch's `INFO`. The mark records how much had been forwarded when the `INFO` was sent.
+    /// The reply to the batch's `INFO`. The mark records how many request bytes the proxy had forwarded to the server before it sent the
+    /// `INFO`.
     Barrier(BatchId, Mark),
 }
 
@@ -65,7 +66,8 @@ struct Sent {
 pub(super) enum Received<'a> {
     /// A piece of a client's reply.
     Reply(Piece<'a>),
-    /// The reply to this batch's barrier. The mark records how much had been forwarded when the barrier was sent.
+    /// The reply to this batch's barrier. The mark records how many request bytes the proxy had forwarded to the server before it sent the
+    /// barrier.
     Barrier(BatchId, Value, Mark),
 }
 

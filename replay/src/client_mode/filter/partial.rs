@@ -8,7 +8,7 @@
 use crate::client_mode::keys::Key;
 use std::borrow::Cow;
 
-/// What to send in place of a command.
+/// The replacement that is sent for a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Narrowed<'a> {
     /// The command itself.

@@ -227,8 +227,8 @@ fn are_pushes_equivalent(a: &Frame, b: &Frame) -> bool {
 /// - If several patterns of a subscriber match a message, the subscriber gets the message once for each pattern. The order depends on the
 ///   server's hash table.
 /// - After a flush, a connection gets one invalidation for each client that redirects its invalidations to that connection. The order
-///   depends on the server's list of connections. These invalidations can differ, because each contains a null that is encoded in its
-///   client's RESP version.
+///   depends on the server's list of connections. Each invalidation contains a null, which is encoded in the RESP version of the
+///   redirecting client. So these invalidations are not always identical to each other, and their order would affect the comparison.
 fn in_fixed_order(frames: &[Frame]) -> Vec<Frame> {
     let mut frames = frames.to_vec();
     let same = |a: &Frame, b: &Frame| (is_pattern(a) && is_pattern(b)) || (is_flush(a) && is_flush(b));

@@ -5,7 +5,7 @@ use crate::record::LastBase;
 use crate::task::{RecordChange, Task};
 use redoubt_workload::Workload;
 
-/// What happens to the tasks of one step: they succeed, their requests are lost, or their responses are lost.
+/// The outcome of the tasks of one step: they succeed, their requests are lost, or their responses are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
     Delivered,

@@ -14,7 +14,7 @@ use std::io;
 use std::net::IpAddr;
 use tokio::sync::watch;
 
-/// What a round did with an address.
+/// The action that a round took on an address.
 #[derive(Clone)]
 pub(super) struct AddressReport {
     pub(super) instance: String,

@@ -11,6 +11,7 @@
 //! `docs/reference/semantics.md` lists the refused commands and the reasons.
 
 mod kill;
+pub(crate) mod number;
 mod options;
 pub mod pause;
 pub mod protected_connections;
@@ -25,7 +26,6 @@ use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 use std::ops::Range;
-use std::str::FromStr;
 use wait::Wait;
 
 /// The proxy's action on a command.
@@ -297,12 +297,6 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
 pub fn names_set_repl(bytes: &[u8]) -> bool {
     const NAME: &[u8] = b"set_repl";
     bytes.windows(NAME.len()).any(|w| w == NAME)
-}
-
-/// Parses a number as strictly as the server does: no `+` and no leading zero.
-pub(crate) fn parse_number<T: FromStr + ToString>(arg: &[u8]) -> Option<T> {
-    let text = std::str::from_utf8(arg).ok()?;
-    text.parse().ok().filter(|n: &T| n.to_string() == text)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 //! A malformed command closes nothing on any server, so it is forwarded and the server returns the error. If the proxy does not recognize a
 //! filter's name, it treats the command as malformed and forwards it too.
 
-use super::parse_number;
+use super::number::parse_number;
 use crate::inspect::protected_connections::{OwnConnection, Peers, Purpose, SHARED_NAME};
 use bytes::Bytes;
 use std::net::SocketAddr;

@@ -17,7 +17,7 @@ pub use watcher::Watcher;
 pub(crate) use watcher::propagate_pause;
 pub use writes::WriteCommands;
 
-use super::parse_number;
+use super::number::parse_number;
 use redoubt_env::Task;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::BootTime;

@@ -5,7 +5,7 @@
 //! and returns that reply. This keeps the replies in order, and works inside MULTI and under CLIENT REPLY. If a client asks for more than
 //! one replica, the proxy first waits for the command's timeout. This module only computes that pause, and must not read a clock.
 
-use super::parse_number;
+use super::number::parse_number;
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;

@@ -8,8 +8,9 @@
 //! proxy's own.
 
 use super::proxy_commands::{OwnCommands, is_marked};
+use crate::inspect::number::parse_number;
 use crate::inspect::protected_connections::{OwnConnection, Peers, Purpose};
-use crate::inspect::{parse_number, wait};
+use crate::inspect::wait;
 use bytes::{BufMut, Bytes, BytesMut};
 use redoubt_resp::reply::{FrameEnd, ReplyScanner};
 use redoubt_resp::request::RequestHead;

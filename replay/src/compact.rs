@@ -8,8 +8,8 @@
 //! Only if the data matches is the RDB uploaded to the nodes and committed as the base. If any step fails, the old base and all editlogs
 //! are unchanged, and the scratch directory is removed.
 //!
-//! The modules work in this order: [`schedule`] waits until the leader picks this replay to compact, [`candidates`] and [`choose`] select
-//! the live server, [`live_replica`] reads its dataset and offset, and [`build`] runs all the steps.
+//! The [`schedule`] module waits until the leader picks this replay to compact. The [`candidates`] and [`choose`] modules select the live
+//! server. The [`build`] module then runs one compaction, and uses [`live_replica`] to read the live server's dataset and offset.
 
 mod build;
 mod candidates;

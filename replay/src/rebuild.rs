@@ -25,7 +25,8 @@ pub struct RebuildReport {
     pub at: Offset,
     /// The latest capture time of any transaction before `at`. It is `None` if the rebuild went to the tail.
     pub captured: Option<WallTime>,
-    /// The replid that the server was fed under. On the server, this replid ends at `at`.
+    /// The replid of the stream that was fed to the server. The detached server reports this replid as its previous one (`master_replid2`),
+    /// and reports that it followed that stream up to the offset `at`.
     pub replid: ReplId,
     /// The number of keys in all databases after the server was detached. Keys whose time to live has passed may already be gone.
     pub keys: u64,

@@ -12,8 +12,8 @@ use crate::threads::ThreadUse;
 const PROXY_THREADS: usize = 4;
 /// The goal for the CPU time that the proxy's busiest thread uses per operation.
 const PROXY_US_MAX: f64 = 6.0;
-/// The goal for Redoubt's saturation throughput, divided by that of a plain server. A system's saturation throughput is the rate at which
-/// its busiest thread would use a whole core.
+/// The goal for the ratio of Redoubt's saturation throughput to a plain server's saturation throughput. A system's *saturation throughput*
+/// is the number of operations per second at which the system's busiest thread would use a whole core.
 const SATURATION_MULTIPLE_MIN: f64 = 2.0;
 /// The table leaves out threads that use less CPU time per operation than this.
 const SHOWN_US_MIN: f64 = 0.05;

@@ -191,8 +191,9 @@ fn journal_node_health(description: &Description, address: &str) -> Health {
     Ok(format!("{role}, tail {} confirmed", description.position.tail))
 }
 
-/// Checks the health of a master. The session of the current epoch must name the server's process, and the server's replid must be the last
-/// replid in the journal's lineage. So a server is unhealthy if it was promoted in an earlier epoch, or if another program promoted it.
+/// Checks the health of a master. The journal's session for the current epoch must have the server's `run_id`, which identifies the
+/// server's process. The server's replid must also be the last replid in the journal's lineage. These checks fail for a server that was
+/// promoted in an earlier epoch, or by a program other than the proxy.
 fn master_health(server: &ServerInfo, journal: &Description) -> Health {
     if server.replication.role != Role::Master {
         let link = if server.replication.link_up {

@@ -218,9 +218,9 @@ impl Admission {
             lease: a.lease,
             released: false,
             // Before a new writer serves clients, it waits for its wall clock to pass the previous writer's `renewed_wall`, so that expired
-            // keys do not reappear (H10). Keep the later of the two writers' times here. Otherwise a writer whose clock is behind could
-            // lower `renewed_wall` and then die while it waits. The next writer would then not wait for the clock of the last writer that
-            // served clients.
+            // keys do not reappear (H10). Keep the later of the two writers' times here. Otherwise this could happen: writer A serves
+            // clients. Writer B, whose clock is behind, takes over, lowers `renewed_wall`, and dies while it waits. Writer C then waits
+            // only for B's time, and may serve clients before its clock has passed A's time.
             renewed_wall: self.writer().map_or(a.sent, |w| w.renewed_wall.max(a.sent)),
         });
         self.renewals += 1;

@@ -174,9 +174,9 @@ pub(crate) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
         // After a restart, a former leader may have applied fewer entries than it had acknowledged. It must therefore win a new election
         // before it leads again. The first entry of its new term then follows all acknowledged entries (H1, H8).
         enable_leader_restore: Some(redoubt_env::planted::on("h08_leader_restored")),
-        // The Raft log holds the journal's data, so no entry is removed before a base covers it. A Raft snapshot is the state at the log's
-        // beginning. The node builds a snapshot only to trim the log (`base/trim.rs`), and then removes all entries that the snapshot
-        // covers.
+        // The Raft log holds the journal's data, so no entry is removed before a base (an RDB snapshot) covers the entry. A Raft snapshot
+        // is not a base: it holds the journal's state at the point where the trimmed log begins. The node builds a Raft snapshot only to
+        // trim the log (`base/trim.rs`), and then removes all entries before that point.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
         purge_batch_size: 1,

@@ -10,8 +10,8 @@
 //! The backward length is the size of the element's encoding and data. It is stored so that it can be read from right to left.
 //!
 //! This module cross-checks all redundant fields: the forward and backward lengths, and the count. A server that loads a listpack checks
-//! only the total length and the last byte. This module reports a fault in those two as `Fault::Broken`. A server accepts any other
-//! mismatch, so this module reports such a mismatch only as [`Fault::Inconsistent`].
+//! only the total length and the last byte. This module reports a wrong total length or a wrong last byte as `Fault::Broken`. A server
+//! accepts any other mismatch, so this module reports such a mismatch only as [`Fault::Inconsistent`].
 
 use crate::digest::FieldHasher;
 use crate::error::Fault;

@@ -1,8 +1,9 @@
 //! Decompresses LZF as a stream. Servers use it for strings of more than 20 bytes (`rdbcompression yes`).
 //!
 //! A control byte N below 32 is followed by N + 1 literal bytes. Any other control byte starts a copy of earlier output, from up to 8 KiB
-//! back. The copy's length is the top three bits plus 2. If those bits are 7, the next byte is added to the length too. Thirteen more bits
-//! give the distance minus 1.
+//! back. The copy's length is the control byte's top three bits plus 2. If those bits are 7, the next byte is added to the length too. The
+//! copy's distance minus 1 is a 13-bit number. Its high five bits are the control byte's low five bits, and its low eight bits are the byte
+//! that follows the length.
 //!
 //! The decoder buffers only that window of 8 KiB and one portion of output.
 

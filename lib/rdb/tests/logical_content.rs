@@ -1,5 +1,5 @@
-//! Tests equal data that servers serialize differently, and irregular files that servers still load. A file's `meaning` is the digest of
-//! its logical content.
+//! These tests cover two kinds of RDB files: files that serialize the same data in different ways, and irregular files that servers still
+//! load. A file's `meaning` is the digest of its logical content.
 
 use crate::common::{Reply, Server, read, wait_until};
 use redoubt_rdb::{Item, RdbReader, Sketch};

@@ -26,8 +26,8 @@ pub const CONNECTION_RATE_MAX: u32 = 5_000;
 pub const CLIENT_CONNECTION_RATE_MAX: u32 = 50_000;
 /// The default limit on a node's connections from callers of one role. A replay opens one connection for each replica.
 pub const ROLE_CONNECTIONS_MAX: usize = 4096;
-/// The maximum number of connections in an [`UnauthenticatedConnections`]. A listener stops accepting when it has `HANDSHAKES_MAX`
-/// unfinished handshakes, so this limit is lower.
+/// The maximum number of connections in an [`UnauthenticatedConnections`]. `LOBBY_MAX` is lower than `HANDSHAKES_MAX`, because a listener
+/// stops accepting connections when it has `HANDSHAKES_MAX` unfinished handshakes.
 pub const LOBBY_MAX: usize = redoubt_types::limits::HANDSHAKES_MAX / 2;
 
 /// The options that all ports of a service share.

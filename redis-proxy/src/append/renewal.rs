@@ -97,7 +97,8 @@ async fn renew_until_fenced(env: Env, client: Client, epoch: Epoch, holder: Hold
     let shortest = shared.terms.duration / 3;
     let mut node_timeout = shortest;
     // The first renewal is sent at once. A renewal is a journal entry, and all nodes learn from its replication that the earlier entries
-    // are committed. This cell's server then gets the last bytes of the previous epoch without waiting for a heartbeat.
+    // are committed. A node serves only entries that it knows to be committed. So the renewal lets this cell's replay read the last bytes
+    // of the previous epoch and feed them to the server, without waiting for a heartbeat.
     let mut is_first = true;
     loop {
         let due = shared.lease.borrow().renewal_due();

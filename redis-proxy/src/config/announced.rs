@@ -43,8 +43,8 @@ impl Config {
         }
     }
 
-    /// Refuses a configuration in which the TLS Sentinel port could never give its clients this cell's address as the master's address.
-    /// `reached_at` is the result of [`Config::reached_at`].
+    /// Checks that the TLS Sentinel port, if there is one, has an address to announce when this cell is the master. Returns an error if the
+    /// cell's TLS client port has no address that other hosts can reach. `reached_at` is the result of [`Config::reached_at`].
     pub(crate) fn check_tls_sentinel(&self, reached_at: Option<&str>) -> Result<(), String> {
         let Some(listen) = self.sentinel_tls_listen.as_ref().and(self.tls_listen.as_deref()) else {
             return Ok(());

@@ -50,8 +50,8 @@ impl Waiter {
         ticket
     }
 
-    /// Returns what the session's gate has released. It allows no clean reads (reads that are released before a commit), because dedicated
-    /// connections don't support them.
+    /// Returns how far the session's gate has released replies. The returned value never allows a clean read (a read that is released
+    /// before a commit), because dedicated connections don't support clean reads.
     pub fn progress(&self) -> Released {
         // Both counters only rise, so the order of these loads does not matter.
         Released {
@@ -67,8 +67,9 @@ impl Waiter {
     /// The proxy delivers invalidations in numbered rounds. A reply to a write is held until the connection of every caching client has
     /// confirmed delivery for that reply's round. An invalidation that is still in `outbox` counts as delivered in two cases:
     ///
-    /// - The invalidation is queued in `outbox` behind replies to this same client, and those replies wait only for the confirmation of
-    ///   `round`. If the confirmation also waited for this invalidation, the replies and the invalidation would wait for each other.
+    /// - The invalidation is queued in `outbox` behind replies to this same client, and those replies are held only because `round` is not
+    ///   confirmed yet. Waiting for the invalidation would cause a deadlock: the invalidation waits for the replies, the replies wait for
+    ///   the confirmation, and the confirmation would wait for the invalidation.
     /// - This client has not read its released bytes yet, so the client itself delays the invalidation.
     pub fn has_delivered_invalidations(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);
@@ -78,7 +79,7 @@ impl Waiter {
     /// Whether the ticket's batch is committed and current.
     ///
     /// After the server has run a batch's commands, the proxy asks the server for its stream offset. That query is the batch's *barrier*.
-    /// The batch is *current* if this proxy is proven to have been the only writer at some moment after the barrier's reply.
+    /// The batch is *current* once the lease or a quorum round proves that no other writer had taken over when the barrier's reply arrived.
     pub fn is_released(&self, ticket: Ticket) -> bool {
         self.progress().allows_unchanging(ticket)
     }

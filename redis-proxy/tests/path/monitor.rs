@@ -21,7 +21,8 @@ async fn monitor_shows_client_commands_and_hides_the_proxys() {
     let lab = Lab::committing().await;
     let mut watching = monitor(&lab).await;
     for round in 0..3 {
-        // Make the proxy send commands of its own. It checks each new dedicated connection, and sends a barrier for each reply.
+        // Open a client connection and send commands, so that the proxy sends the server commands of its own, which `MONITOR` must hide.
+        // The proxy sends commands to check each new dedicated connection, and a barrier (a query for the stream offset) for each reply.
         let mut client = lab.client().await;
         client
             .send(format!(

@@ -1,8 +1,8 @@
 //! Tests that data which earlier versions stored can still be read completely.
 //!
-//! `stored/format-N.tar.gz` holds the data directories of three nodes, and an archive. The first release with format N wrote them. They
-//! contain values of all types, a base, and a failover after the base. The tarball also holds their dataset, as `redoubt export` of that
-//! release wrote it.
+//! `stored/format-N.tar.gz` holds the data directories of three nodes, and an archive, all written by the first release with format N. The
+//! stored journal contains values of all types, a base (an RDB snapshot), and a failover that happened after the base was made. The tarball
+//! also holds the journal's dataset, exported with that release's `redoubt export`.
 //!
 //! `stored/named-journals.tar.gz` has three nodes with a catalog of named journals. The journal `shop` has a quota, a base, and some writes
 //! after the base. The journal `gone` was deleted, and `blog` is empty. `default` was compacted before `blog` was created. The exported

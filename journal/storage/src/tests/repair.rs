@@ -275,7 +275,8 @@ fn a_crash_anywhere_in_a_repair_leaves_the_gap_or_the_patch() {
 
 #[test]
 fn a_later_gap_waits_until_the_earlier_gap_is_closed() {
-    // The first gap held the truncation that replaced record 0. The repair must not attribute that truncation to the second gap.
+    // The test damages the log in two places, which leaves two gaps. The first gap hides the truncation that removed the original record 0.
+    // The repair must not assume that this truncation was in the second gap.
     let node = Node::new(1);
     let storage = node.start();
     fill(&storage, 1, 0, 1, 0);

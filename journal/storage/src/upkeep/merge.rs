@@ -269,8 +269,8 @@ impl Merge<'_> {
         })
     }
 
-    /// Copies one editlog, and writes zeros in place of unreadable bytes. The merge checks the copy afterwards. A copy with such zeros
-    /// passes the check only if a repair has already replaced the unreadable bytes with a patch.
+    /// Copies one editlog, and writes zeros in place of unreadable bytes. The merge checks the copy afterwards. The zeros make that check
+    /// fail, unless an earlier repair has stored a patch that is read instead of the damaged bytes.
     fn copy(
         &mut self,
         member: &Member,
@@ -463,8 +463,8 @@ fn merge_blocker(core: &WriteQueue) -> Option<String> {
     if core.rot.borrow().is_some() {
         return Some("what rotted is to be repaired first".to_owned());
     }
-    // Only background threads make spare files. Without those threads, the free space is never reported as `Plenty`, so that report must
-    // not block a merge.
+    // Only background threads make spare files. Without those threads, the free space is never reported as `Plenty`, and checking for
+    // `Plenty` would block every merge. So the free space is checked only if the background threads run.
     let has_spares = core.options.execution == Execution::Threads;
     let is_low = has_spares && *core.space.free_space().borrow() != FreeSpace::Plenty;
     is_low.then(|| "the disk has no room for it".to_owned())

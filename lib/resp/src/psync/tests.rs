@@ -27,7 +27,8 @@ fn partial(n: u8, held: u64) -> PsyncAsk {
 
 fn continues(lineage: &Lineage, tail: u64, begin: u64, ask: &PsyncAsk) -> bool {
     let newest = lineage.last().replid;
-    // The base may lie anywhere between `begin` and `tail`. A replica whose offset is before the base can still continue.
+    // `base` is the offset of the RDB snapshot that a full sync sends. That offset may lie anywhere between `begin` and `tail`. A replica
+    // whose offset is before `base` can still continue.
     let base = Offset::new(begin + tail.saturating_sub(begin) / 2);
     match answer(lineage, Offset::new(tail), Offset::new(begin), base, ask) {
         PsyncAnswer::Continue { replid, from } => {

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 /// A host may use the reserve while it has fewer connections than this.
 const FEW_CONNECTIONS: usize = 16;
-/// These hosts may open a few connections even when the reserve is used up. A cell's server connects to its replay from one of these
-/// addresses, and must not be locked out.
+/// The loopback addresses. A host with one of these addresses may open a few connections even when the port's reserve
+/// (`PortLimits::reserve`) is used up. The reason is that a cell's Redis server connects to the cell's replay over loopback, and must not
+/// be locked out.
 const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "::1", "::ffff:127.0.0.1"];
 
 /// The limits of one port.

@@ -148,8 +148,8 @@ fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> Successor
     }
 }
 
-/// Returns the server with the most keys, but prefers a master that has any keys to every replica. If the instance holds data and a site or
-/// a server has not replied yet, returns a reason to wait instead.
+/// Returns the master with the most keys, if any master has keys, even if a replica has more. Otherwise returns the server with the most
+/// keys. If the instance holds data and a site or a server has not replied yet, returns a reason to wait instead.
 fn server_with_most_keys<'a>(inputs: &PlanInputs<'a>) -> Result<&'a ObservedContainer, String> {
     let is_silent = |name: &&String| {
         inputs

@@ -99,8 +99,8 @@ impl JournalAdapter {
     }
 
     /// Builds the roster from the leader's status and the list of journals. The list shows whether each named journal has applied the
-    /// latest change of members, so it must be fetched after the status. An older list could report the previous change as complete, while
-    /// the status already shows the members after the next change.
+    /// latest change of members. The list must be fetched after the status, because the members could change between the two requests. If
+    /// the list came first, the roster could show the new members, but wrongly report that every journal has applied the change.
     async fn roster(&mut self, cluster: ClusterId, status: NodeStatus) -> Result<Roster, Failure> {
         let addresses = vec![status.identity.address];
         let leader = self.leader.get(&self.env, addresses, Some(cluster));

@@ -1,9 +1,9 @@
 //! Indexes the keys that effects have touched, to decide whether a read may have seen uncommitted data. An *effect* is a command in the
 //! master's replication stream.
 //!
-//! A key is *dirty* if an uncommitted effect up to [`DirtyKeys::indexed`] may have touched it. The index never reports a dirty key as
-//! clean. An effect whose keys are unclear counts as touching every key (H21). This module must not depend on replies, clients or
-//! connections.
+//! The index covers the stream up to the offset that [`DirtyKeys::indexed`] returns. A key is *dirty* if an uncommitted effect in that part
+//! of the stream may have touched the key. The index never reports a dirty key as clean. An effect whose keys are unclear counts as
+//! touching every key (H21). This module must not depend on replies, clients or connections.
 //!
 //! Every argument of an effect counts as a key, in every database. This rule needs no knowledge of key positions, and it can only mark too
 //! many keys, never too few. Databases are ignored because `MOVE` and `COPY` can write to another database, which their key specifications

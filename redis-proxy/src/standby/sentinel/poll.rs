@@ -70,7 +70,8 @@ pub(super) async fn run(common: Arc<SharedState>, client: Client, config: Client
 
 struct Poller {
     env: Env,
-    /// The cell's client. The cluster that this client reaches counts as our cluster (H26).
+    /// The client through which this cell reaches the journal. The poller learns the cluster's ID through this client, and accepts reports
+    /// only from that cluster (H26).
     client: Client,
     config: ClientConfig,
     cluster: Option<ClusterId>,

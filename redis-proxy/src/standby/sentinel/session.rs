@@ -171,8 +171,8 @@ impl Session {
             "info" => bulk(context.info(args)),
             _ => match name.strip_prefix("sentinel|") {
                 Some(subcommand) => context.sentinel_reply(subcommand, &word(1))?,
-                // Clients also send this port the login and the options that are meant for the master. Accept them without a check, because
-                // this port has no data that a password would protect.
+                // Clients send the master's login and connection options to the Sentinel port too. Accept those commands without a check,
+                // because the Sentinel port has no data that a password would protect.
                 None => ok(),
             },
         })

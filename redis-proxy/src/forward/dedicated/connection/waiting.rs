@@ -1,5 +1,6 @@
-//! Closes the connection of a client that waits for messages or in a blocking command, once another cell may have taken over (H30).
-//! Otherwise the client would keep waiting on a server that may no longer receive the writes.
+//! Closes a waiting client's connection once another cell may have taken over (H30). A waiting client is one that listens for messages, or
+//! one that is blocked in a command. If the connection stayed open, the client would keep waiting on a server that may no longer receive
+//! the writes.
 
 use super::{ClientRead, Connection, ConnectionEnd, UpstreamWrite};
 use std::task::Context;
@@ -12,8 +13,9 @@ impl Connection {
 
     /// Closes the client's connection if the client was listening or blocked during a *lapse*, a period in which the lease is not valid.
     ///
-    /// A client counts as listening only after it has received a reply. A client that connects during a lapse has no reply yet, so it does
-    /// not count as listening. Its connection stays open, and it waits for its replies like any other client.
+    /// `listening_since` is set only when the client gets its first reply after asking for invalidations or messages. A client that
+    /// connects during a lapse has no reply yet, so its `listening_since` is `None`. Its connection stays open, and the client waits for
+    /// its replies like any other client.
     pub(super) fn poll_lapse(&mut self, cx: &mut Context<'_>) -> Option<ConnectionEnd> {
         let is_blocked = self.requests.is_blocked(self.replies.reply_count());
         if self.listening_since.is_none() && !is_blocked {

@@ -81,8 +81,9 @@ impl SharedConnection {
                 return true;
             }
         }
-        // Read the clock after receiving. A batch is released only if this proxy was still the only writer at some moment after the
-        // barrier's reply arrived (H14).
+        // Read the clock after receiving, so that `now` is not earlier than the arrival of any barrier's reply. A batch is released only if
+        // the lease or a quorum round proves that this proxy was still the only writer at some moment after the barrier's reply arrived
+        // (H14).
         let now = self.env.now();
         let (mut barriers, mut unblocked) = (Vec::new(), Vec::new());
         let shared_clients = &mut clients.clients;

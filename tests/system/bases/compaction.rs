@@ -87,16 +87,32 @@ fn add_round(pipe: &mut redis::Pipeline, n: u32) {
     pipe.cmd("DEL").arg(format!("h:{}", (n * 7) % KEYS)).ignore();
 }
 
+/// Returns the numbers of the first and the last editlog in a finished file of this name.
+fn editlogs_in(name: &str) -> Option<(u32, u32)> {
+    let numbers = name.strip_prefix("editlog-")?;
+    let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
+    first.parse().ok().zip(last.parse().ok())
+}
+
+/// Returns the size of the files below `dir`, and counts each editlog once. A running merge keeps a second copy of its editlogs: first in
+/// a `.new` file, and then in the originals, until it removes them.
 fn size_of(dir: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else {
         return 0;
     };
-    let size = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(meta) if meta.is_dir() => size_of(&entry.path()),
-        Ok(meta) => meta.len(),
-        Err(_) => 0,
+    let name_of = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+    let entries: Vec<_> = entries.flatten().collect();
+    let ranges: Vec<_> = entries.iter().filter_map(|e| editlogs_in(&name_of(e))).collect();
+    let is_second_copy = |name: &str| match editlogs_in(name) {
+        Some(own) => ranges.iter().any(|r| *r != own && r.0 <= own.0 && own.1 <= r.1),
+        None => name.starts_with("editlog-") && name.ends_with(".new"),
     };
-    entries.flatten().map(size).sum()
+    let size = |entry: &std::fs::DirEntry| match entry.metadata() {
+        Ok(meta) if meta.is_dir() => size_of(&entry.path()),
+        Ok(meta) if !is_second_copy(&name_of(entry)) => meta.len(),
+        _ => 0,
+    };
+    entries.iter().map(size).sum()
 }
 
 /// Returns the disk usage of the largest node.

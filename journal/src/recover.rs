@@ -51,7 +51,7 @@ use crate::storage::{
 };
 use crate::verify::NamedCopy;
 use openraft::EntryPayload;
-use redoubt_env::{Env, planted};
+use redoubt_env::{Env, planted, simulation};
 use redoubt_types::{BaseName, ClusterId, NodeId, Quota, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -186,7 +186,11 @@ impl Survivor {
     pub fn make_new_cluster(&self, env: &Env, dir: &Path, address: &str) -> Result<ClusterId, SurvivorError> {
         let volume = env.files().volume(dir);
         let options = volume.map_or_else(|_| Options::default(), |v| Options::fitting(v.total));
-        let metadata = Arc::new(SledMetadata::new(&dir.join("metadata")));
+        // sled uses the machine's own files, which a simulated node doesn't have.
+        let metadata: Arc<dyn Metadata> = match simulation::is_active() {
+            true => Arc::new(MapMetadata::default()),
+            false => Arc::new(SledMetadata::new(&dir.join("metadata"))),
+        };
         self.rewrite_as_new_cluster(env, dir, address, options, metadata)
     }
 

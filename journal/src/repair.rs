@@ -230,6 +230,7 @@ impl Repair {
                         .map_err(|error| NodeError::Storage(error.to_string()))?
                         .map_err(|failure| NodeError::Storage(failure.to_string()))?;
                         let first = adjusted_gap.first_wanted();
+                        redoubt_env::simulation::reached("a node repairs its log");
                         tracing::info!(first, records = count, peer, "repaired what rotted on this disk");
                         closed.push(*gap);
                     }

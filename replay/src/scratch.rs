@@ -16,9 +16,9 @@ use crate::source::{HistoryError, StreamPosition};
 use content::ContentError;
 use futures_util::TryFutureExt;
 use redoubt_client::{Client, Description};
-use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files};
 use redoubt_env::net::UNIX;
+use redoubt_env::{Child, Env};
 use redoubt_rdb::{RdbError, Summary, reads_files_of};
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_resp::info::{Flavor, ServerInfo};
@@ -26,10 +26,8 @@ use redoubt_types::{Base, Offset, ReplId};
 use rustix::process::{Pid, Signal, kill_process};
 use std::future::Future;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 /// The prefix of a scratch directory's name.
 const PREFIX: &str = "redoubt-scratch-";
@@ -158,11 +156,10 @@ impl Scratch {
             dir: config.dir.clone(),
             source,
         })?;
-        let spawned = command(config, &dir, databases).spawn();
-        let child = match spawned {
+        let child = match Child::start(command(config, &dir, databases)) {
             Ok(child) => child,
             Err(source) => {
-                remove(&dir);
+                remove(env, &dir);
                 let program = config.server.clone();
                 return Err(ScratchError::Start { program, source });
             }
@@ -254,8 +251,7 @@ impl Scratch {
         position: &StreamPosition,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<RdbContent, ScratchError> {
-        // An error means that the server has already exited or is exiting, so ignore it.
-        let _gone = self.child.kill().await;
+        self.child.kill().await;
         progress("reading the RDB".to_owned());
         let content = content::read(&self.env, self.rdb()).await?;
         check(&content.summary, replid, position)?;
@@ -269,10 +265,10 @@ impl Scratch {
         let env = self.env.clone();
         let until = env.now().plus(SCRATCH_START_DEADLINE);
         // Use the path through /proc, because a socket's path is limited to 107 bytes.
-        let pid = self.child.id().unwrap_or_default();
+        let pid = self.child.pid();
         let address = format!("{UNIX}/proc/{pid}/cwd/{SOCKET}");
         loop {
-            if let Ok(Some(_)) = self.child.try_wait() {
+            if self.child.has_ended() {
                 let log = last_line(&env, &self.dir.join(LOG));
                 let program = config.server.clone();
                 return Err(ScratchError::Ended { program, log });
@@ -294,8 +290,8 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // There is no need to wait: the file system frees the server's open files when it exits.
-        let _gone = self.child.start_kill();
-        remove(&self.dir);
+        self.child.start_kill();
+        remove(&self.env, &self.dir);
     }
 }
 
@@ -342,11 +338,6 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
         command.arg("--loadmodule").arg(absolute_path(module));
     }
     command
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true);
-    command
 }
 
 /// Makes a path valid for a process in another directory. A bare name stays unchanged, because it is looked up on the PATH.
@@ -363,18 +354,17 @@ fn make_dir(env: &Env, dir: &Path) -> io::Result<(PathBuf, Box<dyn DirLock>)> {
     let files = env.files();
     let dir = dir.join(format!("{PREFIX}{:016x}", env.random_nonzero()));
     files.create_dir(&dir)?;
-    let lock = std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o700))
-        .and_then(|()| files.lock_dir(&dir));
+    let lock = files.make_private(&dir).and_then(|()| files.lock_dir(&dir));
     if lock.is_err() {
-        remove(&dir);
+        remove(env, &dir);
     }
     Ok((dir, lock?))
 }
 
 /// Removes a directory and its contents. It retries, because a server that was just killed may still create a file.
-fn remove(dir: &Path) {
+fn remove(env: &Env, dir: &Path) {
     for _ in 0..REMOVALS_MAX {
-        match std::fs::remove_dir_all(dir) {
+        match env.files().remove_dir(dir) {
             Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {}
             Err(e) if e.kind() == ErrorKind::NotFound => return,
             Err(e) => return tracing::warn!(dir = %dir.display(), "can't be removed: {e}"),
@@ -397,7 +387,7 @@ pub(crate) fn remove_orphans(env: &Env, dir: &Path) {
                         let _gone = kill_process(pid, Signal::KILL);
                     }
                 }
-                remove(&dir);
+                remove(env, &dir);
             }
             Err(e) if e.kind() == ErrorKind::WouldBlock => {}
             Err(e) => tracing::warn!(dir = %dir.display(), "can't be looked at: {e}"),
@@ -429,14 +419,11 @@ fn last_line(env: &Env, log: &Path) -> String {
 /// # Errors
 /// When the program can't be started or is not a server.
 pub(crate) async fn version_of(program: &Path) -> Result<String, String> {
-    let version_output = Command::new(program)
-        .arg("--version")
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output()
-        .await;
-    let output = version_output.map_err(|e| format!("{} can't be started: {e}", program.display()))?;
-    let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    let mut command = Command::new(program);
+    command.arg("--version");
+    let output = Child::output_of(command).await;
+    let output = output.map_err(|e| format!("{} can't be started: {e}", program.display()))?;
+    let text = String::from_utf8_lossy(&output).trim().to_owned();
     if text.contains("server v=") {
         Ok(text)
     } else {

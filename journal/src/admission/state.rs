@@ -224,6 +224,9 @@ impl Admission {
             renewed_wall: self.writer().map_or(a.sent, |w| w.renewed_wall.max(a.sent)),
         });
         self.renewals += 1;
+        if self.position.pending_end != self.position.tail {
+            redoubt_env::simulation::reached("a failover drops a fragment");
+        }
         // Nobody can finish a dead writer's unfinished transaction, so the new writer begins at the tail (H3).
         self.position.pending_end = self.position.tail;
         self.position.pending_chain = self.position.tail_chain;

@@ -65,6 +65,7 @@ impl BaseFetcher {
         for source in self.sources() {
             match self.download_base(&source, &base).await {
                 Ok(()) => {
+                    redoubt_env::simulation::reached("a node fetches a base");
                     tracing::info!(base = %base.name, from = source.name(), bytes = base.bytes, "got the journal's base");
                     return Ok(());
                 }

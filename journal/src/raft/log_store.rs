@@ -144,6 +144,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
+        redoubt_env::simulation::reached("a log is truncated");
         let last_kept = last_log_id.map(|id| id.index);
         Self::wait_for_completion(|done| self.storage.truncate_after(last_kept, done)).await
     }

@@ -333,6 +333,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMetaOf<TypeConfig>,
         snapshot: Arc<Checkpoint>,
     ) -> Result<(), io::Error> {
+        redoubt_env::simulation::reached("a node gets a snapshot");
         // Make the snapshot durable before replacing the state. Any response based on the new state must still hold after a crash.
         start_log_after(&self.storage, &snapshot).await?;
         let every = self.state().checkpoint_every;
@@ -409,6 +410,7 @@ impl StateMachine {
         if self.storage.trimmed().is_some_and(|id| id.index >= upto.index) {
             return Ok(());
         }
+        redoubt_env::simulation::reached("a log is trimmed");
         let current = self.snapshots().current.clone().filter(|c| c.applied == upto);
         let Some(checkpoint) = current else {
             return Err(io::Error::other(format!(

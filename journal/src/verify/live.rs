@@ -88,7 +88,7 @@ impl LiveCheck {
     async fn check_files(&mut self) -> Result<(), String> {
         let (read, mut reads) = mpsc::channel(16);
         let copy = self.copy.clone();
-        let check = move || copy.check(&mut |bytes| read.blocking_send(bytes).is_ok());
+        let check = move || copy.check(&mut |bytes| redoubt_env::blocking::send(&read, bytes));
         let done = workers::run(self.copy.env(), check);
         while let Some(bytes) = reads.recv().await {
             self.add_progress(bytes).await;

@@ -33,7 +33,7 @@ where
     let span = Span::current();
     // The send fails if the caller has stopped waiting.
     let job = move || span.in_scope(|| drop(result_sender.send(job())));
-    let started = pool::POOL.start(env, Box::new(job));
+    let started = pool::pool().start(env, Box::new(job));
     async move {
         started?;
         result_receiver

@@ -116,9 +116,8 @@ impl Archive {
         })
     }
 
-    /// Returns the archives in a store that a test has set up.
-    #[cfg(test)]
-    pub(crate) fn in_store(store: Arc<dyn ObjectStore>) -> Self {
+    /// Returns the archives in `store`, such as a test's store in memory.
+    pub fn in_store(store: Arc<dyn ObjectStore>) -> Self {
         Archive {
             url: "test".to_owned(),
             store,

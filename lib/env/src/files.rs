@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::num::NonZeroU64;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -133,6 +133,14 @@ pub trait Files: Send + Sync {
     /// When a system call fails. `Unsupported` if this implementation can't remove directories.
     fn remove_dir(&self, _dir: &Path) -> io::Result<()> {
         Err(ErrorKind::Unsupported.into())
+    }
+
+    /// Lets only this process's user enter `dir`.
+    ///
+    /// # Errors
+    /// When the system call fails.
+    fn make_private(&self, dir: &Path) -> io::Result<()> {
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
     }
 
     /// Makes creations, renames and removals in `dir` durable.

@@ -1,12 +1,15 @@
 //! The interfaces between Redoubt and the machine: clocks, randomness, tasks, files and network.
 //!
 //! Every program's `run(config, env)` receives one [`Env`]. No service reads a clock, sleeps, spawns a task, or opens a file or socket
-//! directly. Clippy's `disallowed-methods` enforces this. Tests can replace the files and the network.
+//! directly. Clippy's `disallowed-methods` enforces this. Tests can replace the files and the network, and a
+//! [simulator](simulation) replaces the rest.
 #![allow(
     clippy::disallowed_methods,
     reason = "this is the one place where the machine is touched"
 )]
 
+pub mod blocking;
+mod child;
 mod clock;
 pub mod files;
 pub mod net;
@@ -16,22 +19,25 @@ pub mod ports;
 mod rate_limit;
 mod service_manager;
 pub mod sim_files;
+pub mod simulation;
 mod task;
 mod threads;
 mod umask;
 
 mod compat;
 
+pub use child::Child;
 pub use open_files::raise_open_files;
 pub use rate_limit::RateLimit;
 pub use service_manager::ServiceState;
 pub use task::{Elapsed, Task};
 pub use umask::close_new_files_to_others;
 
-use clock::{Clock, RealClock};
+use clock::timer_delay;
 use files::{Files, RealFiles};
 use net::{BoxFuture, Conn, NameCache, Net};
 use redoubt_types::{BootTime, WallTime};
+use simulation::simulator;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -44,7 +50,6 @@ pub type Timer = BoxFuture<'static, ()>;
 /// Access to the machine, cheap to clone.
 #[derive(Clone)]
 pub struct Env {
-    clock: Arc<dyn Clock>,
     files: Arc<dyn Files>,
     net: Arc<dyn Net>,
     /// Replaces `net` for connections to journal nodes.
@@ -57,7 +62,6 @@ impl Env {
     /// Returns the environment of the real machine. It must be used inside a tokio runtime.
     pub fn real() -> Self {
         Env {
-            clock: Arc::new(RealClock),
             files: Arc::new(RealFiles),
             net: Arc::new(NameCache::system()),
             net_to_nodes: None,
@@ -89,17 +93,17 @@ impl Env {
 
     /// Reads the clock that counts the time since the machine booted. Leases and deadlines are measured with this clock.
     pub fn now(&self) -> BootTime {
-        self.clock.now()
+        clock::boot_time()
     }
 
     /// Reads the wall clock. Use this time only to show it to people.
     pub fn wall(&self) -> WallTime {
-        self.clock.wall()
+        clock::wall_time()
     }
 
     /// Waits for `d`.
     pub async fn sleep(&self, d: Duration) {
-        tokio::time::sleep(d).await;
+        tokio::time::sleep(timer_delay(d)).await;
     }
 
     /// Waits until the clock reads `at`.
@@ -109,7 +113,7 @@ impl Env {
 
     /// Returns a timer that fires after `d`. A state machine can keep and poll it.
     pub fn timer(&self, d: Duration) -> Timer {
-        Box::pin(tokio::time::sleep(d))
+        Box::pin(tokio::time::sleep(timer_delay(d)))
     }
 
     /// Returns a timer that fires when the clock reads `at`.
@@ -122,7 +126,8 @@ impl Env {
     /// # Errors
     /// [`Elapsed`] when `d` passes first. `f` is then dropped.
     pub async fn timeout<F: Future>(&self, d: Duration, f: F) -> Result<F::Output, Elapsed> {
-        tokio::time::timeout(d, f).await.map_err(|_| Elapsed(d))
+        let limited = tokio::time::timeout(timer_delay(d), f);
+        limited.await.map_err(|_| Elapsed(d))
     }
 
     /// Returns random bytes from the operating system.
@@ -156,6 +161,10 @@ impl Env {
     /// # Errors
     /// When the operating system can't start a thread.
     pub fn spawn_thread(&self, name: &str, f: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        if let Some(simulator) = simulator() {
+            simulator.spawn_thread(Box::new(f));
+            return Ok(());
+        }
         std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(f)
@@ -164,12 +173,17 @@ impl Env {
 
     /// Blocks the calling thread for `d`. It is meant for threads from [`Env::spawn_thread`].
     pub fn block(&self, d: Duration) {
-        std::thread::sleep(d);
+        match simulator() {
+            Some(simulator) => simulator.wait(None, d),
+            None => std::thread::sleep(d),
+        }
     }
 
     /// Reports `state` to the service manager that started this program, if there is one.
     pub fn notify_service_manager(&self, state: ServiceState<'_>) {
-        service_manager::notify(state);
+        if simulator().is_none() {
+            service_manager::notify(state);
+        }
     }
 
     /// Returns the file system.

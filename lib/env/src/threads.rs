@@ -1,5 +1,7 @@
 //! Runs tasks on additional threads. Each thread has its own runtime and polls its own sockets. No task changes threads.
 
+use crate::clock::timer_delay;
+use crate::simulation::simulator;
 use crate::{Env, Task};
 use futures_util::future::join_all;
 use std::cell::Cell;
@@ -31,11 +33,17 @@ impl Env {
     /// # Errors
     /// When the operating system can't start a thread or a runtime.
     pub async fn with_threads(mut self, name: &str, count: usize) -> io::Result<Self> {
-        let mut threads = vec![Thread {
+        let own_thread = || Thread {
             runtime: Handle::current(),
             _running: None,
-        }];
+        };
+        let mut threads = vec![own_thread()];
         for index in 1..count {
+            if simulator().is_some() {
+                // A simulated process has one runtime, which runs the tasks of all its threads.
+                threads.push(own_thread());
+                continue;
+            }
             let (started, runtime) = oneshot::channel();
             let (running, ended) = oneshot::channel();
             self.spawn_thread(&format!("{name}-{index}"), move || {
@@ -78,7 +86,7 @@ impl Env {
     /// Sleeps for `d` on every thread. When this function returns, each task that was running at the time of the call has yielded, and each
     /// thread has polled its sockets.
     pub async fn sleep_on_all_threads(&self, d: Duration) {
-        let sleep = |thread| self.spawn_on(thread, async move { tokio::time::sleep(d).await });
+        let sleep = |thread| self.spawn_on(thread, async move { tokio::time::sleep(timer_delay(d)).await });
         join_all((0..self.threads()).map(sleep)).await;
     }
 }

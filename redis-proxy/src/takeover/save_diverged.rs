@@ -66,6 +66,7 @@ impl FormerMaster<'_> {
             self.env.files().sync_dir(dir).map_err(|e| e.to_string())?;
             return Ok(Some((path, extra_bytes)));
         }
+        redoubt_env::simulation::reached("a former master is saved");
         let part = path.with_extension("part");
         let _absent = self.env.files().remove(&part);
         if let Err(error) = self.save(&part, &path, dir).await {

@@ -106,6 +106,9 @@ pub(super) async fn serve(shared: Arc<Shared>, id: u64, conn: Box<dyn Conn>, pee
             tracing::info!(peer, at = next.from.get(), newer = %next.replid, "link closed: its replid ended");
         }
         Err(e @ (LinkError::Tail(_) | LinkError::Plan(_) | LinkError::Base(_) | LinkError::Differs)) => {
+            if matches!(e, LinkError::Tail(TailError::BeforeBeginning { .. })) {
+                redoubt_env::simulation::reached("a trim overtakes a replica's sync");
+            }
             tracing::error!(peer, "link closed: {e}");
             shared.registry().record_error(e.to_string());
         }

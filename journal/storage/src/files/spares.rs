@@ -22,7 +22,7 @@
 mod allocate;
 
 use super::editlog;
-use crate::mutex::lock;
+use crate::mutex::{Condvar, lock};
 use crate::record::error::Failure;
 use crate::record::types::{Execution, Options};
 use crate::workers::RecurringJob;
@@ -31,7 +31,7 @@ use redoubt_env::files::{File, Files, Mode, is_out_of_space, set_aside};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -386,11 +386,11 @@ impl Space {
             state.is_claimed = false;
             return Ok(false);
         }
+        redoubt_env::simulation::reached("a log waits for space");
         state.is_starved = true;
         self.provider.wake();
         self.publish_free_space(&mut state);
-        let woken = self.space_freed.wait_timeout(state, RETRY_PAUSE);
-        let (mut state, _) = woken.unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut state = self.space_freed.wait(&self.state, state, RETRY_PAUSE);
         state.is_claimed = state.may_wait;
         Ok(state.may_wait)
     }

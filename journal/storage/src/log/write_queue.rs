@@ -20,7 +20,7 @@ use crate::files::patch::Patches;
 use crate::files::slots::Slots;
 use crate::files::spares::Space;
 use crate::files::summary;
-use crate::mutex::lock;
+use crate::mutex::{Condvar, lock};
 use crate::record::error::Failure;
 use crate::record::format::EDITLOG_HEADER_BYTES;
 use crate::record::types::{Identity, LogId, LogRecord, Options, Vote};
@@ -30,7 +30,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 

@@ -8,7 +8,7 @@ use super::scrub::{Checked, Scrub};
 use crate::log::write_queue::{Op, WriteQueue};
 use crate::mutex::lock;
 use crate::workers::RecurringJob;
-use redoubt_env::Env;
+use redoubt_env::{Env, blocking};
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -76,9 +76,9 @@ pub(crate) fn check(
     let (sender, receiver) = mpsc::channel();
     core.submit(Op::CheckSlots(Box::new(move |mended| drop(sender.send(mended)))));
     work();
-    match receiver.recv() {
-        Ok(mended) => checked.mended = mended,
-        Err(_) => checked
+    match blocking::receive(&receiver) {
+        Some(mended) => checked.mended = mended,
+        None => checked
             .unchecked
             .push("the vote and the identity: the storage has ended".to_owned()),
     }
@@ -169,7 +169,10 @@ fn merge_steps(env: Env) -> impl FnMut(&WriteQueue) -> Option<Duration> {
         pause = core.options.merge_every;
         match merge(core, &mut throttle(core, core.options.merge_bytes_per_second)) {
             Merging::Nothing => return None,
-            Merging::Done { files, bytes } => tracing::info!(files, bytes, "merged editlogs into one"),
+            Merging::Done { files, bytes } => {
+redoubt_env::simulation::reached("editlogs are merged");
+tracing::info!(files, bytes, "merged editlogs into one");
+}
             Merging::NotNow(why) => {
                 if why != last_reason {
                     tracing::warn!("editlogs are not merged now: {why}");

@@ -1,13 +1,19 @@
 //! Runs jobs in a thread pool that starts a thread whenever all its threads are busy, and ends threads that stay idle.
 
-use crate::mutex::lock;
+use crate::mutex::{Condvar, lock};
 use redoubt_env::Env;
+use redoubt_env::simulation::per_process;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The pool of this process.
-pub(super) static POOL: Pool = Pool::new(Duration::from_secs(3));
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the pool of this process.
+pub(super) fn pool() -> &'static Pool {
+    static POOL: Pool = Pool::new(IDLE_TIMEOUT);
+    per_process(&POOL, || Pool::new(IDLE_TIMEOUT))
+}
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -54,10 +60,11 @@ impl Pool {
         lock(&self.idle).push(inbox.clone());
         loop {
             let Inbox { job, filled } = &**inbox;
-            let waited = filled.wait_timeout_while(lock(job), self.idle_timeout, |job| job.is_none());
-            if let Some(job) = waited.unwrap_or_else(PoisonError::into_inner).0.take() {
+            let (mut job, _) = filled.wait_while(job, self.idle_timeout, |job| job.is_none());
+            if let Some(job) = job.take() {
                 return Some(job);
             }
+            drop(job);
             // If the inbox is no longer in the `idle` list, `start` has just taken the inbox and is about to put a job into it.
             let mut idle = lock(&self.idle);
             if let Some(at) = idle.iter().position(|listed| Arc::ptr_eq(listed, inbox)) {

@@ -1,6 +1,6 @@
 //! Runs recurring jobs that block. A job occupies a thread only while it runs.
 
-use super::pool::POOL;
+use super::pool::pool;
 use super::timer::{self, Alarm};
 use crate::mutex::lock;
 use redoubt_env::Env;
@@ -103,7 +103,7 @@ impl Runner {
             schedule.has_thread = true;
         }
         let runner = self.clone();
-        if let Err(error) = POOL.start(&self.env, Box::new(move || runner.run())) {
+        if let Err(error) = pool().start(&self.env, Box::new(move || runner.run())) {
             tracing::warn!(parent: &self.span, %error, "no thread can be started: work on the disk waits");
             lock(&self.schedule).has_thread = false;
             self.wake_within(THREAD_RETRY_DELAY);

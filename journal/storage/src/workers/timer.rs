@@ -1,21 +1,29 @@
 //! Wakes recurring jobs when they are due. A single timer thread wakes all jobs, and other threads run them.
 
 use super::recurring_job::Runner;
-use crate::mutex::lock;
+use crate::mutex::{Condvar, lock};
 use redoubt_env::Env;
+use redoubt_env::simulation::per_process;
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Mutex, Weak};
 use std::time::Duration;
 
-static TIMER: Mutex<Timer> = Mutex::new(Timer {
-    alarms: BTreeMap::new(),
-    next_number: 0,
-    sleeps_until: Duration::ZERO,
-    is_started: false,
-});
-static EARLIER_ALARM: Condvar = Condvar::new();
+/// Returns the timer of this process, and the signal that an earlier alarm was set.
+fn timer() -> &'static (Mutex<Timer>, Condvar) {
+    const fn new() -> (Mutex<Timer>, Condvar) {
+        let timer = Timer {
+            alarms: BTreeMap::new(),
+            next_number: 0,
+            sleeps_until: Duration::ZERO,
+            is_started: false,
+        };
+        (Mutex::new(timer), Condvar::new())
+    }
+    static TIMER: (Mutex<Timer>, Condvar) = new();
+    per_process(&TIMER, new)
+}
 
 struct Timer {
     alarms: BTreeMap<Alarm, Weak<Runner>>,
@@ -38,7 +46,7 @@ pub(super) fn now(env: &Env) -> Duration {
 
 /// Starts the timer thread, unless it is already running.
 pub(super) fn start(env: &Env) -> io::Result<()> {
-    let mut timer = lock(&TIMER);
+    let mut timer = lock(&timer().0);
     if !timer.is_started {
         // The thread never ends, so it gets its own `Env`. The caller's `Env` would keep the caller's files open and locked forever.
         env.spawn_thread("timer", || ring_alarms(&Env::real()))?;
@@ -48,7 +56,8 @@ pub(super) fn start(env: &Env) -> io::Result<()> {
 }
 
 pub(super) fn set(at: Duration, runner: Weak<Runner>) -> Alarm {
-    let mut timer = lock(&TIMER);
+    let (mutex, earlier_alarm) = timer();
+    let mut timer = lock(mutex);
     let number = timer.next_number;
     timer.next_number += 1;
     let alarm = Alarm { at, number };
@@ -56,13 +65,13 @@ pub(super) fn set(at: Duration, runner: Weak<Runner>) -> Alarm {
     if at < timer.sleeps_until {
         timer.sleeps_until = at;
         drop(timer);
-        EARLIER_ALARM.notify_one();
+        earlier_alarm.notify_one();
     }
     alarm
 }
 
 pub(super) fn cancel(alarm: Alarm) {
-    lock(&TIMER).alarms.remove(&alarm);
+    lock(&timer().0).alarms.remove(&alarm);
 }
 
 fn ring_alarms(env: &Env) {
@@ -75,7 +84,8 @@ fn ring_alarms(env: &Env) {
 }
 
 fn next_due(env: &Env) -> (Alarm, Weak<Runner>) {
-    let mut timer = lock(&TIMER);
+    let (mutex, earlier_alarm) = timer();
+    let mut timer = lock(mutex);
     loop {
         let now = now(env);
         let until = match timer.alarms.first_entry() {
@@ -84,7 +94,6 @@ fn next_due(env: &Env) -> (Alarm, Weak<Runner>) {
             None => Duration::MAX,
         };
         timer.sleeps_until = until;
-        let waited = EARLIER_ALARM.wait_timeout(timer, until - now);
-        timer = waited.unwrap_or_else(PoisonError::into_inner).0;
+        timer = earlier_alarm.wait(mutex, timer, until - now);
     }
 }

@@ -4,7 +4,7 @@ use crate::base::Chunks;
 use crate::client::Client;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::files::Mode;
-use redoubt_env::{Env, RateLimit};
+use redoubt_env::{Env, RateLimit, blocking};
 use redoubt_types::Base;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::io;
@@ -100,7 +100,7 @@ fn open(env: &Env, path: PathBuf, from: u64, rate: Option<NonZeroU64>) -> Chunks
     let started = env.spawn_thread("fold-give", move || {
         if let Err(e) = read(&inner, &path, from, rate_limit, &chunks) {
             // The receiver may be gone.
-            let _unwanted = chunks.blocking_send(Err(e));
+            blocking::send(&chunks, Err(e));
         }
     });
     if let Err(e) = started {
@@ -134,7 +134,7 @@ fn read(
         buf.truncate(len);
         at += len as u64;
         env.block(rate_limit.delay_for_total(at - from, env.now()));
-        if out.blocking_send(Ok(buf.freeze())).is_err() {
+        if !blocking::send(out, Ok(buf.freeze())) {
             return Ok(());
         }
     }

@@ -78,6 +78,14 @@ impl Files for SimFiles {
         self.sim().modify(Call::Remove, |sim| sim.disk.remove(path))
     }
 
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.sim().modify(Call::Remove, |sim| sim.disk.remove_dir(dir))
+    }
+
+    fn make_private(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.sim().modify(Call::SyncDir, |sim| {
             sim.disk.sync_dir(dir);

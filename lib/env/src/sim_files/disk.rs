@@ -87,10 +87,10 @@ impl Disk {
         if !self.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let inside = self.names.keys().filter(|p| parent(p) == dir);
-        Ok(inside
-            .filter_map(|p| p.file_name()?.to_str().map(str::to_owned))
-            .collect())
+        let inside = self.names.keys().chain(&self.dirs).filter(|p| parent(p) == dir);
+        let mut names = Vec::from_iter(inside.filter_map(|p| p.file_name()?.to_str().map(str::to_owned)));
+        names.sort();
+        Ok(names)
     }
 
     pub(super) fn create_dir(&mut self, dir: &Path) {
@@ -98,14 +98,43 @@ impl Disk {
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        if self.dirs.contains(from) {
+            self.rename_dir(from, to);
+            return Ok(());
+        }
         let inode = self.find(from)?;
         self.change_name(NameChange::Rename(from.to_owned(), to.to_owned(), inode));
         Ok(())
     }
 
+    /// Renames a directory. Like its creation, this is durable at once, and so are the names in it.
+    fn rename_dir(&mut self, from: &Path, to: &Path) {
+        let moved = |path: PathBuf| path.strip_prefix(from).map_or(path.clone(), |rest| to.join(rest));
+        for dir in self.dirs.clone().iter().filter(|dir| dir.starts_with(from)) {
+            self.sync_dir(dir);
+        }
+        self.dirs = std::mem::take(&mut self.dirs).into_iter().map(moved).collect();
+        for names in [&mut self.names, &mut self.durable_names] {
+            let old = std::mem::take(names).into_iter();
+            *names = old.map(|(path, inode)| (moved(path), inode)).collect();
+        }
+    }
+
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         self.find(path)?;
         self.change_name(NameChange::Remove(path.to_owned()));
+        Ok(())
+    }
+
+    /// Removes `dir` and its contents. A power cut may bring any of its files back, until the parent of `dir` is synced.
+    pub(super) fn remove_dir(&mut self, dir: &Path) -> io::Result<()> {
+        if !self.dirs.contains(dir) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        for path in self.paths().into_iter().filter(|path| path.starts_with(dir)) {
+            self.change_name(NameChange::Remove(path));
+        }
+        self.dirs.retain(|path| !path.starts_with(dir));
         Ok(())
     }
 
@@ -116,7 +145,9 @@ impl Disk {
         let mut kept = Vec::new();
         let mut synced = Vec::new();
         for change in std::mem::take(&mut self.unsynced_names).into_iter().rev() {
-            if change.paths().any(|p| parent(p) == dir || wanted.contains(p)) {
+            let is_in_removed_dir = |p: &Path| p.starts_with(dir) && !self.dirs.contains(parent(p));
+            let is_synced = |p: &PathBuf| parent(p) == dir || wanted.contains(p) || is_in_removed_dir(p);
+            if change.paths().any(is_synced) {
                 wanted.extend(change.paths().cloned());
                 synced.push(change);
             } else {
@@ -253,6 +284,9 @@ impl Disk {
         let named: BTreeSet<u64> = self.names.values().copied().collect();
         self.inodes.retain(|inode, _| named.contains(inode));
         self.locks.clear();
+        for path in self.paths() {
+            self.create_dir(parent(&path));
+        }
     }
 
     /// Keeps a random subset of the unsynced changes. A change is always lost if an earlier change of the same name is lost.

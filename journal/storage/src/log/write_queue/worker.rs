@@ -9,8 +9,8 @@ use crate::mutex::lock;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 /// The interval between updates of the file `end`. Each update costs two syncs.
@@ -60,10 +60,7 @@ impl WriteQueue {
     /// Makes the calling background thread sleep for `duration`. Returns `false` at once if the storage is closed or abandoned meanwhile.
     pub(crate) fn pause(&self, duration: Duration) -> bool {
         let is_running = |queue: &mut super::Queue| !queue.abandoned && !self.is_closed();
-        let waited = self
-            .ended
-            .wait_timeout_while(lock(&self.queue), duration, is_running);
-        waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        self.ended.wait_while(&self.queue, duration, is_running).1
     }
 
     fn should_stop(&self) -> bool {
@@ -81,7 +78,7 @@ impl WriteQueue {
 
     fn wait_for_operation(&self, at_most: Duration) {
         let is_empty = |queue: &mut super::Queue| queue.ops.is_empty() && !queue.abandoned;
-        drop(self.wake.wait_timeout_while(lock(&self.queue), at_most, is_empty));
+        drop(self.wake.wait_while(&self.queue, at_most, is_empty));
     }
 }
 

@@ -1,0 +1,95 @@
+//! Lets a simulator replace the clocks, the threads and the child processes of every program that it runs.
+//!
+//! A simulator runs many programs on one thread, and knows which of them is running. It replaces their files and network through their
+//! [`Env`](crate::Env). Only builds with the feature `simulation` can install a simulator. In other builds [`simulator`] is the constant
+//! `None`, so the compiler removes every check.
+
+use redoubt_types::{BootTime, WallTime};
+use std::any::Any;
+use std::io;
+use std::process::Command;
+use std::time::Duration;
+
+/// A value of which each simulated process has its own.
+pub type ProcessLocal = &'static (dyn Any + Sync);
+
+/// The machine of the simulated process that is running.
+pub trait Simulator: Sync {
+    /// Reads the process's boot-time clock.
+    fn boot_time(&self) -> BootTime;
+    /// Reads the process's wall clock.
+    fn wall_time(&self) -> WallTime;
+    /// Notes that a timer of the process fires after `delay`.
+    fn note_timer(&self, delay: Duration);
+    /// Starts a thread of the process. The thread runs only while all other threads wait.
+    fn spawn_thread(&self, run: Box<dyn FnOnce() + Send>);
+    /// Lets other threads run until `at_most` has passed, or until [`Simulator::wake`] is called with `key`. It may return early.
+    fn wait(&self, key: Option<usize>, at_most: Duration);
+    /// Wakes the threads that wait for `key`.
+    fn wake(&self, key: usize);
+    /// Returns the process's own value for `key`. Calls `make` if the process has none yet.
+    fn local(&self, key: usize, make: &dyn Fn() -> ProcessLocal) -> ProcessLocal;
+    /// Starts a child process, and returns its process id.
+    ///
+    /// # Errors
+    /// When the simulator has no such program.
+    fn start_child(&self, command: &Command) -> io::Result<u32>;
+    /// Returns the standard output of a program that ends at once.
+    fn output_of(&self, command: &Command) -> Vec<u8>;
+    /// Whether the process `pid` is running.
+    fn is_running(&self, pid: u32) -> bool;
+    /// Kills the process `pid`.
+    fn kill(&self, pid: u32);
+    /// Counts one use of a rare path. See [`reached`].
+    fn count(&self, path: &'static str);
+}
+
+#[cfg(feature = "simulation")]
+static SIMULATOR: std::sync::OnceLock<&'static dyn Simulator> = std::sync::OnceLock::new();
+
+/// Installs a simulator for the rest of this process's life. Only the first call has an effect, and only with the feature `simulation`.
+pub fn install(_simulator: &'static dyn Simulator) {
+    #[cfg(feature = "simulation")]
+    SIMULATOR.get_or_init(|| _simulator);
+}
+
+/// Returns the installed simulator.
+#[cfg(feature = "simulation")]
+pub(crate) fn simulator() -> Option<&'static dyn Simulator> {
+    SIMULATOR.get().copied()
+}
+
+#[cfg(not(feature = "simulation"))]
+#[inline(always)]
+pub(crate) const fn simulator() -> Option<&'static dyn Simulator> {
+    None
+}
+
+/// Whether a simulator runs this program.
+#[inline(always)]
+pub fn is_active() -> bool {
+    simulator().is_some()
+}
+
+/// Marks a rare path, such as a repair. A long simulation fails if no seed reaches the path.
+#[inline(always)]
+pub fn reached(path: &'static str) {
+    if let Some(simulator) = simulator() {
+        simulator.count(path);
+    }
+}
+
+/// Returns `value`, which is a static. Each simulated process gets its own value from `make` instead.
+#[inline(always)]
+pub fn per_process<T: Any + Sync>(value: &'static T, make: fn() -> T) -> &'static T {
+    let Some(simulator) = simulator() else {
+        return value;
+    };
+    let local: &'static dyn Any = simulator.local(address(value), &|| Box::leak(Box::new(make())));
+    local.downcast_ref().unwrap_or(value)
+}
+
+/// Returns a key that identifies `value` while it does not move.
+pub(crate) fn address<T>(value: &T) -> usize {
+    std::ptr::from_ref(value).addr()
+}

@@ -1,6 +1,8 @@
 //! Tests an instance on hosts with agents, from its declaration to its deletion.
 
-use crate::lab::{A1, A2, B1, CLIENT, Event, Host, Lab, Plan, Process, WAIT_TIMEOUT, clusters, output_of};
+use crate::lab::{
+    A1, A2, B1, CLIENT, Event, Host, Lab, Plan, Process, WAIT_TIMEOUT, clusters, output_of, wait_for,
+};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncCommands, RedisResult};
 use redoubt_tests::{REDIS_SERVER, Scrape, binary, eventually, try_exec};
@@ -102,8 +104,14 @@ async fn write(word: &str) {
     .await;
 }
 
-async fn wait_for_task(lab: &Lab, what: &str) -> Event {
-    let is_done = |event: &Event| event.what == what && event.result == "done";
+async fn last_task(lab: &Lab) -> u64 {
+    lab.events().await.last().unwrap().task
+}
+
+/// Waits until a task that is newer than the task `earlier` is done. An older task may have the same text, because a master on a busy
+/// machine can lose its lease at any time.
+async fn wait_for_task(lab: &Lab, earlier: u64, what: &str) -> Event {
+    let is_done = |event: &Event| event.task > earlier && event.what == what && event.result == "done";
     lab.wait_for_event(what, is_done).await
 }
 
@@ -133,17 +141,27 @@ async fn roll_out_a_setting(lab: &Lab, keys: &str) {
 
 /// Deletes the instance while a client increments a counter, and checks that the last base has every acknowledged write.
 async fn delete(lab: &Lab, keys: &str, words: &[&str]) {
+    // After a handover, the old master's host keeps the address for a moment. A connection to that host breaks when the address moves.
+    wait_for("the address on a1 alone", || {
+        !A1.virtual_ips().is_empty() && B1.virtual_ips().is_empty()
+    })
+    .await;
     write(words[0]).await;
+    let earlier = last_task(lab).await;
     let mut counter = connect(VIP).await.unwrap();
     let mut acknowledged: u64 = counter.incr("count", 1).await.unwrap();
     declare(lab, &format!("{keys}\ndelete = true"));
     while let Ok(count) = counter.incr("count", 1).await {
         acknowledged = count;
     }
-    let deleted = wait_for_task(lab, "delete the instance").await;
+    let deleted = wait_for_task(lab, earlier, "delete the instance").await;
     assert!(lab.settled().await.instances.is_empty());
     for host in [A1, B1] {
-        assert!(!lab.workload_dir(host, "orders").exists());
+        // The operator does not wait for a slow agent once that agent has accepted the removal.
+        wait_for("the removal of the data", || {
+            !lab.workload_dir(host, "orders").exists()
+        })
+        .await;
         eventually("the end of the address", WAIT_TIMEOUT, || async {
             host.virtual_ips().pop().map_or(Ok(()), Err)
         })
@@ -181,8 +199,9 @@ async fn cells_are_created_failed_over_changed_and_deleted() {
     create(&lab, "").await;
     write("before").await;
 
+    let earlier = last_task(&lab).await;
     A1.kill();
-    let failover = wait_for_task(&lab, "demote a1, promote b1").await;
+    let failover = wait_for_task(&lab, earlier, "demote a1, promote b1").await;
     assert!(failover.outcome.contains("b1 serves"), "{failover:?}");
     write("during").await;
     A1.heal();
@@ -194,11 +213,15 @@ async fn cells_are_created_failed_over_changed_and_deleted() {
     assert!(metrics.value("redoubt_operator_tasks_total") >= 4.0);
 
     let tls = &credentials(&lab, "admin")[..3];
+    let earlier = last_task(&lab).await;
     let mut by_hand = Command::new(binary("redoubt"));
     by_hand.args(["failover", "--journal", "orders", "--endpoints"]);
     output_of(by_hand.arg(A2.address(7100)).args(tls));
-    let is_handover = |event: &Event| event.why.contains("a1 has given its lease back");
-    lab.wait_for_event("the record of a handover", is_handover).await;
+    let handover = wait_for_task(&lab, earlier, "demote a1, promote b1").await;
+    assert!(
+        handover.why.contains("a1 has given its lease back"),
+        "{handover:?}"
+    );
     wait_settled_on_a1(&lab).await;
 
     roll_out_a_setting(&lab, "").await;
@@ -229,11 +252,12 @@ async fn plain_servers_are_created_failed_over_changed_and_deleted() {
     .await;
 
     // A master that restarts without its data must not wipe its replica.
+    let earlier = last_task(&lab).await;
     A1.kill();
     fs::remove_dir_all(lab.workload_dir(A1, "orders").join("data")).unwrap();
     A1.heal();
     start_agent(&lab, A1).await;
-    wait_for_task(&lab, "demote a1, promote b1").await;
+    wait_for_task(&lab, earlier, "demote a1, promote b1").await;
     wait_settled_on_a1(&lab).await;
 
     // A master that was cut off is demoted when it returns.
@@ -253,7 +277,7 @@ async fn a_task_survives_crashes_of_operator_and_agent_and_runs_once() {
     const TASK: &str = "deploy 1 container to b1";
     let Some(lab) = Lab::enter() else { return };
     let (operator, agent) = create(&lab, "").await;
-    let earlier = lab.events().await.last().unwrap().task;
+    let earlier = last_task(&lab).await;
 
     // The task stays open while the agent can't store it.
     let (records, moved_records) = (lab.agent_dir(B1).join("records"), lab.dir().join("away"));

@@ -53,7 +53,8 @@ pub(crate) enum JournalState {
     Found {
         /// The cell that serves with a valid lease.
         writer: Option<String>,
-        /// The cell that released its lease before `writer` took over.
+        /// The cell that released its lease, either in the current epoch or just before that epoch began. Its successor may not serve
+        /// yet.
         released_by: Option<String>,
         end: JournalEnd,
         /// The cells whose proxy has just reported to this journal.

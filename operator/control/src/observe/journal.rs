@@ -97,6 +97,10 @@ impl JournalReader {
             let response = context.env.timeout(DESCRIBE_DEADLINE, released_by(leader, epoch));
             self.last_release = response.await.ok().and_then(Result::ok).map(|cell| (epoch, cell));
         }
+        let released_by = match latest.filter(|writer| writer.released) {
+            Some(writer) => Some(writer.holder_name.clone()),
+            None => self.last_release.clone().and_then(|(_, cell)| cell),
+        };
         let mut roles = roles(&status);
         let reporting_cells = roles.keys().cloned().collect();
         if let Some(name) = &writer {
@@ -105,7 +109,7 @@ impl JournalReader {
         Ok(JournalView {
             journal: JournalState::Found {
                 writer,
-                released_by: self.last_release.clone().and_then(|(_, cell)| cell),
+                released_by,
                 end,
                 reporting_cells,
             },

@@ -62,12 +62,14 @@ fn choose_among_cells<'a>(
             "the master {from} holds the lease, but its server does not answer"
         ));
     }
+    // In the middle of a handover no cell serves, and the old master looks silent, because its server is not yet a replica of its replay.
+    // Only the released lease shows that the master has not failed.
+    let reason = |otherwise| match released_by == Some(from) {
+        true => format!("the master {from} has given its lease back: it has handed over, or has stopped"),
+        false => format!("the master {from} {otherwise}"),
+    };
     if let Some(serving) = serving {
-        let why = match released_by == Some(from) {
-            true => format!("the master {from} has given its lease back: it has handed over, or has stopped"),
-            false => format!("the master {from} has lost its lease"),
-        };
-        return Ok((serving, why));
+        return Ok((serving, reason("has lost its lease")));
     }
     let old = inputs.observed.container(from);
     if old.is_some_and(|old| !old.has_ended() && !matches!(old.role, Role::Silent(_))) {
@@ -78,7 +80,7 @@ fn choose_among_cells<'a>(
         _ => None,
     });
     let best = standbys.max_by_key(|(container, offset)| (*offset, preference(inputs, container)));
-    let why = format!("the master {from} has failed");
+    let why = reason("has failed");
     best.map(|(container, _)| (container, why.clone()))
         .ok_or(format!("{why}, and no standby is ready"))
 }

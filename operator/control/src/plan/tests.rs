@@ -137,6 +137,17 @@ fn a_manual_failover_is_not_recorded_as_a_lost_lease() {
 }
 
 #[test]
+fn a_handover_whose_successor_does_not_serve_yet_is_not_recorded_as_a_failure() {
+    for (released_by, reason) in [(Some("a1"), "has handed over"), (None, "has failed")] {
+        let mut world = settled(true);
+        world.unit("a1").state = ProcessState::Hung;
+        (world.writer, world.released_by) = (None, released_by.map(str::to_owned));
+        let tasks = world.plan().tasks;
+        assert!(tasks[0].1.contains(reason), "{tasks:?}");
+    }
+}
+
+#[test]
 fn h26_after_a_recovery_no_server_is_stopped_until_every_cell_has_joined() {
     // `None` stands for a record that an earlier release wrote, because such a record has no cluster id.
     for id in [None, Some("0".to_owned())] {

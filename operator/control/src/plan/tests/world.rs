@@ -173,6 +173,11 @@ impl World {
                 (unit.data, unit.offset) = (master.data, master.offset);
             }
         }
+        self.plan()
+    }
+
+    /// Returns the plan for the current state. No time passes, so no cell takes over.
+    pub(super) fn plan(&mut self) -> Plan {
         let observed = self.observe();
         self.record.update_from(&self.declaration, &observed);
         plan(&self.declaration, &self.record, &observed)

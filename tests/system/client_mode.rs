@@ -14,7 +14,7 @@ use crate::support::client_mode::{
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, Random, Server, assert_catches, assert_contains, connect, ensure, eventually, exec,
-    query, run_commands, stock_server, wait_for_log, wait_for_value, write_all_types,
+    query, run_commands, run_pipeline, stock_server, wait_for_log, wait_for_value, write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -255,7 +255,7 @@ fn catches_a_position_that_is_written_separately_from_the_data() {
 async fn h20_effects_applied_after_a_keys_expiry_give_the_same_result() {
     let mut cluster = cluster().await;
     let mut client = cluster.connect("proxy-1").await;
-    run_commands(
+    run_pipeline(
         &mut client,
         "SET cnt 5 PX 300|INCR cnt|PERSIST cnt|SET session s PX 300|PEXPIRE session 5000000|SET gone g PX 300|\
          SET moved m PX 300|RENAME moved kept|PERSIST kept",
@@ -294,7 +294,7 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
         let options = Options::default().replicas(0).server(&program);
         let mut cluster = DevCluster::start(options).await;
         let mut client = cluster.connect("proxy-1").await;
-        run_commands(
+        run_pipeline(
             &mut client,
             "HSET h a 1 b 2 c 3 d 4|HPEXPIRE h 300 FIELDS 2 a b|HINCRBY h a 5|HPEXPIRE h 5000000 FIELDS 1 a|\
              HEXPIRE h 4000 FIELDS 1 c|HSETEX h EX 6000 FIELDS 1 e 5|HGETEX h EX 7000 FIELDS 1 d",
@@ -315,7 +315,7 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         println!("{name}: {} commands", writers.stop().await);
-        run_commands(
+        run_pipeline(
             &mut client,
             "DEL h|HSET h a 1 b 2 c 3 d 4|HPEXPIRE h 300 FIELDS 2 a b|HPEXPIRE h 5000000 FIELDS 1 a|\
             HEXPIRE h 4000 FIELDS 1 c|HSETEX h EX 6000 FIELDS 1 e 5|HGETEX h EX 7000 FIELDS 1 d",

@@ -15,6 +15,22 @@ pub async fn run_commands(conn: &mut MultiplexedConnection, commands: &str) {
     }
 }
 
+/// Like [`run_commands`], but sends all commands at once. Use it when a command must run before a short time to live ends: the proxy
+/// holds each reply until the journal has committed the write, which can take long on a busy machine.
+///
+/// # Panics
+/// When the server refuses a command.
+pub async fn run_pipeline(conn: &mut MultiplexedConnection, commands: &str) {
+    let mut pipe = redis::pipe();
+    for line in commands.split('|') {
+        let mut words = line.split_whitespace();
+        pipe.cmd(words.next().expect("a command"))
+            .arg(words.collect::<Vec<_>>());
+    }
+    let result = pipe.query_async::<()>(conn).await;
+    result.unwrap_or_else(|e| panic!("{commands}: {e}"));
+}
+
 /// Writes a key of each type, a key in another database, an expiring key, a large key and a function.
 ///
 /// # Panics

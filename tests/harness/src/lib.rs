@@ -44,7 +44,7 @@ pub use cell::Cell;
 pub use client_program::ClientProgram;
 pub use cluster::{Component, DevCluster, Options, certificate};
 pub use commands::{exec, query, try_exec, try_query};
-pub use data_types::{run_commands, write_all_types};
+pub use data_types::{run_commands, run_pipeline, write_all_types};
 pub use dataset::{format_time, server_summary, summary};
 pub use disk::{find_in_dir, find_on_node, flip_bit};
 pub use equal::{assert_equal, differences, differences_ignoring_times, wait_equal};

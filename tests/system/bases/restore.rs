@@ -4,7 +4,7 @@ use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
     assert_any_moment_is_restored, assert_equal, connect, ensure, eventually, format_time, on_path, restore,
-    run_commands, succeeded, wait_equal, words_of, write_all_types,
+    run_commands, run_pipeline, succeeded, wait_equal, words_of, write_all_types,
 };
 use std::time::Duration;
 
@@ -19,14 +19,7 @@ async fn write_some(conn: &mut MultiplexedConnection, from: u32) {
             n.saturating_sub(50)
         );
         // Send MULTI and its commands in one pipeline, because the connection may be shared.
-        let mut pipe = redis::pipe();
-        for line in commands.split('|') {
-            let mut words = line.split_whitespace();
-            pipe.cmd(words.next().unwrap())
-                .arg(words.collect::<Vec<_>>())
-                .ignore();
-        }
-        pipe.query_async::<()>(conn).await.unwrap();
+        run_pipeline(conn, &commands).await;
     }
 }
 

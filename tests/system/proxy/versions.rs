@@ -4,7 +4,8 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, TokenWriters, assert_catches, eventually, exec, info_field, query, run_commands,
-    stock_server, succeeded, try_exec, try_query, wait_equal, wait_for_key, words_of, write_all_types,
+    run_pipeline, stock_server, succeeded, try_exec, try_query, wait_equal, wait_for_key, words_of,
+    write_all_types,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -188,12 +189,15 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
         let error = reply.as_ref().err().map(ToString::to_string);
         error.is_some_and(|text| text.contains("is refused by Redoubt: replayed later"))
     };
-    match late {
+    let mut writer = match late {
         LateHpersist::NoSuchCommand => {
             let error = reply.expect_err("no such command").to_string();
             return assert!(error.contains("unknown command"), "{error}");
         }
-        LateHpersist::KeepsTheField => assert!(reply.is_ok(), "{reply:?}"),
+        LateHpersist::KeepsTheField => {
+            assert!(reply.is_ok(), "{reply:?}");
+            proxy.clone()
+        }
         LateHpersist::LosesTheField => {
             assert!(is_refused(&reply), "{reply:?}");
             // HGETEX with PERSIST has the same effect.
@@ -205,12 +209,11 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
                 assert!(is_refused(&reply), "{reply:?}");
             }
             // Bypass the proxy.
-            let mut master = cluster.connect("master-1").await;
-            exec(&mut master, &["HSET", "h23", "f", "v"]).await;
-            exec(&mut master, &expires).await;
-            exec(&mut master, &persist).await;
+            cluster.connect("master-1").await
         }
-    }
+    };
+    let commands = format!("HSET h23 f v|{}|{}", expires.join(" "), persist.join(" "));
+    run_pipeline(&mut writer, &commands).await;
     tokio::time::sleep(Duration::from_millis(1600)).await;
     let has = async |conn: &mut MultiplexedConnection| {
         let has: bool = query(conn, ("HEXISTS", "h23", "f")).await;

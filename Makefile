@@ -163,7 +163,7 @@ nightly:
 	PROPTEST_CASES=$(NIGHTLY_CASES) $(CARGO) test --lib --package redoubt-journal --features planted-bugs -- raft::checkpoint
 
 release:
-	$(CARGO) build --release --workspace
+	$(CARGO) build --release --workspace --exclude redoubt-simulator
 
 # The output ends with a table of the compared commands.
 compare: servers release

@@ -1,0 +1,129 @@
+//! Decides whether a command is refused, delayed, queued or executed, in the order of Redis' `processCommand`.
+//!
+//! A *unit* is one command, transaction or script. Its effects enter the replication stream together, when it ends.
+
+use super::table::{self, Command, Handler, flag};
+use super::waiting::Wait;
+use super::{ClientId, Engine, Flow};
+use crate::wire::{Args, Reply};
+use bytes::Bytes;
+
+pub(super) const BUSY: &str =
+    "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+const FOR_SUBSCRIBERS: [&str; 5] = ["ping", "subscribe", "unsubscribe", "quit", "reset"];
+const NEVER_QUEUED: [&str; 6] = ["exec", "discard", "multi", "watch", "quit", "reset"];
+
+impl Engine {
+    /// Executes the client's commands until its input ends or it has to wait.
+    pub(super) fn serve(&mut self, id: ClientId) {
+        while self.flow(id) == Flow::Open && self.clients[&id].wait.is_none() {
+            // The master's stream waits for the end of the handshake, and for the end of a script.
+            let is_master = self.master_link() == Some(id);
+            if is_master && (self.master_client().is_none() || self.script.is_some()) {
+                return;
+            }
+            let client = self.client(id);
+            let postponed = client.postponed.take();
+            match postponed.map_or_else(|| client.requests.next(), |args| Ok(Some(args))) {
+                Ok(Some(args)) => self.dispatch(id, args),
+                Ok(None) => return,
+                Err(_) if is_master => return self.reject_master_stream(id),
+                Err(error) => {
+                    self.reply(id, Reply::Error(format!("ERR {error}")));
+                    return self.close_after_reply(id);
+                }
+            }
+            if is_master {
+                self.count_applied_stream(id);
+            }
+        }
+    }
+
+    pub(super) fn serve_resumed(&mut self) {
+        while self.script.is_none()
+            && let Some(id) = self.resumed.pop_front()
+        {
+            self.serve(id);
+        }
+    }
+
+    fn dispatch(&mut self, id: ClientId, args: Args) {
+        let command = match table::find(&args) {
+            Ok(command) => command,
+            Err(error) => return self.refuse(id, &args, error),
+        };
+        let client = self.client(id);
+        client.last_command = command.name;
+        let mut flags = command.flags;
+        if let ("exec", Some(transaction)) = (command.name, &client.transaction) {
+            flags |= transaction.write_flags();
+        }
+        if let Some(error) = self.refusal(id, command, flags) {
+            return self.refuse(id, &args, error);
+        }
+        if self.pause.is_some_and(|pause| pause.delays(flags)) && !self.replicas.contains_key(&id) {
+            self.client(id).postponed = Some(args);
+            return self.begin_wait(id, Wait::Pause);
+        }
+        if let Some(transaction) = &mut self.client(id).transaction
+            && !NEVER_QUEUED.contains(&command.name)
+        {
+            transaction.queued.push_back((command, args));
+            return self.reply(id, Reply::Status("QUEUED"));
+        }
+        self.execute(id, command, &args);
+        if self.script.is_none() {
+            self.finish_unit();
+        }
+    }
+
+    fn refusal(&self, id: ClientId, command: &Command, flags: u32) -> Option<String> {
+        let client = &self.clients[&id];
+        if !client.is_authenticated && flags & flag::NO_AUTH == 0 {
+            return Some("NOAUTH Authentication required.".to_owned());
+        }
+        if client.transaction.is_some() && flags & flag::NO_MULTI != 0 {
+            return Some("ERR Command not allowed inside a transaction".to_owned());
+        }
+        if flags & flag::WRITE != 0
+            && let Some(error) = self.write_refusal(id)
+        {
+            return Some(error.to_owned());
+        }
+        if !client.channels.is_empty() && !FOR_SUBSCRIBERS.contains(&command.name) {
+            return Some(format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                command.name
+            ));
+        }
+        (self.script.is_some() && flags & flag::ALLOW_BUSY == 0).then(|| BUSY.to_owned())
+    }
+
+    pub(super) fn write_refusal(&self, id: ClientId) -> Option<&'static str> {
+        if self.is_master() {
+            let wanted = self.config.number("min-replicas-to-write");
+            let has_too_few = self.good_replicas().is_some_and(|good| good < wanted);
+            return has_too_few.then_some("NOREPLICAS Not enough good replicas to write.");
+        }
+        let is_refused = self.master_client() != Some(id) && self.config.is_on("replica-read-only");
+        is_refused.then_some("READONLY You can't write against a read only replica.")
+    }
+
+    pub(super) fn execute(&mut self, id: ClientId, command: &Command, args: &[Bytes]) {
+        let outcome = match command.handler {
+            Handler::Data(run) => run(&mut self.keyspace(id), args),
+            Handler::Server(run) => run(self, id, args),
+        };
+        self.reply(id, outcome.unwrap_or_else(Reply::Error));
+    }
+
+    /// Sends the unit's effects to the replicas, and tells the clients that watch or wait for its keys.
+    pub(super) fn finish_unit(&mut self) {
+        let changes = std::mem::take(&mut self.changes);
+        self.propagate(&changes.effects);
+        self.notify_watchers(&changes.touched);
+        for (db, key) in &changes.touched {
+            self.serve_blocked(*db, key);
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Lists the modelled commands, with the arities, flags and key positions that Redis 7.0 reports for them.
+
+use super::{ClientId, Engine};
+use crate::dataset::{Keyspace, hashes, keys, lists, strings};
+use crate::wire::{Outcome, Reply, is, lowercase, text, wrong_arity};
+use bytes::Bytes;
+use flag::*;
+
+/// The flags that the model or Redoubt acts on. `COMMAND` omits Redis' other flags.
+pub(super) mod flag {
+    pub(crate) const WRITE: u32 = 1;
+    pub(crate) const READONLY: u32 = 1 << 1;
+    pub(crate) const ADMIN: u32 = 1 << 2;
+    pub(crate) const PUBSUB: u32 = 1 << 3;
+    pub(crate) const NOSCRIPT: u32 = 1 << 4;
+    pub(crate) const BLOCKING: u32 = 1 << 5;
+    pub(crate) const NO_AUTH: u32 = 1 << 6;
+    pub(crate) const NO_MULTI: u32 = 1 << 7;
+    pub(crate) const ALLOW_BUSY: u32 = 1 << 8;
+    pub(crate) const MOVABLE_KEYS: u32 = 1 << 9;
+    /// Redis does not show this flag.
+    pub(crate) const MAY_REPLICATE: u32 = 1 << 10;
+}
+
+/// The names of the flags, from the lowest bit on.
+const FLAG_NAMES: &str =
+    "write readonly admin pubsub noscript blocking no_auth no_multi allow_busy movablekeys";
+
+type DataFn = fn(&mut Keyspace<'_>, &[Bytes]) -> Outcome;
+type ServerFn = fn(&mut Engine, ClientId, &[Bytes]) -> Outcome;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Handler {
+    /// The command touches only keys.
+    Data(DataFn),
+    Server(ServerFn),
+}
+
+#[derive(Debug)]
+pub(crate) struct Command {
+    /// A subcommand's name has the form `client|list`.
+    pub(crate) name: &'static str,
+    /// The number of arguments with the name. A negative number gives a minimum.
+    arity: i64,
+    pub(super) flags: u32,
+    /// The position of the last key. A negative number counts from the end, and 0 means no key. The first key is always argument 1.
+    last_key: i64,
+    pub(crate) handler: Handler,
+}
+
+const fn data(name: &'static str, arity: i64, flags: u32, last_key: i64, run: DataFn) -> Command {
+    Command {
+        name,
+        arity,
+        flags,
+        last_key,
+        handler: Handler::Data(run),
+    }
+}
+
+const fn server(name: &'static str, arity: i64, flags: u32, last_key: i64, run: ServerFn) -> Command {
+    Command {
+        name,
+        arity,
+        flags,
+        last_key,
+        handler: Handler::Server(run),
+    }
+}
+
+/// The subcommands of one command must be neighbours.
+#[rustfmt::skip]
+static COMMANDS: &[Command] = &[
+    server("info", -1, 0, 0, Engine::info),
+    server("echo", 2, 0, 0, |_, _, args| Ok(Reply::Bulk(args[1].clone()))),
+    server("ping", -1, 0, 0, Engine::ping),
+    data("get", 2, READONLY, 1, strings::get),
+    data("set", -3, WRITE, 1, strings::set),
+    data("incr", 2, WRITE, 1, strings::incr),
+    data("append", 3, WRITE, 1, strings::append),
+    data("strlen", 2, READONLY, 1, strings::strlen),
+    data("rpush", -3, WRITE, 1, lists::rpush),
+    data("lpop", -2, WRITE, 1, lists::lpop),
+    data("llen", 2, READONLY, 1, lists::llen),
+    data("lindex", 3, READONLY, 1, lists::lindex),
+    data("lrange", 4, READONLY, 1, lists::lrange),
+    server("blpop", -3, WRITE | NOSCRIPT | BLOCKING, -2, Engine::blpop),
+    data("hset", -4, WRITE, 1, hashes::hset),
+    data("hget", 3, READONLY, 1, hashes::hget),
+    data("hdel", -3, WRITE, 1, hashes::hdel),
+    data("hgetall", 2, READONLY, 1, hashes::hgetall),
+    data("del", -2, WRITE, -1, keys::del),
+    data("exists", -2, READONLY, -1, keys::exists),
+    data("rename", 3, WRITE, 2, keys::rename),
+    data("pexpire", -3, WRITE, 1, keys::pexpire),
+    data("pexpireat", -3, WRITE, 1, keys::pexpire),
+    data("persist", 2, WRITE, 1, keys::persist),
+    data("pttl", 2, READONLY, 1, keys::pttl),
+    data("pexpiretime", 2, READONLY, 1, keys::pttl),
+    data("dbsize", 1, READONLY, 0, keys::dbsize),
+    data("flushall", -1, WRITE, 0, keys::flush),
+    data("flushdb", -1, WRITE, 0, keys::flush),
+    server("multi", 1, NOSCRIPT | ALLOW_BUSY, 0, Engine::multi),
+    server("exec", 1, NOSCRIPT, 0, Engine::exec),
+    server("discard", 1, NOSCRIPT | ALLOW_BUSY, 0, Engine::discard),
+    server("watch", -2, NOSCRIPT | ALLOW_BUSY, -1, Engine::watch),
+    server("unwatch", 1, NOSCRIPT | ALLOW_BUSY, 0, Engine::unwatch),
+    server("eval", -3, NOSCRIPT | MOVABLE_KEYS | MAY_REPLICATE, 0, Engine::eval),
+    server("eval_ro", -3, READONLY | NOSCRIPT | MOVABLE_KEYS, 0, Engine::eval),
+    server("script|kill", 2, NOSCRIPT | ALLOW_BUSY, 0, Engine::kill_script),
+    server("function|kill", 2, NOSCRIPT | ALLOW_BUSY, 0, Engine::kill_script),
+    server("function|dump", 2, NOSCRIPT, 0, |_, _, _| Ok(Reply::Bulk(crate::rdb::empty_function_dump().into()))),
+    server("function|list", -2, NOSCRIPT, 0, |_, _, _| Ok(Reply::bulks([]))),
+    server("module|list", 2, ADMIN | NOSCRIPT, 0, |_, _, _| Ok(Reply::bulks([]))),
+    server("publish", 3, PUBSUB | MAY_REPLICATE, 0, Engine::publish),
+    server("subscribe", -2, PUBSUB | NOSCRIPT, 0, Engine::subscribe),
+    server("unsubscribe", -1, PUBSUB | NOSCRIPT, 0, Engine::unsubscribe),
+    server("select", 2, 0, 0, Engine::select),
+    server("hello", -1, NOSCRIPT | NO_AUTH | ALLOW_BUSY, 0, Engine::hello),
+    server("auth", -2, NOSCRIPT | NO_AUTH | ALLOW_BUSY, 0, Engine::auth),
+    server("reset", 1, NOSCRIPT | NO_AUTH | ALLOW_BUSY, 0, Engine::reset),
+    server("quit", -1, NOSCRIPT | NO_AUTH | ALLOW_BUSY, 0, Engine::quit),
+    server("client|id", 2, NOSCRIPT, 0, |_, id, _| Ok(Reply::Int(id.0))),
+    server("client|info", 2, NOSCRIPT, 0, |engine, id, _| Ok(Reply::text(engine.describe_client(id)))),
+    server("client|list", -2, ADMIN | NOSCRIPT, 0, Engine::list_clients),
+    server("client|kill", -3, ADMIN | NOSCRIPT, 0, Engine::kill_clients),
+    server("client|setname", 3, NOSCRIPT, 0, |engine, id, args| engine.set_name(id, &args[2])),
+    server("client|getname", 2, NOSCRIPT, 0, |engine, id, _| Ok(Reply::bulk_or_null(engine.client(id).name.clone()))),
+    server("client|pause", -3, ADMIN | NOSCRIPT, 0, Engine::pause),
+    server("client|unpause", 2, ADMIN | NOSCRIPT, 0, Engine::unpause),
+    server("client|no-evict", 3, ADMIN | NOSCRIPT, 0, |_, _, _| Ok(crate::wire::OK)),
+    server("config|get", -3, ADMIN | NOSCRIPT, 0, Engine::config_get),
+    server("config|set", -4, ADMIN | NOSCRIPT, 0, Engine::config_set),
+    server("acl|list", 2, ADMIN | NOSCRIPT, 0, Engine::list_users),
+    server("command", -1, 0, 0, |_, _, args| describe_all(args)),
+    server("debug", -2, ADMIN | NOSCRIPT, 0, Engine::debug),
+    server("save", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::save),
+    server("shutdown", -1, ADMIN | NOSCRIPT | NO_MULTI | ALLOW_BUSY, 0, Engine::shutdown),
+    server("role", 1, NOSCRIPT, 0, Engine::role),
+    server("replicaof", 3, ADMIN | NOSCRIPT, 0, Engine::replicaof),
+    server("replconf", -1, ADMIN | NOSCRIPT | ALLOW_BUSY, 0, Engine::replconf),
+    server("psync", -3, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::sync),
+    server("sync", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::sync),
+];
+
+/// Finds the command, and checks the number of its arguments.
+pub(crate) fn find(args: &[Bytes]) -> Result<&'static Command, String> {
+    let (name, count) = (&args[0], args.len() as i64);
+    let found = COMMANDS
+        .iter()
+        .find(|command| is(name, command.name) && !name.contains(&b'|'));
+    let command = found.map_or_else(|| find_subcommand(args), Ok)?;
+    match count == command.arity || (command.arity < 0 && count >= -command.arity) {
+        true => Ok(command),
+        false => Err(wrong_arity(command.name)),
+    }
+}
+
+fn find_subcommand(args: &[Bytes]) -> Result<&'static Command, String> {
+    let name = lowercase(&args[0]);
+    if !COMMANDS
+        .iter()
+        .any(|command| container_of(command) == Some(&name))
+    {
+        let mut shown = String::new();
+        for arg in &args[1..] {
+            if let Some(room @ 1..) = 128_usize.checked_sub(shown.len()) {
+                shown += &format!("'{:.room$}' ", text(arg));
+            }
+        }
+        let name = text(&args[0]);
+        return Err(format!(
+            "ERR unknown command '{name:.128}', with args beginning with: {shown}"
+        ));
+    }
+    let subcommand = args.get(1).ok_or_else(|| wrong_arity(&name))?;
+    let full_name = format!("{name}|{}", lowercase(subcommand));
+    COMMANDS
+        .iter()
+        .find(|command| command.name == full_name)
+        .ok_or_else(|| {
+            let (subcommand, name) = (text(subcommand), name.to_ascii_uppercase());
+            format!("ERR unknown subcommand '{subcommand:.128}'. Try {name} HELP.")
+        })
+}
+
+fn container_of(command: &Command) -> Option<&'static str> {
+    Some(command.name.split_once('|')?.0)
+}
+
+/// Returns the reply to `COMMAND`.
+fn describe_all(args: &[Bytes]) -> Outcome {
+    if args.len() > 1 {
+        return Err("ERR the model has no subcommands of COMMAND".to_owned());
+    }
+    let plain = |command: &Command| {
+        describe(
+            command.name,
+            command.arity,
+            command.flags,
+            command.last_key,
+            Vec::new(),
+        )
+    };
+    let families = COMMANDS.chunk_by(|a, b| container_of(a).is_some() && container_of(a) == container_of(b));
+    let described = families.map(|family| match container_of(&family[0]) {
+        Some(name) => describe(name, -2, 0, 0, family.iter().map(plain).collect()),
+        None => plain(&family[0]),
+    });
+    Ok(Reply::Array(described.collect()))
+}
+
+fn describe(name: &'static str, arity: i64, flags: u32, last_key: i64, subcommands: Vec<Reply>) -> Reply {
+    let names = FLAG_NAMES.split(' ').enumerate();
+    let flags = names.filter_map(|(bit, name)| (flags & (1 << bit) != 0).then_some(Reply::Status(name)));
+    let first_key_and_step = i64::from(last_key != 0);
+    Reply::Array(vec![
+        Reply::Bulk(name.into()),
+        Reply::Int(arity),
+        Reply::Array(flags.collect()),
+        Reply::Int(first_key_and_step),
+        Reply::Int(last_key),
+        Reply::Int(first_key_and_step),
+        // The ACL categories, the tips and the key specifications.
+        Reply::bulks([]),
+        Reply::bulks([]),
+        Reply::bulks([]),
+        Reply::Array(subcommands),
+    ])
+}

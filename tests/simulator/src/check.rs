@@ -1,0 +1,61 @@
+//! Checks the cluster after its faults have ended. [`history`] checks the four guarantees, [`copies`] checks every copy of the data, and
+//! [`bounds`] checks disk use and memory.
+
+mod bounds;
+mod copies;
+pub(crate) mod history;
+pub(crate) mod record;
+
+use crate::cluster::{Cluster, Journal, Stage};
+use crate::machine::clock;
+use crate::simulation::fail;
+use futures_util::future::join_all;
+use redoubt_env::Env;
+use std::time::Duration;
+
+/// How soon after the last fault every journal must acknowledge a write. The longest wait is TCP keepalive's 25 s.
+const SERVICE_BOUND: Duration = Duration::from_secs(40);
+/// How soon every other property must hold.
+const SETTLE_BOUND: Duration = Duration::from_secs(90);
+
+/// Waits for `done`, and fails with `message` if that takes longer than [`SETTLE_BOUND`].
+pub(crate) async fn in_time<T>(env: &Env, message: &str, done: impl Future<Output = T>) -> T {
+    env.timeout(SETTLE_BOUND, done).await.unwrap_or_else(|_| fail(message))
+}
+
+/// Calls `check` until it passes, and fails with its error if that takes longer than `bound`.
+async fn eventually<T, F>(env: &Env, bound: Duration, mut check: impl FnMut() -> F) -> T
+where
+    F: Future<Output = Result<T, String>>,
+{
+    let until = clock::now() + bound;
+    loop {
+        match check().await {
+            Ok(value) => return value,
+            Err(message) if clock::now() > until => fail(&message),
+            Err(_) => env.sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
+
+/// Runs all checks. A failed check ends the simulation.
+pub(crate) async fn all(cluster: &Cluster) {
+    let (env, journals) = (&cluster.env, cluster.journals.get());
+    let healed = clock::now();
+    let serves = |journal: &'static Journal| {
+        eventually(env, SERVICE_BOUND, move || async move {
+            match journal.history.lock().acknowledged_since(healed) {
+                Some(_) => Ok(()),
+                None => Err(format!("the service does not come back: {}", journal.name)),
+            }
+        })
+    };
+    join_all(journals.iter().copied().map(serves)).await;
+    tracing::info!("every journal serves again");
+    cluster.stage.send_replace(Stage::Checks);
+    join_all(journals.iter().map(|journal| copies::check(cluster, journal))).await;
+    bounds::check(cluster).await;
+    for former in cluster.former_journals.get() {
+        former.history.lock().check_end().unwrap_or_else(|message| fail(&message));
+    }
+}

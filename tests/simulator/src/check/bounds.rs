@@ -1,0 +1,55 @@
+//! Checks that disk use and memory return to their bounds once the clients have stopped.
+
+use super::{SETTLE_BOUND, eventually};
+use crate::cluster::Cluster;
+use crate::cluster::admin::DEADLINE;
+use crate::machine::{self, memory};
+use std::time::Duration;
+
+const MIB: u64 = 1024 * 1024;
+/// The most heap memory of an idle program, for each journal that it serves or has served.
+const MEMORY_BYTES_MAX: u64 = 4 * MIB;
+
+pub(super) async fn check(cluster: &Cluster) {
+    // A longer retention keeps the whole simulation.
+    if cluster.setup.retention < Duration::from_secs(60) {
+        eventually(&cluster.env, SETTLE_BOUND, || check_disks(cluster)).await;
+        machine::count("disk use is checked");
+    }
+    eventually(&cluster.env, SETTLE_BOUND, || async { check_memory(cluster) }).await;
+}
+
+/// Asks for a compaction of every journal, if a node uses more than its bound.
+async fn check_disks(cluster: &Cluster) -> Result<(), String> {
+    let (setup, journals) = (&cluster.setup, cluster.journals.get());
+    // The spares and the reserve take six editlogs. A trim keeps the file in which it cuts, and that may be a merged file.
+    let log_bytes = 10 * setup.editlog_bytes + setup.merge_bytes;
+    // A node keeps two bases. Each holds two values in each of two databases.
+    let base_bytes = 2 * (4 * setup.value_bytes_max + 64 * 1024);
+    let bound = journals.len() as u64 * (log_bytes + base_bytes + 2 * setup.value_bytes_max);
+    for node in cluster.members().get() {
+        let used = node.disk.lock().files.used_space();
+        if used > bound {
+            for journal in journals {
+                let _may_be_refused = journal.client(&cluster.env).compact(DEADLINE).await;
+            }
+            cluster.env.sleep(Duration::from_secs(1)).await;
+            return Err(format!("disk use stays high: {} uses {used} bytes, and the bound is {bound}", node.name));
+        }
+    }
+    Ok(())
+}
+
+fn check_memory(cluster: &Cluster) -> Result<(), String> {
+    let bound = MEMORY_BYTES_MAX * cluster.setup.cells.len() as u64;
+    let cells = cluster.journals.get().into_iter().flat_map(|journal| journal.cells.get());
+    let nodes = cluster.members().get().into_iter().map(|node| node.0);
+    for service in nodes.chain(cells.flat_map(|cell| [cell.proxy, cell.replay])) {
+        let used = service.pid().map_or(0, memory::used_by);
+        tracing::debug!("{} uses {used} bytes of memory", service.name);
+        if used > bound {
+            return Err(format!("memory use stays high: {} uses {used} bytes, and the bound is {bound}", service.name));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! Checks that the nodes, the bases, the servers and the archive all hold the journal that the director has recorded.
+
+use super::history::List;
+use super::record::read_base;
+use super::{SETTLE_BOUND, eventually, in_time};
+use crate::cluster::admin::DEADLINE;
+use crate::cluster::{Cell, Cluster, Journal, Node};
+use crate::machine;
+use crate::simulation::fail;
+use redoubt_client::{Client, ClientConfig, TailEvent};
+use redoubt_env::Env;
+use redoubt_server_model::Dataset;
+use redoubt_types::Offset;
+
+pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
+    let (env, client) = (&cluster.env, &journal.client(&cluster.env));
+    let tail = eventually(env, SETTLE_BOUND, || async {
+        let described = client.describe(DEADLINE).await;
+        let described = described.map_err(|error| format!("the journal can't be described: {error}"))?;
+        let tail = described.confirmed.then_some(described.position.tail.get());
+        tail.ok_or("the journal's tail is not confirmed".to_owned())
+    });
+    let tail = tail.await;
+    let has_tail = || async {
+        let end = journal.record.lock().end();
+        (end >= tail).then_some(()).ok_or(format!("a reader does not reach the tail: {end} of {tail}"))
+    };
+    eventually(env, SETTLE_BOUND, has_tail).await;
+    check_history(journal);
+    for cell in journal.cells.get() {
+        eventually(env, SETTLE_BOUND, || async { check_server(journal, cell, tail) }).await;
+    }
+    for node in journal.members.get() {
+        eventually(env, SETTLE_BOUND, || check_node(env, journal, node, tail)).await;
+    }
+    eventually(env, SETTLE_BOUND, || check_bases(client, journal)).await;
+    if cluster.setup.has_archiver {
+        eventually(env, SETTLE_BOUND, || check_archive(cluster, journal, tail)).await;
+    }
+}
+
+fn check_history(journal: &Journal) {
+    let record = journal.record.lock();
+    let last = record.dataset_at(record.end()).expect("the record covers its own end");
+    let contents = |dataset: &Dataset, list: List| dataset.list(list.0, list.key().as_bytes());
+    // If a trim has overtaken the record, the tokens from before a recovery can't be told from foreign tokens.
+    let inherited = record.inherited.map(|offset| record.dataset_at(offset).unwrap_or(last.clone()));
+    let inherited = |list| inherited.as_ref().map_or(0, |dataset| contents(dataset, list).len());
+    let verdict = journal.history.lock().check(|list| contents(&last, list), inherited);
+    verdict.unwrap_or_else(|message| fail(&message));
+}
+
+/// Compares a dataset with the journal at `offset`.
+fn compare(journal: &Journal, name: &str, offset: u64, dataset: &Dataset) -> Result<(), String> {
+    let expected = journal.record.lock().dataset_at(offset);
+    let expected = expected.ok_or(format!("a copy is beyond the journal: {name} is at {offset}"))?;
+    match dataset.difference(&expected) {
+        Some(difference) => Err(format!("a copy differs from the journal: {name} at {offset}: {difference}")),
+        None => Ok(()),
+    }
+}
+
+fn check_server(journal: &Journal, cell: &Cell, tail: u64) -> Result<(), String> {
+    let server = cell.model.get().ok_or("a server has not started")?;
+    let offset = server.offset();
+    if offset < tail {
+        return Err(format!("a server does not catch up: {} is at {offset} of {tail}", cell.name));
+    }
+    compare(journal, &cell.server.name, offset, &server.dataset())
+}
+
+/// Reads the stream from `from`, and compares it with the record. Returns the offset at which the stream ends.
+async fn compare_stream(env: &Env, client: &Client, journal: &Journal, name: &str, from: Offset) -> Result<u64, String> {
+    let (mut tail, mut end) = (client.tail(from, false), from.get());
+    loop {
+        let next = in_time(env, &format!("a copy can't be read: {name} is silent"), tail.next()).await;
+        match next.map_err(|error| format!("a copy can't be read: {name}: {error}"))? {
+            TailEvent::Entry(entry) if !journal.record.lock().agrees_with(entry.start.get(), &entry.bytes) => {
+                fail(&format!("a copy differs from the journal: {name} at {}", entry.start));
+            }
+            TailEvent::Entry(entry) => end = entry.start.get() + entry.bytes.len() as u64,
+            TailEvent::End => return Ok(end),
+            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
+        }
+    }
+}
+
+async fn check_node(env: &Env, journal: &Journal, node: Node, tail: u64) -> Result<(), String> {
+    let (name, address) = (&node.name, node.address());
+    let config = ClientConfig {
+        endpoints: vec![address.clone()],
+        ..journal.client_config()
+    };
+    let client = Client::new(env.clone(), config);
+    let described = client.describe_node(&address, false).await;
+    let described = described.map_err(|error| format!("a node does not come back: {name}: {error}"))?;
+    if described.position.tail.get() < tail {
+        return Err(format!("a node does not catch up: {name} is at {} of {tail}", described.position.tail));
+    }
+    if described.base.is_some() && !described.holds_base {
+        return Err(format!("a node does not get the base: {name}"));
+    }
+    compare_stream(env, &client, journal, name, described.beginning).await.map(drop)
+}
+
+async fn check_bases(client: &Client, journal: &Journal) -> Result<(), String> {
+    let unreadable = |error| format!("a base can't be read: {error}");
+    for base in client.bases().await.map_err(unreadable)?.0 {
+        if base.name.at.get() >= journal.record.lock().start {
+            let (dataset, _) = read_base(client, &base).await.map_err(unreadable)?;
+            compare(journal, "a base", base.name.at.get(), &dataset)?;
+            machine::count("a base is compared");
+        }
+    }
+    Ok(())
+}
+
+async fn check_archive(cluster: &Cluster, journal: &Journal, tail: u64) -> Result<(), String> {
+    let (env, archive) = (&cluster.env, cluster.archive.journal_archive(journal.id, &journal.name));
+    let unreadable = |error| format!("the archive can't be read: {error}");
+    let verified = redoubt_archive::verify(env, &archive, None, drop).await.map_err(unreadable)?;
+    if let Some(damage) = verified.damage.first() {
+        fail(&format!("the archive is damaged: {damage}"));
+    }
+    if verified.end.get() < tail {
+        return Err(format!("the archive does not catch up: it is at {} of {tail}", verified.end));
+    }
+    let served = redoubt_archive::serve(env, archive).await.map_err(unreadable)?;
+    let config = ClientConfig {
+        endpoints: vec![redoubt_archive::ENDPOINT.to_owned()],
+        ..journal.client_config()
+    };
+    let client = Client::new(served, config);
+    let described = client.describe(DEADLINE).await;
+    let beginning = described.map_err(|error| format!("the archive can't be read: {error}"))?.beginning;
+    if compare_stream(env, &client, journal, "the archive", beginning).await? < tail {
+        return Err("the archive does not catch up: its stream ends early".to_owned());
+    }
+    machine::count("an archive is compared");
+    check_bases(&client, journal).await
+}

@@ -1,0 +1,227 @@
+//! Checks the clients' history against the journal's final lists. This module is pure.
+//!
+//! Lists only grow, and every token is pushed once. So a token's final position is the list's version that the write made, and a read
+//! names the version that it saw. The history is linearizable if no request sees an older version than a request that ended before it began.
+
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+pub(crate) const LISTS_PER_DB: usize = 3;
+
+/// A database, and the number of a list in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct List(pub(crate) u32, pub(crate) usize);
+
+impl List {
+    pub(crate) fn all() -> impl Iterator<Item = List> {
+        (0..2).flat_map(|db| (0..LISTS_PER_DB).map(move |number| List(db, number)))
+    }
+
+    pub(crate) fn key(self) -> String {
+        format!("list:{}", self.1)
+    }
+}
+
+/// Identifies a write among the writes of all journals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Token(u64);
+
+impl Token {
+    /// Returns token 0, which no write has, if `text` is no token.
+    fn parse(text: &[u8]) -> Token {
+        let number = str::from_utf8(text).ok().and_then(|text| text.strip_prefix("token-")?.parse().ok());
+        Token(number.unwrap_or(0))
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "token-{}", self.0)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    /// No reply came, so the write may have run.
+    Unknown,
+    /// The reply was this error.
+    Refused(String),
+    /// The reply gave the token's position in each of its lists, counted from 1.
+    Acknowledged { at: Duration, positions: Vec<usize> },
+}
+
+struct Write {
+    lists: Vec<List>,
+    began: Duration,
+    outcome: Outcome,
+}
+
+struct Read {
+    list: List,
+    /// `None` if the list was empty.
+    last: Option<Token>,
+    during: Range<Duration>,
+}
+
+/// The requests of one journal's clients.
+#[derive(Default)]
+pub(crate) struct History {
+    writes: BTreeMap<Token, Write>,
+    reads: Vec<Read>,
+    messages: Vec<Token>,
+    /// The time from which no write may be acknowledged, because the journal was deleted.
+    pub(crate) ended: Option<Duration>,
+}
+
+/// A request that made or saw a version of a list.
+struct Access {
+    during: Range<Duration>,
+    version: usize,
+    /// The token, if the request is a write.
+    wrote: Option<Token>,
+}
+
+impl fmt::Display for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Access { during, version, .. } = self;
+        match self.wrote {
+            Some(token) => write!(f, "the write of {token} during {during:.6?} made version {version}"),
+            None => write!(f, "a read during {during:.6?} saw version {version}"),
+        }
+    }
+}
+
+impl History {
+    pub(crate) fn begin_write(&mut self, lists: &[List], now: Duration) -> Token {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let token = Token(NEXT.fetch_add(1, Ordering::Relaxed));
+        let write = Write {
+            lists: lists.to_vec(),
+            began: now,
+            outcome: Outcome::Unknown,
+        };
+        self.writes.insert(token, write);
+        token
+    }
+
+    pub(crate) fn end_write(&mut self, token: Token, outcome: Outcome) {
+        self.writes.entry(token).and_modify(|write| write.outcome = outcome);
+    }
+
+    pub(crate) fn note_read(&mut self, list: List, last: Option<&[u8]>, during: Range<Duration>) {
+        let last = last.map(Token::parse);
+        self.reads.push(Read { list, last, during });
+    }
+
+    pub(crate) fn note_message(&mut self, message: &[u8]) {
+        self.messages.push(Token::parse(message));
+    }
+
+    /// Returns the number of requests that got a reply.
+    pub(crate) fn answered(&self) -> usize {
+        let is_answered = |write: &&Write| !matches!(write.outcome, Outcome::Unknown);
+        self.writes.values().filter(is_answered).count() + self.reads.len()
+    }
+
+    /// Returns a write that began after `time` and was acknowledged.
+    pub(crate) fn acknowledged_since(&self, time: Duration) -> Option<Token> {
+        let mut later = self.writes.iter().rev().take_while(|(_, write)| write.began > time);
+        let found = later.find(|(_, write)| matches!(write.outcome, Outcome::Acknowledged { .. }));
+        found.map(|(token, _)| *token)
+    }
+
+    /// Checks that a deleted journal acknowledged nothing more.
+    pub(crate) fn check_end(&self) -> Result<(), String> {
+        match self.ended.and_then(|ended| self.acknowledged_since(ended)) {
+            Some(token) => Err(format!("a deleted journal acknowledges a write: {token}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the four guarantees. `contents` returns a list as the journal has it in the end. `inherited` returns the number of tokens
+    /// that the list had before this history began.
+    pub(crate) fn check(
+        &self,
+        contents: impl Fn(List) -> Vec<Bytes>,
+        inherited: impl Fn(List) -> usize,
+    ) -> Result<(), String> {
+        let mut versions = BTreeMap::new();
+        for list in List::all() {
+            for (version, token) in (1..).zip(contents(list).iter().map(|text| Token::parse(text))) {
+                let is_own = self.writes.get(&token).is_some_and(|write| write.lists.contains(&list));
+                if !is_own && version > inherited(list) {
+                    return Err(format!("a write is in the wrong journal or list: {token} in {list:?}"));
+                }
+                if versions.insert((list, token), version).is_some() {
+                    return Err(format!("a write ran twice: {token} in {list:?}"));
+                }
+            }
+        }
+        let mut accesses: BTreeMap<List, Vec<Access>> = BTreeMap::new();
+        for (token, write) in &self.writes {
+            let found = Vec::from_iter(write.lists.iter().filter_map(|list| versions.get(&(*list, *token)).copied()));
+            let ended = check_write(*token, write, &found)?;
+            for (list, version) in write.lists.iter().zip(found) {
+                let (during, wrote) = (write.began..ended, Some(*token));
+                accesses.entry(*list).or_default().push(Access { during, version, wrote });
+            }
+        }
+        for Read { list, last, during } in &self.reads {
+            let version = match last {
+                None => 0,
+                Some(token) => *versions.get(&(*list, *token)).ok_or_else(|| {
+                    format!("a client saw a lost write: a read during {during:.6?} returned {token}")
+                })?,
+            };
+            let (during, wrote) = (during.clone(), None);
+            accesses.entry(*list).or_default().push(Access { during, version, wrote });
+        }
+        let is_lost = |token: &&Token| List::all().all(|list| !versions.contains_key(&(list, **token)));
+        if let Some(token) = self.messages.iter().find(is_lost) {
+            return Err(format!("a client saw a lost write: a subscriber got {token}"));
+        }
+        accesses.values().try_for_each(|accesses| check_order(accesses))
+    }
+}
+
+/// Compares a write's outcome with the positions at which its token was `found`. Returns the time by which the write had run.
+fn check_write(token: Token, write: &Write, found: &[usize]) -> Result<Duration, String> {
+    if !found.is_empty() && found.len() < write.lists.len() {
+        return Err(format!("a part of a transaction survives: {token}"));
+    }
+    match &write.outcome {
+        Outcome::Acknowledged { at, positions } if positions == found => Ok(*at),
+        Outcome::Acknowledged { at, positions } => Err(format!(
+            "an acknowledged write is lost: {token} was acknowledged at {at:.6?} at {positions:?}, and is at {found:?}"
+        )),
+        Outcome::Refused(error) if !found.is_empty() => Err(format!("a refused write ran: {token}: {error}")),
+        Outcome::Refused(_) | Outcome::Unknown => Ok(Duration::MAX),
+    }
+}
+
+/// Checks that the accesses to one list are linearizable.
+fn check_order(accesses: &[Access]) -> Result<(), String> {
+    let mut by_start = Vec::from_iter(accesses);
+    by_start.sort_by_key(|access| access.during.start);
+    let mut by_end = Vec::from_iter(accesses);
+    by_end.sort_by_key(|access| access.during.end);
+    let mut ended = by_end.into_iter().peekable();
+    let mut newest: Option<&Access> = None;
+    for access in by_start {
+        while let Some(earlier) = ended.next_if(|earlier| earlier.during.end < access.during.start) {
+            newest = newest.filter(|newest| newest.version >= earlier.version).or(Some(earlier));
+        }
+        let is_stale = |newest: &&Access| access.version < newest.version + usize::from(access.wrote.is_some());
+        if let Some(newest) = newest.filter(is_stale) {
+            return Err(format!("the history is not linearizable: {newest}, but {access}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! Reads a journal while the faults go on, and keeps every byte. All copies of the journal are later compared with this record.
+
+use crate::cluster::admin::DEADLINE;
+use crate::cluster::{Journal, addresses};
+use crate::simulation::fail;
+use redoubt_client::{Client, ClientError, TailError, TailEvent};
+use redoubt_env::Env;
+use redoubt_server_model::Dataset;
+use redoubt_types::{Base, Offset};
+use std::time::Duration;
+
+/// A journal from some offset on. That offset is 0, unless a trim has overtaken the reader.
+#[derive(Default)]
+pub(crate) struct Record {
+    pub(super) start: u64,
+    /// The dataset at `start`, and the database that the stream has selected there.
+    first: (Dataset, u32),
+    stream: Vec<u8>,
+    /// The offset up to which the stream comes from before a recovery.
+    pub(crate) inherited: Option<u64>,
+}
+
+impl Record {
+    pub(super) fn end(&self) -> u64 {
+        self.start + self.stream.len() as u64
+    }
+
+    /// Returns the dataset at `offset`, or `None` if the record does not cover that offset.
+    pub(super) fn dataset_at(&self, offset: u64) -> Option<Dataset> {
+        let stream = self.stream.get(..offset.checked_sub(self.start)? as usize)?;
+        let (mut dataset, mut db) = self.first.clone();
+        if let Err(why) = dataset.apply_stream(&mut db, stream) {
+            fail(&format!("the journal holds no whole transactions: before {offset}: {why}"));
+        }
+        Some(dataset)
+    }
+
+    /// Whether `bytes`, which begin at `offset`, equal the record wherever the two overlap.
+    pub(super) fn agrees_with(&self, offset: u64, bytes: &[u8]) -> bool {
+        let own = self.stream.get(offset.saturating_sub(self.start) as usize..).unwrap_or_default();
+        let other = bytes.get(self.start.saturating_sub(offset) as usize..).unwrap_or_default();
+        let len = own.len().min(other.len());
+        own[..len] == other[..len]
+    }
+}
+
+/// Downloads and decodes a base.
+pub(super) async fn read_base(client: &Client, base: &Base) -> Result<(Dataset, u32), ClientError> {
+    let (mut reader, mut rdb) = (client.read_base(base, 0, DEADLINE), Vec::new());
+    while let Some(chunk) = reader.next().await? {
+        rdb.extend_from_slice(&chunk);
+    }
+    Ok(Dataset::from_rdb(&rdb).unwrap_or_else(|why| fail(&format!("a base is no RDB: {}: {why}", base.name))))
+}
+
+/// Keeps the record of `journal` up to date.
+pub(crate) async fn follow(env: Env, journal: &Journal) {
+    loop {
+        let (client, endpoints) = (journal.client(&env), addresses(journal.members));
+        let members_change = async {
+            while endpoints == addresses(journal.members) {
+                env.sleep(Duration::from_secs(1)).await;
+            }
+        };
+        let error = tokio::select! {
+            biased;
+            () = members_change => continue,
+            error = extend(&client, journal) => error,
+        };
+        tracing::info!("the record of {} is interrupted: {error}", journal.name);
+        match error {
+            TailError::BeforeBeginning { .. } => restart_at_base(&client, journal).await,
+            TailError::BeyondEnd { .. } | TailError::Forked { .. } => {
+                fail(&format!("the journal takes back committed bytes: {error}"));
+            }
+            _ => {}
+        }
+        env.sleep(Duration::from_millis(500)).await;
+    }
+}
+
+async fn extend(client: &Client, journal: &Journal) -> TailError {
+    let mut tail = client.tail(Offset::new(journal.record.lock().end()), true);
+    loop {
+        match tail.next().await {
+            Ok(TailEvent::Entry(entry)) => journal.record.lock().stream.extend_from_slice(&entry.bytes),
+            Ok(_) => {}
+            Err(error) => return error,
+        }
+    }
+}
+
+async fn restart_at_base(client: &Client, journal: &Journal) {
+    if let Some(base) = client.describe(DEADLINE).await.ok().and_then(|journal| journal.base)
+        && let Ok(first) = read_base(client, &base).await
+    {
+        let mut record = journal.record.lock();
+        (record.start, record.first, record.stream) = (base.name.at.get(), first, Vec::new());
+    }
+}

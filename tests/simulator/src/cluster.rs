@@ -1,0 +1,209 @@
+//! Describes the simulated cluster: its nodes, journals and cells.
+//!
+//! One process, the director, holds the [`Cluster`]. It starts the programs, injects the faults, acts as the administrator, and runs the
+//! checks. No fault hits the director.
+
+pub(crate) mod admin;
+pub(crate) mod clients;
+pub(crate) mod programs;
+pub(crate) mod service;
+
+use crate::check::history::History;
+use crate::check::record::Record;
+use crate::machine::disk::Disk;
+use crate::machine::host::Host;
+use crate::plan::Setup;
+use redoubt_archive::Archive;
+use redoubt_client::{Client, ClientConfig};
+use redoubt_env::Env;
+use redoubt_server_model::Server;
+use redoubt_types::{ClusterId, JournalName};
+use service::Service;
+use std::net::Ipv4Addr;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::watch;
+
+pub(crate) const NODE_PORT: u16 = 7100;
+pub(crate) const PROXY_PORT: u16 = 7000;
+
+/// A value that tasks share. No task holds the lock across an await.
+#[derive(Default)]
+pub(crate) struct Shared<T>(Mutex<T>);
+
+impl<T> Shared<T> {
+    pub(crate) const fn new(value: T) -> Self {
+        Shared(Mutex::new(value))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.try_lock().expect("only one task runs at a time")
+    }
+
+    pub(crate) fn set(&self, value: T) {
+        *self.lock() = value;
+    }
+
+    pub(crate) fn get(&self) -> T
+    where
+        T: Clone,
+    {
+        self.lock().clone()
+    }
+}
+
+/// Keeps `value` until the simulation ends.
+pub(crate) fn leak<T>(value: T) -> &'static T {
+    Box::leak(Box::new(value))
+}
+
+/// A journal node.
+#[derive(Clone, Copy)]
+pub(crate) struct Node(pub(crate) &'static Service);
+
+impl Node {
+    pub(crate) fn address(self) -> String {
+        format!("{}:{NODE_PORT}", self.host.ip())
+    }
+}
+
+impl Deref for Node {
+    type Target = &'static Service;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl PartialEq for Node {
+    fn eq(&self, other: &Self) -> bool {
+        self.host == other.host
+    }
+}
+
+/// A host with a server, its replay and its proxy.
+pub(crate) struct Cell {
+    pub(crate) name: String,
+    pub(crate) host: Host,
+    pub(crate) server: &'static Service,
+    pub(crate) replay: &'static Service,
+    pub(crate) proxy: &'static Service,
+    /// The state of the server's newest process.
+    pub(crate) model: &'static Shared<Option<Server>>,
+    /// The journal that the replay reads. It is the cell's own journal, unless the administrator has mistyped its name.
+    pub(crate) replayed: &'static Shared<&'static Journal>,
+    /// The number of strangers that want the proxy's address. The clients avoid the address meanwhile.
+    pub(crate) strangers: Shared<u32>,
+}
+
+/// A journal with its cells and clients. A journal that is deleted and created again, or recovered, becomes another `Journal`.
+pub(crate) struct Journal {
+    pub(crate) name: JournalName,
+    pub(crate) id: ClusterId,
+    /// The members of the journal's cluster.
+    pub(crate) members: &'static Shared<Vec<Node>>,
+    pub(crate) cells: Shared<Vec<&'static Cell>>,
+    /// The leader's address and the writer's name, as the director last heard them.
+    pub(crate) roles: Shared<(Option<String>, String)>,
+    pub(crate) history: Shared<History>,
+    pub(crate) record: Shared<Record>,
+}
+
+impl Journal {
+    pub(crate) fn client_config(&self) -> ClientConfig {
+        ClientConfig {
+            endpoints: addresses(self.members),
+            journal: self.name.clone(),
+            cluster: Some(self.id),
+        }
+    }
+
+    /// Returns a client that knows the current members.
+    pub(crate) fn client(&self, env: &Env) -> Client {
+        Client::new(env.clone(), self.client_config())
+    }
+}
+
+pub(crate) fn addresses(nodes: &Shared<Vec<Node>>) -> Vec<String> {
+    nodes.get().into_iter().map(Node::address).collect()
+}
+
+/// The stages of a simulation, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Faults,
+    /// All faults end, and the clients go on.
+    Healing,
+    /// The clients stop.
+    Checks,
+}
+
+pub(crate) struct Cluster {
+    /// The director's environment.
+    pub(crate) env: Env,
+    pub(crate) setup: Setup,
+    pub(crate) stage: watch::Sender<Stage>,
+    /// The current journals. The first is `default`.
+    pub(crate) journals: Shared<Vec<&'static Journal>>,
+    /// The journals that were deleted or recovered. Their cells and clients go on.
+    pub(crate) former_journals: Shared<Vec<&'static Journal>>,
+    pub(crate) services: Shared<Vec<&'static Service>>,
+    pub(crate) archive: Archive,
+    /// The administrator makes one change of the nodes at a time.
+    pub(crate) admin: tokio::sync::Mutex<()>,
+    /// The node whose disk may be damaged. The guarantees hold only while a majority keeps its data.
+    pub(crate) damaged: Shared<Option<Node>>,
+    hosts: Shared<u8>,
+}
+
+impl Cluster {
+    pub(crate) fn new(env: Env, setup: Setup) -> &'static Cluster {
+        leak(Cluster {
+            env,
+            setup,
+            stage: watch::Sender::new(Stage::Faults),
+            journals: Shared::default(),
+            former_journals: Shared::default(),
+            services: Shared::default(),
+            archive: Archive::in_store(Arc::new(object_store::memory::InMemory::new())),
+            admin: tokio::sync::Mutex::default(),
+            damaged: Shared::default(),
+            hosts: Shared::default(),
+        })
+    }
+
+    /// Returns an address that no host has had. Its last number is also the number in the host's name.
+    pub(crate) fn new_ip(&self) -> Ipv4Addr {
+        *self.hosts.lock() += 1;
+        Ipv4Addr::new(10, 0, 0, self.hosts.get())
+    }
+
+    /// Adds a host, and returns it with a name that begins with `prefix`.
+    pub(crate) fn new_host(&self, prefix: &str) -> (Host, String) {
+        let ip = self.new_ip();
+        (Host::add(ip), format!("{prefix}-{}", ip.octets()[3]))
+    }
+
+    pub(crate) fn new_disk(&self) -> Disk {
+        let disk = Disk::new(self.setup.sync_time);
+        disk.files.set_capacity(Some(programs::DISK_BYTES));
+        disk
+    }
+
+    pub(crate) fn journal(&self, number: usize) -> &'static Journal {
+        self.journals.lock()[number]
+    }
+
+    pub(crate) fn members(&self) -> &'static Shared<Vec<Node>> {
+        self.journal(0).members
+    }
+
+    /// Runs `task` until the simulation ends.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        std::mem::forget(self.env.spawn(task));
+    }
+
+    pub(crate) async fn wait_for(&self, stage: Stage) {
+        drop(self.stage.subscribe().wait_for(|now| *now >= stage).await);
+    }
+}

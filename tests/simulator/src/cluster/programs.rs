@@ -1,0 +1,252 @@
+//! Configures and starts the real programs, and the model of redis-server.
+
+use super::service::{Launch, Service};
+use super::{Cell, Cluster, Journal, Node, PROXY_PORT, Shared, addresses, clients, leak};
+use crate::check::record;
+use crate::machine::ChildProgram;
+use crate::machine::host::Host;
+use crate::machine::process::Main;
+use clap::Parser;
+use redoubt_archive::ArchiveConfig;
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_journal::base::{CompactionThresholds, Retention};
+use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
+use redoubt_journal::storage::Options;
+use redoubt_replay::{CompactionConfig, ScratchConfig};
+use redoubt_server_model::Server;
+use redoubt_types::{ClusterId, JournalName};
+use std::path::Path;
+use std::time::Duration;
+
+/// The directory of each program on its own disk.
+pub(crate) const DIR: &str = "/data";
+pub(crate) const DISK_BYTES: u64 = 1 << 30;
+const SERVER_PORT: u16 = 7201;
+const REPLAY_PORT: u16 = 7301;
+/// The time after which a script makes the server answer `-BUSY`.
+pub(crate) const BUSY_AFTER_MILLIS: u64 = 500;
+
+/// The scratch server of a replay.
+pub(crate) const SCRATCH_SERVER: ChildProgram = ChildProgram {
+    version: "Redis server v=7.0.15",
+    main: |env, pid, args| run_server(new_server(env, pid, &args)),
+};
+
+fn new_server(env: Env, pid: u32, args: &[String]) -> Server {
+    let config = redoubt_server_model::Config::from_args(args, pid);
+    Server::new(env, config.expect("the model knows the arguments"))
+}
+
+fn run_server(server: Server) -> Main {
+    Box::pin(async move { server.run().await.map_err(|error| error.to_string()) })
+}
+
+fn words(text: &str) -> Vec<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Runs `main` until `SIGTERM`, for a program that has nothing to finish.
+fn until_stopped(stop: impl Future<Output = ()> + Send + 'static, main: Main) -> Main {
+    Box::pin(async {
+        tokio::select! {
+            biased;
+            () = stop => Ok(()),
+            exit = main => exit,
+        }
+    })
+}
+
+impl Launch {
+    fn make_dir(&self) {
+        drop(self.env.files().create_dir(Path::new(DIR)));
+    }
+
+    /// Returns the current members, and notes that this process knows only those.
+    fn endpoints(&self, journal: &Journal) -> Vec<String> {
+        self.service.endpoints.set(addresses(journal.members));
+        self.service.endpoints.get()
+    }
+}
+
+impl Cluster {
+    /// Starts an empty node on a new host.
+    pub(crate) fn add_node(&'static self) -> Node {
+        let (host, name) = self.new_host("node");
+        self.add_node_on(host, name)
+    }
+
+    pub(crate) fn add_node_on(&'static self, host: Host, name: String) -> Node {
+        Node(self.add_service(name, host, |launch| self.run_node(launch)))
+    }
+
+    fn run_node(&self, Launch { env, service, stop, .. }: Launch) -> Main {
+        let (setup, node) = (&self.setup, Node(service));
+        let journals = self.journals.get().into_iter().chain(self.former_journals.get());
+        let members = journals.map(|journal| journal.members).find(|members| members.lock().contains(&node));
+        let mut peers = members.map(addresses).unwrap_or_default();
+        peers.retain(|peer| *peer != node.address());
+        let config = NodeConfig {
+            name: service.name.clone(),
+            address: node.address(),
+            metrics: None,
+            peers,
+            dir: DIR.into(),
+            storage: Options {
+                segment_bytes: setup.editlog_bytes as u32,
+                cache_bytes: setup.cache_bytes,
+                zero_ahead_bytes: setup.editlog_bytes as u32 / 4,
+                reserve_bytes: 4 * setup.editlog_bytes,
+                scrub_every: setup.scrub_every,
+                merge_bytes: setup.merge_bytes,
+                merge_at_files: 2,
+                merge_every: Duration::from_secs(2),
+                ..Options::default()
+            },
+            metadata: MetadataStore::Memory,
+            checkpoint_every: CheckpointEvery {
+                entries: setup.checkpoint_entries,
+                bytes: 256 * setup.checkpoint_entries,
+            },
+            fold_after: CompactionThresholds {
+                bytes: setup.compact_at_bytes,
+                ..CompactionThresholds::default()
+            },
+            retention: Retention {
+                age: setup.retention,
+                ..Retention::default()
+            },
+            archive: setup.has_archiver.then(|| self.archive.clone()),
+            tls: Default::default(),
+            ports: Default::default(),
+            limits: Default::default(),
+        };
+        let node = redoubt_journal::server::run(env, config, stop);
+        Box::pin(async { node.await.map_err(|error| error.to_string()) })
+    }
+
+    /// Starts the cells, the clients and the archiver of a journal that exists.
+    pub(crate) fn add_journal(
+        &'static self,
+        (name, id): (JournalName, ClusterId),
+        members: &'static Shared<Vec<Node>>,
+        cells: usize,
+    ) -> &'static Journal {
+        let journal = leak(Journal {
+            name,
+            id,
+            members,
+            cells: Shared::default(),
+            roles: Shared::default(),
+            history: Shared::default(),
+            record: Shared::default(),
+        });
+        journal.cells.set((0..cells).map(|_| self.add_cell(journal)).collect());
+        self.spawn(record::follow(self.env.clone(), journal));
+        self.spawn(journal.follow_roles(self.env.clone()));
+        clients::add(self, journal);
+        if self.setup.has_archiver {
+            let (host, name) = self.new_host("archiver");
+            self.add_service(name, host, |launch| self.run_archiver(launch, journal));
+        }
+        journal
+    }
+
+    fn add_cell(&'static self, journal: &'static Journal) -> &'static Cell {
+        let (host, name) = self.new_host("cell");
+        let (model, replayed) = (leak(Shared::default()), leak(Shared::new(journal)));
+        let (named, cell_name) = (|program| name.replace("cell", program), name.clone());
+        let run_own_server = move |launch: Launch| {
+            launch.make_dir();
+            let (ip, backlog) = (host.ip(), self.setup.backlog_bytes);
+            let args = format!(
+                "--port {SERVER_PORT} --bind {ip} --replicaof {ip} {REPLAY_PORT} --dir {DIR} --repl-backlog-size {backlog} \
+                 --busy-reply-threshold {BUSY_AFTER_MILLIS}"
+            );
+            let server = new_server(launch.env, launch.pid, &words(&args));
+            model.set(Some(server.clone()));
+            until_stopped(launch.stop, run_server(server))
+        };
+        leak(Cell {
+            server: self.add_service(named("server"), host, run_own_server),
+            replay: self.add_service(named("replay"), host, |launch| self.run_replay(launch, replayed.get())),
+            proxy: self.add_service(named("proxy"), host, move |launch| self.run_proxy(launch, journal, &cell_name)),
+            name,
+            host,
+            model,
+            replayed,
+            strangers: Shared::default(),
+        })
+    }
+
+    /// Starts a stock server, which is a master, at the address of a cell's proxy.
+    pub(crate) fn add_stock_server(&self, host: Host) -> &'static Service {
+        let args = words(&format!("--port {PROXY_PORT} --bind {}", host.ip()));
+        let main = move |launch: Launch| run_server(new_server(launch.env, launch.pid, &args));
+        self.add_service("stranger".to_owned(), host, main)
+    }
+
+    fn run_replay(&self, launch: Launch, journal: &Journal) -> Main {
+        launch.make_dir();
+        let config = redoubt_replay::Config {
+            listen: format!("{}:{REPLAY_PORT}", launch.service.host.ip()),
+            tls: None,
+            access: Default::default(),
+            endpoints: launch.endpoints(journal),
+            journal: journal.name.clone(),
+            cluster: self.setup.pins_cluster.then_some(journal.id),
+            name: launch.service.name.clone(),
+            metrics: None,
+            ports: Default::default(),
+            fold: Some(CompactionConfig {
+                scratch: ScratchConfig {
+                    server: "redis-server".into(),
+                    modules: Vec::new(),
+                    dir: DIR.into(),
+                },
+                bytes_per_second_max: None,
+                auth: None,
+                tls: None,
+            }),
+        };
+        let replay = redoubt_replay::run(config, launch.env);
+        until_stopped(launch.stop, Box::pin(async { replay.await.map_err(|error| error.to_string()) }))
+    }
+
+    fn run_proxy(&self, launch: Launch, journal: &Journal, name: &str) -> Main {
+        launch.make_dir();
+        let (setup, ip) = (&self.setup, launch.service.host.ip());
+        let args = format!(
+            "redoubt-proxy --name {name} --listen {ip}:{PROXY_PORT} --upstream {ip}:{SERVER_PORT} --replay {ip}:{REPLAY_PORT} \
+             --aside-dir {DIR} --endpoints {} --journal {} --reads {} --clients-per-thread 1",
+            launch.endpoints(journal).join(","),
+            journal.name,
+            if setup.quorum_reads { "quorum" } else { "lease" },
+        );
+        let config = redoubt_proxy::config::Config {
+            cluster: setup.pins_cluster.then_some(journal.id),
+            threads: Some(setup.threads),
+            clean_reads: setup.clean_reads,
+            shared_upstream: setup.shared_upstream,
+            uncommitted_bytes_max: setup.uncommitted_bytes_max,
+            ..Parser::parse_from(words(&args))
+        };
+        let proxy = redoubt_proxy::run(config, launch.env, launch.stop, Default::default());
+        Box::pin(async { proxy.await.map_err(|error| error.to_string()) })
+    }
+
+    fn run_archiver(&self, launch: Launch, journal: &Journal) -> Main {
+        let config = ArchiveConfig {
+            endpoints: launch.endpoints(journal),
+            journal: journal.name.clone(),
+            name: launch.service.name.clone(),
+            bytes_max: self.setup.editlog_bytes as usize,
+            age_max: Duration::from_secs(1),
+            keep: None,
+            verify_every: None,
+        };
+        let client = Client::new(launch.env.clone(), journal.client_config());
+        let archiver = redoubt_archive::write(launch.env, client, self.archive.clone(), config);
+        until_stopped(launch.stop, Box::pin(async { match archiver.await {} }))
+    }
+}

@@ -1,0 +1,140 @@
+//! Injects the faults of a plan. Each fault is a task, which begins the fault, waits, and ends it.
+//!
+//! No fault breaks a condition of the guarantees. A fault that would do so, or that the configuration does not allow, is left out.
+
+mod disks;
+mod hosts;
+mod links;
+mod people;
+
+use crate::cluster::service::Service;
+use crate::cluster::{Cell, Cluster, Journal, Node, Stage};
+use crate::machine::host::Host;
+use crate::machine::random::Random;
+use crate::machine::scheduler::delay;
+use crate::machine::{self, trace};
+use crate::plan::{Fault, Kind, Place, Program};
+use std::time::Duration;
+
+/// How long a fault waits for its program to log.
+const LINES_TIMEOUT: Duration = Duration::from_secs(4);
+/// The counter of the faults that were not left out.
+pub(crate) const INJECTED: &str = "a fault is injected";
+
+/// The host that a fault hits.
+#[derive(Clone, Copy)]
+enum Target {
+    Node(Node),
+    Cell(&'static Cell),
+}
+
+impl Target {
+    fn find(journal: &Journal, place: Place) -> Target {
+        let (members, mut cells) = (journal.members.get(), journal.cells.get());
+        let (leader, writer) = journal.roles.get();
+        let serving = cells.iter().position(|cell| cell.name == writer).unwrap_or(0);
+        match place {
+            Place::Leader => {
+                let found = members.iter().find(|node| Some(node.address()) == leader);
+                Target::Node(*found.unwrap_or(&members[0]))
+            }
+            Place::Node(number) => Target::Node(members[number % members.len()]),
+            Place::Standby(number) if cells.len() > 1 => {
+                cells.remove(serving);
+                Target::Cell(cells[number % cells.len()])
+            }
+            Place::ServingCell | Place::Standby(_) => Target::Cell(cells[serving]),
+        }
+    }
+
+    fn service(self, program: Program) -> &'static Service {
+        match (self, program) {
+            (Target::Node(node), _) => node.0,
+            (Target::Cell(cell), Program::Proxy) => cell.proxy,
+            (Target::Cell(cell), Program::Server) => cell.server,
+            (Target::Cell(cell), Program::Replay) => cell.replay,
+        }
+    }
+}
+
+/// A fault that has found its target.
+struct Injection {
+    cluster: &'static Cluster,
+    fault: Fault,
+    random: Random,
+    journal: &'static Journal,
+    target: Target,
+    service: &'static Service,
+    host: Host,
+}
+
+/// Waits for the time of `fault`, injects it, and returns when it has ended.
+pub(crate) async fn inject(cluster: &'static Cluster, fault: Fault) {
+    cluster.env.sleep(fault.at).await;
+    let journal = cluster.journal(fault.journal);
+    let target = Target::find(journal, fault.place);
+    let (service, mut random) = (target.service(fault.program), Random(fault.seed));
+    if let Some(pid) = service.pid().filter(|_| fault.after_lines > 0) {
+        let _is_silent = cluster.env.timeout(LINES_TIMEOUT, trace::wait_for_lines(pid, fault.after_lines)).await;
+    }
+    delay(random.micros(1..=20_000)).await;
+    if *cluster.stage.borrow() == Stage::Faults {
+        let host = service.host;
+        Injection { cluster, fault, random, journal, target, service, host }.run().await;
+    }
+}
+
+impl Injection {
+    async fn run(mut self) {
+        match self.fault.kind {
+            Kind::Kill => self.kill().await,
+            Kind::Stop => self.stop().await,
+            Kind::Pause => self.pause().await,
+            Kind::PauseHost => self.pause_host().await,
+            Kind::PowerCut => self.cut_power().await,
+            Kind::PowerCutEverywhere => self.cut_power_everywhere().await,
+            Kind::ClockDrift => self.drift_clock(),
+            Kind::ClockJump => self.jump_clock().await,
+            Kind::Isolate => self.isolate().await,
+            Kind::CutFromNodes => self.cut_from_nodes().await,
+            Kind::CutLink => self.cut_link().await,
+            Kind::Delay => self.delay_links().await,
+            Kind::Reset => self.reset_connections(),
+            Kind::NewAddress => self.change_address().await,
+            Kind::Stranger => self.start_stranger().await,
+            Kind::SlowDisk => self.slow_disk().await,
+            Kind::FullDisk => self.fill_disk().await,
+            Kind::DiskError => self.fail_disk_call().await,
+            Kind::Rot => self.flip_bit().await,
+            Kind::WipeDisk => self.wipe_disk().await,
+            Kind::WrongJournal => self.replay_wrong_journal().await,
+            Kind::HandOver => self.hand_over().await,
+            Kind::Compact => self.compact().await,
+            Kind::AddMember => self.add_member().await,
+            Kind::RemoveMember => self.remove_member().await,
+            Kind::CreateAgain => self.delete_and_create_again().await,
+            Kind::Recover => self.recover().await,
+        }
+    }
+
+    /// Logs and counts the fault.
+    fn begin(&self, description: &str) {
+        machine::count(INJECTED);
+        tracing::info!("FAULT {}: {description}", self.fault.number);
+    }
+
+    /// Waits until the fault is over.
+    async fn last(&self) {
+        let _is_over = self.cluster.env.timeout(self.fault.lasts, self.cluster.wait_for(Stage::Healing)).await;
+        tracing::info!("fault {} ends", self.fault.number);
+    }
+
+    /// Waits until the administrator is free, and returns the target if it is still a member then.
+    async fn as_admin(&self) -> Option<(tokio::sync::MutexGuard<'static, ()>, Node)> {
+        let (guard, Target::Node(node)) = (self.cluster.admin.lock().await, self.target) else {
+            return None;
+        };
+        let is_due = *self.cluster.stage.borrow() == Stage::Faults;
+        (is_due && self.cluster.members().lock().contains(&node)).then_some((guard, node))
+    }
+}

@@ -1,0 +1,79 @@
+//! Injects the faults of the nodes' disks. A power cut also loses, tears and reorders the writes that were not synced.
+
+use super::Injection;
+use crate::cluster::Node;
+use crate::cluster::programs::{DIR, DISK_BYTES};
+use redoubt_env::sim_files::{Call, Fault};
+
+impl Injection {
+    /// Waits until the administrator is free, and returns the target if the cluster can afford to lose that node's data.
+    async fn expendable_node(&self) -> Option<(tokio::sync::MutexGuard<'static, ()>, Node)> {
+        let (admin, node) = self.as_admin().await?;
+        let others_are_whole = self.cluster.damaged.get().is_none_or(|damaged| damaged == node);
+        (others_are_whole && self.cluster.members().lock().len() >= 3).then_some((admin, node))
+    }
+
+    pub(super) async fn slow_disk(&mut self) {
+        let (disk, time) = (self.service.disk.get(), self.random.millis(16..=3000));
+        self.begin(&format!("a sync of {} takes {time:?}", self.service.name));
+        disk.set_sync_time(time);
+        self.last().await;
+        disk.set_sync_time(self.cluster.setup.sync_time);
+    }
+
+    /// Fills the disk of one node, or those of all nodes.
+    pub(super) async fn fill_disk(&mut self) {
+        let (mut nodes, free) = (self.journal.members.get(), self.random.scaled(1..=1 << 19));
+        let is_everywhere = self.random.one_in(3);
+        nodes.retain(|node| is_everywhere || node.host == self.host);
+        let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str())).join(", ");
+        self.begin(&format!("only {free} bytes are free on {names}"));
+        let disks = Vec::from_iter(nodes.iter().map(|node| node.disk.get().files));
+        disks.iter().for_each(|disk| disk.set_capacity(Some(disk.used_space() + free)));
+        self.last().await;
+        disks.iter().for_each(|disk| disk.set_capacity(Some(DISK_BYTES)));
+    }
+
+    pub(super) async fn fail_disk_call(&mut self) {
+        let Some((_admin, node)) = self.expendable_node().await else { return };
+        let call = self.random.pick(&[Call::Write, Call::Sync, Call::Sync, Call::SyncDir, Call::Read]);
+        self.begin(&format!("a {call:?} call of {} fails", node.name));
+        self.cluster.damaged.set(Some(node));
+        node.may_fail.set(true);
+        node.disk.lock().files.fail_nth(call, self.random.scaled(1..=15), Fault::Io);
+    }
+
+    /// Flips one bit of a file, before the zeros at its end.
+    pub(super) async fn flip_bit(&mut self) {
+        let Some((_admin, node)) = self.expendable_node().await else { return };
+        let files = node.disk.get().files;
+        let mut written = Vec::new();
+        for path in files.paths().into_iter().filter(|path| path.starts_with(DIR)) {
+            let last = files.contents(&path).and_then(|bytes| bytes.iter().rposition(|byte| *byte != 0));
+            written.extend(last.map(|last| (path, last)));
+        }
+        if written.is_empty() {
+            return;
+        }
+        let (path, last) = self.random.pick(&written);
+        let byte = self.random.below(last + 1);
+        self.begin(&format!("byte {byte} of {} rots on {}", path.display(), node.name));
+        self.cluster.damaged.set(Some(node));
+        files.flip_bit(&path, byte as u64, self.random.below(8) as u8);
+        // A start reads the files, and so finds the damage.
+        if self.random.one_in(2) {
+            node.kill();
+        }
+    }
+
+    /// Starts a node again on an empty disk. The administrator replaces the member only when the fault is over.
+    pub(super) async fn wipe_disk(&self) {
+        let Some((_admin, node)) = self.expendable_node().await else { return };
+        self.begin(&format!("the disk of {} is wiped", node.name));
+        node.kill();
+        node.disk.set(self.cluster.new_disk());
+        self.last().await;
+        self.cluster.replace_member(node).await;
+        self.cluster.damaged.set(None);
+    }
+}

@@ -1,0 +1,97 @@
+//! Injects the faults of processes, hosts and clocks.
+
+use super::Injection;
+use crate::cluster::Cluster;
+use crate::machine::host::Host;
+use crate::machine::process::{self, Pid};
+use std::time::Duration;
+
+/// The most that a clock drifts, in microseconds a second. The lease's margin allows two clocks to differ by 10 %.
+const DRIFT_MAX: i32 = 40_000;
+
+pub(super) fn power_off(cluster: &Cluster, host: Host) {
+    host.power_off();
+    for service in cluster.services_on(host) {
+        service.kill();
+        service.disk.lock().power_cut();
+    }
+}
+
+impl Injection {
+    pub(super) async fn kill(&self) {
+        self.begin(&format!("{} is killed", self.service.name));
+        self.service.retire();
+        self.last().await;
+        self.service.release();
+    }
+
+    pub(super) async fn stop(&self) {
+        self.begin(&format!("{} gets SIGTERM", self.service.name));
+        self.service.hold();
+        self.service.stop();
+        self.last().await;
+        self.service.release();
+    }
+
+    async fn pause_all(&self, pids: Vec<Pid>) {
+        pids.iter().copied().for_each(process::pause);
+        self.last().await;
+        pids.into_iter().for_each(process::resume);
+    }
+
+    pub(super) async fn pause(&self) {
+        self.begin(&format!("{} is paused", self.service.name));
+        self.pause_all(Vec::from_iter(self.service.pid())).await;
+    }
+
+    /// Pauses a whole machine. Only quorum reads allow its clock to stop meanwhile.
+    pub(super) async fn pause_host(&mut self) {
+        let stops_clock = self.cluster.setup.quorum_reads && self.random.one_in(2);
+        let clock = if stops_clock { "stops" } else { "runs" };
+        self.begin(&format!("the host of {} is paused, and its clock {clock}", self.service.name));
+        if stops_clock {
+            self.host.stop_clock();
+        }
+        self.pause_all(process::running_on(self.host)).await;
+        if stops_clock {
+            self.host.restart_clock();
+        }
+    }
+
+    async fn cut_power_of(&self, hosts: &[Host]) {
+        hosts.iter().for_each(|host| power_off(self.cluster, *host));
+        self.last().await;
+        hosts.iter().for_each(|host| host.power_on());
+    }
+
+    pub(super) async fn cut_power(&self) {
+        self.begin(&format!("the host of {} loses its power", self.service.name));
+        self.cut_power_of(&[self.host]).await;
+    }
+
+    pub(super) async fn cut_power_everywhere(&self) {
+        self.begin("all hosts lose their power");
+        let has_services = |host: &Host| !self.cluster.services_on(*host).is_empty();
+        self.cut_power_of(&Vec::from_iter(Host::all().filter(has_services))).await;
+    }
+
+    pub(super) fn drift_clock(&mut self) {
+        let ppm = self.random.pick(&[-DRIFT_MAX, DRIFT_MAX]);
+        self.begin(&format!("the clock of {} drifts by {ppm} ppm", self.service.name));
+        self.host.change_clock(|clock| clock.drift(ppm));
+    }
+
+    /// Sets the wall clock. Under quorum reads the boot-time clock may jump too, since no guarantee depends on it then.
+    pub(super) async fn jump_clock(&mut self) {
+        let seconds = self.random.scaled(1..=4000);
+        if self.cluster.setup.quorum_reads && self.random.one_in(2) {
+            self.begin(&format!("both clocks of {} jump by {seconds} s", self.service.name));
+            return self.host.change_clock(|clock| clock.jump(Duration::from_secs(seconds)));
+        }
+        let seconds = seconds as i64 * self.random.pick(&[-1, 1]);
+        self.begin(&format!("the wall clock of {} is set by {seconds} s", self.service.name));
+        self.host.change_clock(|clock| clock.step_wall_time(seconds));
+        self.last().await;
+        self.host.change_clock(|clock| clock.step_wall_time(-seconds));
+    }
+}

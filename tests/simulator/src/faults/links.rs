@@ -1,0 +1,105 @@
+//! Injects the faults of the network.
+
+use super::hosts::power_off;
+use super::{Injection, Target};
+use crate::cluster::Stage;
+use crate::machine::host::Host;
+use crate::machine::network::{self, Link};
+use crate::plan::{Direction, Program};
+
+impl Injection {
+    /// Applies `change` to the links between the target and `others`, and applies `undo` when the fault is over.
+    async fn change_links(&self, others: Vec<Host>, change: impl Fn(&mut Link), undo: impl Fn(&mut Link)) {
+        let mut links = Vec::new();
+        for other in others {
+            links.extend((self.fault.direction != Direction::In).then_some((self.host, other)));
+            links.extend((self.fault.direction != Direction::Out).then_some((other, self.host)));
+        }
+        links.iter().for_each(|(from, to)| network::change_link(*from, *to, &change));
+        self.last().await;
+        links.iter().for_each(|(from, to)| network::change_link(*from, *to, &undo));
+    }
+
+    async fn cut(&self, others: Vec<Host>, names: &str) {
+        let (name, direction) = (&self.service.name, self.fault.direction);
+        self.begin(&format!("the host of {name} is cut from {names} ({direction:?})"));
+        self.change_links(others, |link| link.cuts += 1, |link| link.cuts -= 1).await;
+    }
+
+    pub(super) async fn isolate(&self) {
+        self.cut(Host::all().collect(), "all hosts").await;
+    }
+
+    /// Cuts a host from the nodes. Clients and cells still reach it.
+    pub(super) async fn cut_from_nodes(&self) {
+        let nodes = self.journal.members.get();
+        self.cut(nodes.iter().map(|node| node.host).collect(), "the nodes").await;
+    }
+
+    pub(super) async fn cut_link(&self) {
+        let other = Target::find(self.journal, self.fault.other).service(Program::Proxy);
+        self.cut(vec![other.host], &other.name).await;
+    }
+
+    pub(super) async fn delay_links(&mut self) {
+        let (delay, name, direction) = (self.random.millis(8..=3000), &self.service.name, self.fault.direction);
+        let others = Vec::from_iter(Host::all().filter(|_| !self.random.one_in(3)));
+        self.begin(&format!("most links of {name} take {delay:?} more ({direction:?})"));
+        self.change_links(others, |link| link.extra_delay += delay, |link| link.extra_delay -= delay).await;
+    }
+
+    /// Resets about half of the host's connections. These may include the connections between its own programs.
+    pub(super) fn reset_connections(&mut self) {
+        self.begin(&format!("connections of the host of {} are reset", self.service.name));
+        for other in Host::all().filter(|_| self.random.one_in(2)) {
+            network::reset_connections(self.host, other);
+        }
+    }
+
+    pub(super) async fn change_address(&self) {
+        let Some(_admin) = self.as_admin().await else { return };
+        let ip = self.cluster.new_ip();
+        self.begin(&format!("{} moves to {ip}", self.service.name));
+        power_off(self.cluster, self.host);
+        self.last().await;
+        self.host.set_ip(ip);
+        self.host.power_on();
+        self.cluster.update_endpoints();
+    }
+
+    /// Puts a stock server at the address of a proxy, or another cluster at the address of a node.
+    pub(super) async fn start_stranger(&self) {
+        let cluster = self.cluster;
+        match self.target {
+            Target::Cell(cell) if cell.strangers.get() == 0 => {
+                self.begin(&format!("a stock server takes the address of {}", cell.proxy.name));
+                cell.proxy.retire();
+                cell.strangers.set(1);
+                let stranger = cluster.add_stock_server(self.host);
+                self.last().await;
+                stranger.retire();
+                cell.strangers.set(0);
+                cell.proxy.release();
+            }
+            // A program without a cluster id accepts the first cluster that answers.
+            Target::Node(_) if cluster.setup.pins_cluster => {
+                let Some((_admin, node)) = self.as_admin().await else { return };
+                self.begin(&format!("another cluster takes the address of {}", node.name));
+                node.retire();
+                let stranger = cluster.add_node_on(self.host, "stranger".to_owned());
+                let bootstrap = async {
+                    cluster.bootstrap(vec![stranger.address()]).await;
+                    cluster.wait_for(Stage::Checks).await;
+                };
+                tokio::select! {
+                    biased;
+                    () = self.last() => {}
+                    () = bootstrap => {}
+                }
+                stranger.retire();
+                node.release();
+            }
+            Target::Cell(_) | Target::Node(_) => {}
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Simulates the network: which hosts reach each other and how fast, listeners, and the opening of connections.
+
+use super::host::Host;
+use super::process::{self, Pid};
+use super::scheduler::delay;
+use super::{random, socket};
+use redoubt_env::net::{BoxFuture, Conn, Listener, Net, UNIX};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+/// The time after which TCP first sends a lost `SYN` again.
+const SYN_RETRY: Duration = Duration::from_secs(1);
+const FIRST_FREE_PORT: u16 = 32_768;
+
+/// The state of the path from one host to another.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Link {
+    /// The number of cuts that have not healed.
+    pub(crate) cuts: u32,
+    pub(crate) extra_delay: Duration,
+}
+
+/// The place at which a listener listens.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Port {
+    Tcp(Host, u16),
+    /// A process has at most one Unix socket.
+    Unix(Pid),
+}
+
+struct Backlog {
+    owner: Pid,
+    ip: Ipv4Addr,
+    connections: VecDeque<(Box<dyn Conn>, String)>,
+    waker: Option<Waker>,
+}
+
+#[derive(Default)]
+struct Network {
+    links: BTreeMap<(Host, Host), Link>,
+    /// The usual delay between two hosts, in microseconds.
+    latency: u64,
+    listeners: BTreeMap<Port, Backlog>,
+    ports_used: u16,
+}
+
+thread_local! {
+    static NETWORK: RefCell<Network> = RefCell::default();
+}
+
+pub(crate) fn set_latency(latency: Duration) {
+    NETWORK.with_borrow_mut(|network| network.latency = latency.as_micros() as u64);
+}
+
+pub(crate) fn change_link(from: Host, to: Host, change: impl FnOnce(&mut Link)) {
+    NETWORK.with_borrow_mut(|network| change(network.links.entry((from, to)).or_default()));
+}
+
+fn link(from: Host, to: Host) -> Link {
+    NETWORK.with_borrow(|network| network.links.get(&(from, to)).copied().unwrap_or_default())
+}
+
+/// Whether a packet from one host arrives at the other.
+pub(super) fn is_open(from: Host, to: Host) -> bool {
+    from == to || (to.is_on() && link(from, to).cuts == 0)
+}
+
+/// Returns the time that one packet takes.
+pub(super) fn travel_time(from: Host, to: Host) -> Duration {
+    if from == to {
+        return random::draw(|random| random.micros(8..=63));
+    }
+    let latency = NETWORK.with_borrow(|network| network.latency);
+    let usual = random::draw(|random| match random.one_in(200) {
+        true => random.micros(latency..=50 * latency),
+        false => random.micros(latency..=2 * latency),
+    });
+    usual + link(from, to).extra_delay
+}
+
+/// Resets the connections between two hosts.
+pub(crate) fn reset_connections(one: Host, other: Host) {
+    socket::reset_between(one, other);
+}
+
+pub(super) fn close_listeners_of(pid: Pid) {
+    NETWORK.with_borrow_mut(|network| network.listeners.retain(|_, backlog| backlog.owner != pid));
+}
+
+fn free_port() -> u16 {
+    NETWORK.with_borrow_mut(|network| {
+        network.ports_used = (network.ports_used + 1) % FIRST_FREE_PORT;
+        FIRST_FREE_PORT + network.ports_used
+    })
+}
+
+fn parse(address: &str) -> io::Result<SocketAddrV4> {
+    address.parse().map_err(|_| io::Error::other(format!("{address} is no address")))
+}
+
+fn host_of(pid: Pid) -> Host {
+    process::with(pid, |process| process.host)
+}
+
+/// The network of the running process.
+pub(super) struct SimNet;
+
+impl Net for SimNet {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+        Box::pin(async move {
+            let own = host_of(process::current());
+            // A child's socket is reached as /proc/PID/cwd/NAME.
+            if let Some(path) = address.strip_prefix(UNIX) {
+                let pid = path.split('/').nth(2).and_then(|pid| pid.parse().ok());
+                return open(Port::Unix(Pid(pid.ok_or(ErrorKind::NotFound)?)), Ipv4Addr::LOCALHOST);
+            }
+            let address = parse(address)?;
+            let (ip, mut retry) = (*address.ip(), SYN_RETRY);
+            loop {
+                let peer = if ip.is_loopback() { Some(own) } else { Host::at(ip) };
+                if let Some(peer) = peer {
+                    delay(travel_time(own, peer) + travel_time(peer, own)).await;
+                    if is_open(own, peer) && is_open(peer, own) {
+                        return open(Port::Tcp(peer, address.port()), ip);
+                    }
+                }
+                delay(retry).await;
+                retry *= 2;
+            }
+        })
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async move {
+            let (owner, host) = (process::current(), host_of(process::current()));
+            let (port, ip, address) = match address.starts_with(UNIX) {
+                true => (Port::Unix(owner), Ipv4Addr::LOCALHOST, address.to_owned()),
+                false => {
+                    let mut address = parse(address)?;
+                    if address.port() == 0 {
+                        address.set_port(free_port());
+                    }
+                    (Port::Tcp(host, address.port()), *address.ip(), address.to_string())
+                }
+            };
+            if !ip.is_loopback() && !ip.is_unspecified() && ip != host.ip() {
+                return Err(ErrorKind::AddrNotAvailable.into());
+            }
+            NETWORK.with_borrow_mut(|network| {
+                if network.listeners.contains_key(&port) {
+                    return Err(ErrorKind::AddrInUse.into());
+                }
+                let backlog = Backlog {
+                    owner,
+                    ip,
+                    connections: VecDeque::new(),
+                    waker: None,
+                };
+                network.listeners.insert(port, backlog);
+                Ok(Box::new(SimListener { port, address }) as Box<dyn Listener>)
+            })
+        })
+    }
+}
+
+/// Connects the running process to the listener at `port`, which must listen on `ip`.
+fn open(port: Port, ip: Ipv4Addr) -> io::Result<Box<dyn Conn>> {
+    let own_ip = if ip.is_loopback() { ip } else { host_of(process::current()).ip() };
+    let own_address = format!("{own_ip}:{}", free_port());
+    NETWORK.with_borrow_mut(|network| {
+        let backlog = network.listeners.get_mut(&port);
+        let backlog = backlog.filter(|backlog| backlog.ip == ip || backlog.ip.is_unspecified());
+        let backlog = backlog.ok_or(ErrorKind::ConnectionRefused)?;
+        let (own, accepted) = socket::pair(process::current(), backlog.owner);
+        backlog.connections.push_back((Box::new(accepted), own_address));
+        if let Some(waker) = backlog.waker.take() {
+            waker.wake();
+            process::run_soon(backlog.owner);
+        }
+        Ok(Box::new(own) as Box<dyn Conn>)
+    })
+}
+
+struct SimListener {
+    port: Port,
+    address: String,
+}
+
+impl Listener for SimListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Conn>, String)>> {
+        Box::pin(poll_fn(|context| {
+            NETWORK.with_borrow_mut(|network| {
+                let backlog = network.listeners.get_mut(&self.port).ok_or(ErrorKind::NotConnected)?;
+                backlog.waker = Some(context.waker().clone());
+                backlog.connections.pop_front().map_or(Poll::Pending, |new| Poll::Ready(Ok(new)))
+            })
+        }))
+    }
+
+    fn local_addr(&self) -> String {
+        self.address.clone()
+    }
+}
+
+impl Drop for SimListener {
+    fn drop(&mut self) {
+        drop(NETWORK.with_borrow_mut(|network| network.listeners.remove(&self.port)));
+    }
+}

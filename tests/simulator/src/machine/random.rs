@@ -1,0 +1,58 @@
+//! Draws random numbers from a seed.
+
+use std::cell::RefCell;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// A sequence of random numbers. The sequence is SplitMix64, so that a seed never changes its meaning with a dependency.
+#[derive(Clone, Debug)]
+pub(crate) struct Random(pub(crate) u64);
+
+impl Random {
+    pub(crate) const fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^ (z >> 31)
+    }
+
+    pub(crate) fn below(&mut self, end: usize) -> usize {
+        (self.next() % end.max(1) as u64) as usize
+    }
+
+    pub(crate) fn one_in(&mut self, count: usize) -> bool {
+        self.below(count) == 0
+    }
+
+    pub(crate) fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())].clone()
+    }
+
+    pub(crate) fn within(&mut self, range: RangeInclusive<u64>) -> u64 {
+        range.start() + self.next() % (range.end() - range.start() + 1)
+    }
+
+    /// Returns a number in `range`, which begins above 0. Each power of two is about equally likely.
+    pub(crate) fn scaled(&mut self, range: RangeInclusive<u64>) -> u64 {
+        let power = self.within(range.start().ilog2().into()..=range.end().ilog2().into());
+        self.within(*range.start().max(&(1 << power))..=*range.end().min(&((2 << power) - 1)))
+    }
+
+    pub(crate) fn millis(&mut self, range: RangeInclusive<u64>) -> Duration {
+        Duration::from_millis(self.scaled(range))
+    }
+
+    pub(crate) fn micros(&mut self, range: RangeInclusive<u64>) -> Duration {
+        Duration::from_micros(self.scaled(range))
+    }
+}
+
+thread_local! {
+    static SHARED: RefCell<Random> = const { RefCell::new(Random(0)) };
+}
+
+/// Draws from the sequence that the whole machine shares.
+pub(crate) fn draw<T>(from: impl FnOnce(&mut Random) -> T) -> T {
+    SHARED.with_borrow_mut(from)
+}

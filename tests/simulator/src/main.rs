@@ -1,0 +1,21 @@
+//! Runs whole clusters in one process each, in simulated time, under faults that a seed chooses. The README explains how.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::expect_used,
+    reason = "this program is the machine, and a panic is a finding"
+)]
+
+mod check;
+mod cluster;
+mod faults;
+mod machine;
+mod plan;
+mod runner;
+mod simulation;
+
+use clap::Parser;
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    runner::Command::parse().run()
+}

@@ -1,0 +1,237 @@
+//! Derives a simulation's configuration and faults from its seed. This module is pure.
+
+use crate::machine::random::Random;
+use std::time::Duration;
+
+const KIB: u64 = 1024;
+
+/// The configuration of the cluster and its clients.
+#[derive(Clone, Debug)]
+pub(crate) struct Setup {
+    pub(crate) nodes: usize,
+    /// The number of cells of each journal. The first journal is `default`.
+    pub(crate) cells: Vec<usize>,
+    /// Whether the programs are given their journal's cluster id.
+    pub(crate) pins_cluster: bool,
+    pub(crate) bootstraps: usize,
+    pub(crate) has_archiver: bool,
+    pub(crate) quorum_reads: bool,
+    pub(crate) clean_reads: bool,
+    pub(crate) shared_upstream: bool,
+    pub(crate) threads: u32,
+    pub(crate) uncommitted_bytes_max: u64,
+    pub(crate) backlog_bytes: u64,
+    /// The rate quota of the named journals.
+    pub(crate) bytes_per_second: Option<u64>,
+    pub(crate) editlog_bytes: u64,
+    pub(crate) cache_bytes: u64,
+    pub(crate) merge_bytes: u64,
+    pub(crate) checkpoint_entries: u64,
+    pub(crate) compact_at_bytes: u64,
+    pub(crate) retention: Duration,
+    pub(crate) scrub_every: Duration,
+    pub(crate) latency: Duration,
+    pub(crate) sync_time: Duration,
+    /// The number of clients of each journal.
+    pub(crate) clients: usize,
+    /// The longest pause between two requests of a client.
+    pub(crate) think_millis: u64,
+    pub(crate) value_bytes_max: u64,
+    pub(crate) has_scripts: bool,
+    /// How long faults are injected.
+    pub(crate) duration: Duration,
+}
+
+impl Setup {
+    fn draw(random: &mut Random) -> Setup {
+        let editlog_bytes = random.pick(&[32, 64, 64, 128, 256]) * KIB;
+        let journals = random.pick(&[1, 1, 2]);
+        Setup {
+            nodes: random.pick(&[1, 3, 3, 3, 3, 5]),
+            cells: (0..journals).map(|_| random.pick(&[1, 2, 2, 2, 3])).collect(),
+            pins_cluster: random.one_in(2),
+            bootstraps: random.pick(&[1, 2]),
+            has_archiver: random.one_in(3),
+            quorum_reads: random.one_in(3),
+            clean_reads: !random.one_in(4),
+            shared_upstream: !random.one_in(5),
+            threads: random.pick(&[1, 1, 2, 3]),
+            uncommitted_bytes_max: random.pick(&[64 * KIB, 32 * KIB * KIB]),
+            backlog_bytes: random.pick(&[16 * KIB, KIB * KIB]),
+            bytes_per_second: random.one_in(3).then_some(256 * KIB),
+            editlog_bytes,
+            cache_bytes: random.pick(&[4 * KIB, 64 * KIB, 16 * KIB * KIB]),
+            merge_bytes: random.pick(&[0, 4 * editlog_bytes]),
+            checkpoint_entries: random.scaled(8..=4000),
+            compact_at_bytes: random.scaled(16 * KIB..=4 * KIB * KIB),
+            retention: Duration::from_secs(random.pick(&[0, 0, 5, 3600])),
+            scrub_every: Duration::from_secs(random.pick(&[4, 86_400])),
+            latency: random.micros(32..=4000),
+            sync_time: random.micros(128..=16_000),
+            clients: 2 + random.below(4),
+            think_millis: random.scaled(64..=511),
+            value_bytes_max: random.pick(&[16, 4 * KIB, 100 * KIB, 3 * editlog_bytes]),
+            has_scripts: random.one_in(4),
+            duration: Duration::from_secs(random.within(6..=20)),
+        }
+    }
+}
+
+/// A host. It is looked up when the fault begins, and numbers wrap around.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    Leader,
+    Node(usize),
+    ServingCell,
+    /// A cell that does not serve, if there is one.
+    Standby(usize),
+}
+
+/// One of a cell's programs. A node's host runs only the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Program {
+    Proxy,
+    Server,
+    Replay,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    In,
+    Out,
+    Both,
+}
+
+/// The kinds of fault. `faults.rs` says what each does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Kill,
+    Stop,
+    Pause,
+    PauseHost,
+    PowerCut,
+    PowerCutEverywhere,
+    ClockDrift,
+    ClockJump,
+    Isolate,
+    CutFromNodes,
+    CutLink,
+    Delay,
+    Reset,
+    NewAddress,
+    Stranger,
+    SlowDisk,
+    FullDisk,
+    DiskError,
+    Rot,
+    WipeDisk,
+    WrongJournal,
+    HandOver,
+    Compact,
+    AddMember,
+    RemoveMember,
+    CreateAgain,
+    Recover,
+}
+
+/// Each kind, and how often it is chosen.
+const WEIGHTS: [(Kind, usize); 27] = [
+    (Kind::Kill, 8),
+    (Kind::Stop, 2),
+    (Kind::Pause, 5),
+    (Kind::PauseHost, 3),
+    (Kind::PowerCut, 5),
+    (Kind::PowerCutEverywhere, 2),
+    (Kind::ClockDrift, 1),
+    (Kind::ClockJump, 1),
+    (Kind::Isolate, 4),
+    (Kind::CutFromNodes, 5),
+    (Kind::CutLink, 3),
+    (Kind::Delay, 3),
+    (Kind::Reset, 3),
+    (Kind::NewAddress, 1),
+    (Kind::Stranger, 2),
+    (Kind::SlowDisk, 3),
+    (Kind::FullDisk, 2),
+    (Kind::DiskError, 1),
+    (Kind::Rot, 2),
+    (Kind::WipeDisk, 2),
+    (Kind::WrongJournal, 1),
+    (Kind::HandOver, 3),
+    (Kind::Compact, 3),
+    (Kind::AddMember, 1),
+    (Kind::RemoveMember, 1),
+    (Kind::CreateAgain, 1),
+    (Kind::Recover, 1),
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fault {
+    pub(crate) number: usize,
+    pub(crate) kind: Kind,
+    /// The time since the clients began.
+    pub(crate) at: Duration,
+    /// From that time on, the fault waits until its program has logged this many lines. It then hits one of the program's steps.
+    pub(crate) after_lines: u64,
+    pub(crate) lasts: Duration,
+    pub(crate) journal: usize,
+    pub(crate) place: Place,
+    /// The other end of a link.
+    pub(crate) other: Place,
+    pub(crate) program: Program,
+    pub(crate) direction: Direction,
+    /// The seed of the fault's remaining choices.
+    pub(crate) seed: u64,
+}
+
+fn draw_place(random: &mut Random, only_nodes: bool) -> Place {
+    let number = random.below(60);
+    let places = [Place::Leader, Place::Node(number), Place::ServingCell, Place::Standby(number), Place::ServingCell];
+    random.pick(&places[..if only_nodes { 2 } else { 5 }])
+}
+
+/// Draws the faults. Each seed uses only some of the kinds, so that a rare combination is frequent in some seeds.
+fn draw_faults(random: &mut Random, setup: &Setup) -> Vec<Fault> {
+    let share = random.pick(&[1, 2, 4]);
+    let mut kinds = vec![Kind::Kill];
+    for (kind, weight) in WEIGHTS {
+        kinds.extend(std::iter::repeat_n(kind, weight * usize::from(random.one_in(share))));
+    }
+    let mut at = Duration::ZERO;
+    let count = random.scaled(2..=24) as usize;
+    let draw_fault = |number| {
+        let kind = random.pick(&kinds);
+        // Half of the faults come while the cluster still handles the previous fault.
+        at = match number > 0 && random.one_in(2) {
+            true => setup.duration.min(at + random.millis(1..=3000)),
+            false => Duration::from_millis(random.within(0..=setup.duration.as_millis() as u64)),
+        };
+        use Kind::{DiskError, FullDisk, NewAddress, RemoveMember, Rot, SlowDisk, WipeDisk};
+        let only_nodes = matches!(kind, DiskError | FullDisk | NewAddress | RemoveMember | Rot | SlowDisk | WipeDisk | Kind::Recover);
+        Fault {
+            number,
+            kind,
+            at,
+            after_lines: if random.one_in(3) { random.scaled(1..=15) } else { 0 },
+            lasts: match random.one_in(3) {
+                true => random.millis(1..=30_000),
+                false => random.millis(512..=8000),
+            },
+            journal: random.below(setup.cells.len()),
+            place: draw_place(random, only_nodes),
+            other: draw_place(random, true),
+            program: random.pick(&[Program::Proxy, Program::Proxy, Program::Server, Program::Replay]),
+            direction: random.pick(&[Direction::In, Direction::Out, Direction::Both, Direction::Both]),
+            seed: random.next(),
+        }
+    };
+    (0..count).map(draw_fault).collect()
+}
+
+/// Returns the configuration and the faults of `seed`.
+pub(crate) fn of(seed: u64) -> (Setup, Vec<Fault>) {
+    let mut random = Random(seed);
+    let setup = Setup::draw(&mut random);
+    let faults = draw_faults(&mut random, &setup);
+    (setup, faults)
+}

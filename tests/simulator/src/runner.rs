@@ -1,0 +1,91 @@
+//! Parses the command line, and runs each seed in a process of its own.
+//!
+//! A new process begins with fresh global state in every dependency, so a seed does not depend on the seeds before it.
+
+mod planted;
+mod search;
+mod shrink;
+
+use crate::simulation::{self, Report};
+use clap::Parser;
+use std::io::Read;
+use std::process::{self, ExitCode, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+use tracing_subscriber::filter::Targets;
+
+/// The real time after which a seed counts as stuck. A seed takes about a second.
+const SEED_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs Redoubt clusters in simulated time, under faults that a seed chooses.
+#[derive(Parser)]
+pub(crate) enum Command {
+    /// Runs seeds until the time or the seeds are used up, and lists those that fail.
+    Search(search::Args),
+    /// Runs one seed, and prints its trace.
+    Trace {
+        seed: u64,
+        /// Inject only the faults with these numbers.
+        #[arg(long, value_delimiter = ',', num_args = 0..)]
+        faults: Option<Vec<usize>>,
+        /// The log lines to trace, as in RUST_LOG.
+        #[arg(long, default_value = "redoubt=info")]
+        log: Targets,
+        /// Print only the report.
+        #[arg(long)]
+        quiet: bool,
+    },
+    /// Leaves out the faults that a seed does not need in order to fail, and prints the trace of the rest.
+    Shrink { seed: u64 },
+    /// Plants each known bug in turn, and prints how soon a seed finds it.
+    Planted(planted::Args),
+}
+
+impl Command {
+    pub(crate) fn run(self) -> ExitCode {
+        let has_passed = match self {
+            Command::Search(args) => search::run(&args),
+            Command::Trace { seed, faults, log, quiet } => simulation::run(seed, faults.as_deref(), log, !quiet),
+            Command::Shrink { seed } => shrink::run(seed),
+            Command::Planted(args) => planted::run(&args),
+        };
+        if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+}
+
+/// Returns the command that traces `seed`.
+fn trace_command(seed: u64, faults: Option<&[usize]>) -> process::Command {
+    let mut command = process::Command::new("/proc/self/exe");
+    command.args(["trace", &seed.to_string()]);
+    if let Some(faults) = faults {
+        command.arg("--faults").args(faults.iter().map(usize::to_string));
+    }
+    command
+}
+
+/// Runs a command from [`trace_command`] without its trace, and returns the report.
+fn report_of(mut command: process::Command) -> Report {
+    let mut child = command.arg("--quiet").stdout(Stdio::piped()).spawn().expect("this program can start itself");
+    let (mut stdout, (sender, output)) = (child.stdout.take().expect("it is piped"), mpsc::channel());
+    std::thread::spawn(move || {
+        let mut text = String::new();
+        drop(stdout.read_to_string(&mut text));
+        drop(sender.send(text));
+    });
+    let output = output.recv_timeout(SEED_TIMEOUT);
+    drop(child.kill());
+    let status = child.wait().expect("the child is ours");
+    let failed = |message: String| Report {
+        failure: Some(message),
+        ..Report::default()
+    };
+    match output {
+        Ok(text) => serde_json::from_str(&text).unwrap_or_else(|_| failed(format!("the simulation dies: {status}"))),
+        Err(_) => failed(format!("the simulation is stuck: it takes more than {SEED_TIMEOUT:?}")),
+    }
+}
+
+/// Returns the kind of a failure.
+fn kind_of(failure: &str) -> &str {
+    failure.split(':').next().unwrap_or(failure)
+}

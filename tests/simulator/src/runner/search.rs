@@ -1,0 +1,145 @@
+//! Runs many seeds on all cores, and sums up their reports.
+
+use super::{report_of, trace_command};
+use crate::faults::INJECTED;
+use crate::simulation::{ANSWERED, Report};
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
+use std::time::{Duration, Instant, SystemTime};
+
+/// The paths that some seed of a long run must reach. `redoubt_env::simulation::reached` marks those in the programs.
+const RARE_PATHS: [&str; 20] = [
+    "a base is compared",
+    "a cell hands over",
+    "a client gets -BUSY",
+    "a failover drops a fragment",
+    "a former master is saved",
+    "a journal is created again",
+    "a log is trimmed",
+    "a log is truncated",
+    "a log waits for space",
+    "a member is added",
+    "a member is removed",
+    "a node fetches a base",
+    "a node gets a snapshot",
+    "a node is recovered",
+    "a node repairs its log",
+    "a trim overtakes a replica's sync",
+    "an archive is compared",
+    "disk use is checked",
+    "editlogs are merged",
+    ANSWERED,
+];
+/// A run of this many seeds is a long run.
+const LONG_RUN_SEEDS: u64 = 2000;
+const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The first seed. [default: the time in microseconds]
+    #[arg(long)]
+    first: Option<u64>,
+    /// The number of seeds.
+    #[arg(long, default_value_t = u64::MAX, hide_default_value = true)]
+    seeds: u64,
+    /// Start no seed after this time.
+    #[arg(long, default_value = "10m", value_parser = humantime::parse_duration)]
+    time: Duration,
+    /// The number of seeds that run at once. [default: the number of cores]
+    #[arg(long)]
+    jobs: Option<NonZeroUsize>,
+}
+
+#[derive(Default)]
+struct Totals {
+    seeds: u64,
+    failed: u64,
+    simulated: Duration,
+    /// For each counter, its sum and the number of seeds that reached it.
+    counts: BTreeMap<String, (u64, u64)>,
+}
+
+impl Totals {
+    fn add(&mut self, report: Report) {
+        self.seeds += 1;
+        self.failed += u64::from(report.failure.is_some());
+        self.simulated += report.simulated;
+        for (path, count) in report.counts {
+            let (sum, seeds) = self.counts.entry(path).or_default();
+            (*sum, *seeds) = (*sum + count, *seeds + 1);
+        }
+    }
+
+    fn print(&self, elapsed: Duration) {
+        let Totals { seeds, failed, .. } = self;
+        let faults = self.counts.get(INJECTED).map_or(0, |(sum, _)| *sum);
+        let (hours, minutes) = (self.simulated.as_secs_f64() / 3600.0, elapsed.as_secs_f64() / 60.0);
+        println!(
+            "{seeds} seeds ({failed} failed), {faults} faults and {hours:.1} simulated hours in {minutes:.1} minutes; \
+             per minute {:.0} seeds, {:.0} faults and {:.2} simulated hours",
+            *seeds as f64 / minutes,
+            faults as f64 / minutes,
+            hours / minutes,
+        );
+    }
+}
+
+/// Calls `run` with the numbers from 0 on, on `jobs` threads, until `run` returns `None`. Passes each result to `receive`.
+pub(super) fn in_parallel<T: Send>(
+    jobs: Option<NonZeroUsize>,
+    run: impl Fn(u64) -> Option<T> + Sync,
+    receive: impl FnMut(T),
+) {
+    let jobs = jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
+    let (next, run, (sender, results)) = (&AtomicU64::new(0), &run, mpsc::channel());
+    std::thread::scope(|scope| {
+        for sender in vec![sender; jobs] {
+            scope.spawn(move || {
+                while let Some(result) = run(next.fetch_add(1, Ordering::Relaxed)) {
+                    drop(sender.send(result));
+                }
+            });
+        }
+        results.into_iter().for_each(receive);
+    });
+}
+
+/// Returns whether all seeds passed.
+pub(super) fn run(args: &Args) -> bool {
+    let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+    let (first, began) = (args.first.unwrap_or_else(now), Instant::now());
+    println!("the first seed is {first}");
+    let (mut totals, mut printed) = (Totals::default(), began);
+    let run_seed = |number| {
+        let (seed, is_due) = (first.wrapping_add(number), number < args.seeds && began.elapsed() < args.time);
+        is_due.then(|| (seed, report_of(trace_command(seed, None))))
+    };
+    in_parallel(args.jobs, run_seed, |(seed, report)| {
+        if let Some(failure) = &report.failure {
+            println!("seed {seed} fails: {failure}");
+        }
+        totals.add(report);
+        if printed.elapsed() >= PROGRESS_EVERY {
+            totals.print(began.elapsed());
+            printed = Instant::now();
+        }
+    });
+    println!("\n{:>10} {:>8}  path", "times", "seeds");
+    let mut has_unreached_path = false;
+    for path in RARE_PATHS {
+        let (sum, seeds) = totals.counts.get(path).copied().unwrap_or_default();
+        println!("{sum:>10} {seeds:>8}  {path}");
+        has_unreached_path |= seeds == 0 && totals.seeds >= LONG_RUN_SEEDS;
+    }
+    println!();
+    totals.print(began.elapsed());
+    if has_unreached_path {
+        println!("the run fails, because no seed reaches one of the paths above");
+    }
+    if totals.failed > 0 {
+        println!("`make simulate SEED=N` repeats a seed, shrinks its faults and prints its trace");
+    }
+    totals.failed == 0 && !has_unreached_path
+}

@@ -1,0 +1,79 @@
+//! Runs one seed in this process, and prints its [`Report`].
+
+use crate::cluster::programs::SCRATCH_SERVER;
+use crate::cluster::{Cluster, Stage};
+use crate::machine::disk::Disk;
+use crate::machine::host::Host;
+use crate::machine::{self, clock, network, process, scheduler, trace};
+use crate::plan::{Fault, Setup};
+use crate::{check, faults, plan};
+use futures_util::future::join_all;
+use redoubt_env::Env;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+use tracing_subscriber::filter::Targets;
+
+/// The counter of the requests that got a reply.
+pub(crate) const ANSWERED: &str = "a request is answered";
+
+/// The result of one seed. It is the last line of the process's output, in JSON.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// The message of the failed check. The text before its first colon names the kind of failure.
+    pub(crate) failure: Option<String>,
+    pub(crate) simulated: Duration,
+    pub(crate) events: u64,
+    /// A digest of the trace, and of the time and size of every segment on the network.
+    pub(crate) digest: String,
+    pub(crate) counts: BTreeMap<String, u64>,
+}
+
+fn finish(failure: Option<&str>) -> ! {
+    let report = Report {
+        failure: failure.map(str::to_owned),
+        simulated: clock::now(),
+        events: scheduler::event_count(),
+        digest: format!("{:016x}", trace::digest()),
+        counts: machine::counts().into_iter().map(|(path, count)| (path.to_owned(), count)).collect(),
+    };
+    println!("{}", serde_json::to_string(&report).expect("a report is JSON"));
+    std::process::exit(failure.is_some().into())
+}
+
+/// Ends the simulation as failed.
+pub(crate) fn fail(message: &str) -> ! {
+    finish(Some(message))
+}
+
+/// Runs `seed`, and ends the process. If `only` is given, only the faults with those numbers are injected.
+pub(crate) fn run(seed: u64, only: Option<&[usize]>, log: Targets, prints_trace: bool) -> ! {
+    let (setup, mut faults) = plan::of(seed);
+    faults.retain(|fault| only.is_none_or(|only| only.contains(&fault.number)));
+    machine::install(seed, SCRATCH_SERVER);
+    trace::begin(log, prints_trace);
+    std::panic::set_hook(Box::new(|panic| fail(&format!("a program panics: {panic}"))));
+    network::set_latency(setup.latency);
+    let (host, disk) = (Host::add(Ipv4Addr::new(10, 0, 1, 1)), Disk::new(setup.sync_time));
+    process::start("director", host, &disk, |env, _| Box::pin(direct(env, setup, faults)));
+    scheduler::run();
+    fail("no event is left")
+}
+
+async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String> {
+    tracing::info!("{setup:?}");
+    let cluster = Cluster::new(env.clone(), setup);
+    check::in_time(&env, "the cluster can't be created", cluster.create()).await;
+    let injections = faults.into_iter().map(|fault| env.spawn(faults::inject(cluster, fault)));
+    let injections = join_all(injections);
+    env.sleep(cluster.setup.duration + Duration::from_secs(2)).await;
+    tracing::info!("all faults end");
+    cluster.stage.send_replace(Stage::Healing);
+    check::in_time(&env, "an administrator's command does not finish", injections).await;
+    check::all(cluster).await;
+    for journal in cluster.journals.get() {
+        (0..journal.history.lock().answered()).for_each(|_| machine::count(ANSWERED));
+    }
+    finish(None)
+}

@@ -12,6 +12,9 @@ mod wire;
 mod dataset;
 mod rdb;
 
+#[cfg(test)]
+mod tests;
+
 pub use config::Config;
 pub use dataset::Dataset;
 pub use engine::SPIN_SCRIPT;

@@ -51,6 +51,8 @@ pub(crate) fn fail(message: &str) -> ! {
 pub(crate) fn run(seed: u64, only: Option<&[usize]>, log: Targets, prints_trace: bool) -> ! {
     let (setup, mut faults) = plan::of(seed);
     faults.retain(|fault| only.is_none_or(|only| only.contains(&fault.number)));
+    // openraft's histograms share 26 MB of tables. Build them now, or the first node would be charged for them.
+    drop(base2histogram::Histogram::<()>::new());
     machine::install(seed, SCRATCH_SERVER);
     trace::begin(log, prints_trace);
     std::panic::set_hook(Box::new(|panic| fail(&format!("a program panics: {panic}"))));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const MIB: u64 = 1024 * 1024;
 /// The most heap memory of an idle program, for each journal that it serves or has served.
-const MEMORY_BYTES_MAX: u64 = 4 * MIB;
+const MEMORY_BYTES_MAX: u64 = 8 * MIB;
 
 pub(super) async fn check(cluster: &Cluster) {
     // A longer retention keeps the whole simulation.

@@ -38,7 +38,9 @@ impl Injection {
 
     pub(super) async fn cut_link(&self) {
         let other = Target::find(self.journal, self.fault.other).service(Program::Proxy);
-        self.cut(vec![other.host], &other.name).await;
+        if other.host != self.host {
+ self.cut(vec![other.host], &other.name).await;
+}
     }
 
     pub(super) async fn delay_links(&mut self) {

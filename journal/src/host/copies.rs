@@ -156,8 +156,11 @@ async fn run_copy(host: Arc<Host>, handle: Arc<CopyHandle>, disk: SharedDisk) {
     };
     if let ((), true) = tokio::join!(running, deleted) {
         let (files, dir) = (host.env.files().clone(), host.config.dir.join(JOURNALS));
+        let uses_sled = host.config.metadata == MetadataStore::Sled;
         let remove = move || {
-            disk.forget(handle.number);
+            if uses_sled {
+                disk.forget(handle.number);
+            }
             remove_copy(&*files, &dir, &handle.name, handle.number)
         };
         match workers::run(&host.env, remove).await.and_then(|removed| removed) {

@@ -15,7 +15,6 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 /// Redis reads this much from one client before it serves the next.
 const READ_BYTES: usize = 16 * 1024;
@@ -56,9 +55,10 @@ impl Server {
             let file = disk::read(server.env.files().as_ref(), &config)?;
             let started = server.with_engine(|engine| engine.start(file.as_deref()));
             started.map_err(io::Error::other)?;
+            server.with_engine(Engine::cron);
             let mut event_loop = EventLoop {
                 futures: FuturesUnordered::new(),
-                cron: server.env.timer(Duration::ZERO),
+                cron: server.env.timer(CRON_EVERY),
                 script_timer: None,
                 server,
             };

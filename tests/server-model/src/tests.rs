@@ -88,6 +88,8 @@ impl Subject {
             .collect();
         if let Kind::Real = kind {
             let real = ServerProcess::start(REDIS_SERVER, &args, rdb);
+            // The first cron runs after 1 ms, and would send a PING to a replica that is already attached.
+            sleep_ms(10);
             return Subject {
                 port: real.port,
                 process: Process::Real(real),

@@ -20,7 +20,9 @@ const SETTLE_BOUND: Duration = Duration::from_secs(90);
 
 /// Waits for `done`, and fails with `message` if that takes longer than [`SETTLE_BOUND`].
 pub(crate) async fn in_time<T>(env: &Env, message: &str, done: impl Future<Output = T>) -> T {
-    env.timeout(SETTLE_BOUND, done).await.unwrap_or_else(|_| fail(message))
+    env.timeout(SETTLE_BOUND, done)
+        .await
+        .unwrap_or_else(|_| fail(message))
 }
 
 /// Calls `check` until it passes, and fails with its error if that takes longer than `bound`.
@@ -56,6 +58,10 @@ pub(crate) async fn all(cluster: &Cluster) {
     join_all(journals.iter().map(|journal| copies::check(cluster, journal))).await;
     bounds::check(cluster).await;
     for former in cluster.former_journals.get() {
-        former.history.lock().check_end().unwrap_or_else(|message| fail(&message));
+        former
+            .history
+            .lock()
+            .check_end()
+            .unwrap_or_else(|message| fail(&message));
     }
 }

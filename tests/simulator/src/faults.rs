@@ -75,12 +75,25 @@ pub(crate) async fn inject(cluster: &'static Cluster, fault: Fault) {
     let target = Target::find(journal, fault.place);
     let (service, mut random) = (target.service(fault.program), Random(fault.seed));
     if let Some(pid) = service.pid().filter(|_| fault.after_lines > 0) {
-        let _is_silent = cluster.env.timeout(LINES_TIMEOUT, trace::wait_for_lines(pid, fault.after_lines)).await;
+        let _is_silent = cluster
+            .env
+            .timeout(LINES_TIMEOUT, trace::wait_for_lines(pid, fault.after_lines))
+            .await;
     }
     delay(random.micros(1..=20_000)).await;
     if *cluster.stage.borrow() == Stage::Faults {
         let host = service.host;
-        Injection { cluster, fault, random, journal, target, service, host }.run().await;
+        Injection {
+            cluster,
+            fault,
+            random,
+            journal,
+            target,
+            service,
+            host,
+        }
+        .run()
+        .await;
     }
 }
 
@@ -125,7 +138,11 @@ impl Injection {
 
     /// Waits until the fault is over.
     async fn last(&self) {
-        let _is_over = self.cluster.env.timeout(self.fault.lasts, self.cluster.wait_for(Stage::Healing)).await;
+        let _is_over = self
+            .cluster
+            .env
+            .timeout(self.fault.lasts, self.cluster.wait_for(Stage::Healing))
+            .await;
         tracing::info!("fault {} ends", self.fault.number);
     }
 

@@ -186,7 +186,13 @@ pub(crate) struct Fault {
 
 fn draw_place(random: &mut Random, only_nodes: bool) -> Place {
     let number = random.below(60);
-    let places = [Place::Leader, Place::Node(number), Place::ServingCell, Place::Standby(number), Place::ServingCell];
+    let places = [
+        Place::Leader,
+        Place::Node(number),
+        Place::ServingCell,
+        Place::Standby(number),
+        Place::ServingCell,
+    ];
     random.pick(&places[..if only_nodes { 2 } else { 5 }])
 }
 
@@ -195,7 +201,10 @@ fn draw_faults(random: &mut Random, setup: &Setup) -> Vec<Fault> {
     let share = random.pick(&[1, 2, 4]);
     let mut kinds = vec![Kind::Kill];
     for (kind, weight) in WEIGHTS {
-        kinds.extend(std::iter::repeat_n(kind, weight * usize::from(random.one_in(share))));
+        kinds.extend(std::iter::repeat_n(
+            kind,
+            weight * usize::from(random.one_in(share)),
+        ));
     }
     let mut at = Duration::ZERO;
     let count = random.scaled(2..=24) as usize;
@@ -207,12 +216,19 @@ fn draw_faults(random: &mut Random, setup: &Setup) -> Vec<Fault> {
             false => Duration::from_millis(random.within(0..=setup.duration.as_millis() as u64)),
         };
         use Kind::{DiskError, FullDisk, NewAddress, RemoveMember, Rot, SlowDisk, WipeDisk};
-        let only_nodes = matches!(kind, DiskError | FullDisk | NewAddress | RemoveMember | Rot | SlowDisk | WipeDisk | Kind::Recover);
+        let only_nodes = matches!(
+            kind,
+            DiskError | FullDisk | NewAddress | RemoveMember | Rot | SlowDisk | WipeDisk | Kind::Recover
+        );
         Fault {
             number,
             kind,
             at,
-            after_lines: if random.one_in(3) { random.scaled(1..=15) } else { 0 },
+            after_lines: if random.one_in(3) {
+                random.scaled(1..=15)
+            } else {
+                0
+            },
             lasts: match random.one_in(3) {
                 true => random.millis(1..=30_000),
                 false => random.millis(512..=8000),

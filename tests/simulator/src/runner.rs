@@ -45,11 +45,20 @@ impl Command {
     pub(crate) fn run(self) -> ExitCode {
         let has_passed = match self {
             Command::Search(args) => search::run(&args),
-            Command::Trace { seed, faults, log, quiet } => simulation::run(seed, faults.as_deref(), log, !quiet),
+            Command::Trace {
+                seed,
+                faults,
+                log,
+                quiet,
+            } => simulation::run(seed, faults.as_deref(), log, !quiet),
             Command::Shrink { seed } => shrink::run(seed),
             Command::Planted(args) => planted::run(&args),
         };
-        if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if has_passed {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        }
     }
 }
 
@@ -65,7 +74,11 @@ fn trace_command(seed: u64, faults: Option<&[usize]>) -> process::Command {
 
 /// Runs a command from [`trace_command`] without its trace, and returns the report.
 fn report_of(mut command: process::Command) -> Report {
-    let mut child = command.arg("--quiet").stdout(Stdio::piped()).spawn().expect("this program can start itself");
+    let mut child = command
+        .arg("--quiet")
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("this program can start itself");
     let (mut stdout, (sender, output)) = (child.stdout.take().expect("it is piped"), mpsc::channel());
     std::thread::spawn(move || {
         let mut text = String::new();
@@ -80,8 +93,12 @@ fn report_of(mut command: process::Command) -> Report {
         ..Report::default()
     };
     match output {
-        Ok(text) => serde_json::from_str(&text).unwrap_or_else(|_| failed(format!("the simulation dies: {status}"))),
-        Err(_) => failed(format!("the simulation is stuck: it takes more than {SEED_TIMEOUT:?}")),
+        Ok(text) => {
+            serde_json::from_str(&text).unwrap_or_else(|_| failed(format!("the simulation dies: {status}")))
+        }
+        Err(_) => failed(format!(
+            "the simulation is stuck: it takes more than {SEED_TIMEOUT:?}"
+        )),
     }
 }
 

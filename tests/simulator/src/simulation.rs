@@ -36,7 +36,10 @@ fn finish(failure: Option<&str>) -> ! {
         simulated: clock::now(),
         events: scheduler::event_count(),
         digest: format!("{:016x}", trace::digest()),
-        counts: machine::counts().into_iter().map(|(path, count)| (path.to_owned(), count)).collect(),
+        counts: machine::counts()
+            .into_iter()
+            .map(|(path, count)| (path.to_owned(), count))
+            .collect(),
     };
     println!("{}", serde_json::to_string(&report).expect("a report is JSON"));
     std::process::exit(failure.is_some().into())
@@ -58,7 +61,9 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>, log: Targets, prints_trace:
     std::panic::set_hook(Box::new(|panic| fail(&format!("a program panics: {panic}"))));
     network::set_latency(setup.latency);
     let (host, disk) = (Host::add(Ipv4Addr::new(10, 0, 1, 1)), Disk::new(setup.sync_time));
-    process::start("director", host, &disk, |env, _| Box::pin(direct(env, setup, faults)));
+    process::start("director", host, &disk, |env, _| {
+        Box::pin(direct(env, setup, faults))
+    });
     scheduler::run();
     fail("no event is left")
 }
@@ -67,7 +72,9 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     tracing::info!("{setup:?}");
     let cluster = Cluster::new(env.clone(), setup);
     check::in_time(&env, "the cluster can't be created", cluster.create()).await;
-    let injections = faults.into_iter().map(|fault| env.spawn(faults::inject(cluster, fault)));
+    let injections = faults
+        .into_iter()
+        .map(|fault| env.spawn(faults::inject(cluster, fault)));
     let injections = join_all(injections);
     env.sleep(cluster.setup.duration + Duration::from_secs(2)).await;
     tracing::info!("all faults end");

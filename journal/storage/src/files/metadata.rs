@@ -163,6 +163,10 @@ impl SledMetadata {
     }
 
     fn open(&self) {
+        assert!(
+            !redoubt_env::simulation::is_active(),
+            "sled would use the real machine's files"
+        );
         match Self::try_open(&self.dir) {
             Ok(db) => *self.db.write().unwrap_or_else(PoisonError::into_inner) = Some(db),
             Err(error) => {

@@ -170,9 +170,9 @@ fn merge_steps(env: Env) -> impl FnMut(&WriteQueue) -> Option<Duration> {
         match merge(core, &mut throttle(core, core.options.merge_bytes_per_second)) {
             Merging::Nothing => return None,
             Merging::Done { files, bytes } => {
-redoubt_env::simulation::reached("editlogs are merged");
-tracing::info!(files, bytes, "merged editlogs into one");
-}
+                redoubt_env::simulation::reached("editlogs are merged");
+                tracing::info!(files, bytes, "merged editlogs into one");
+            }
             Merging::NotNow(why) => {
                 if why != last_reason {
                     tracing::warn!("editlogs are not merged now: {why}");

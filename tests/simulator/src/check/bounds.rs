@@ -26,7 +26,13 @@ async fn check_disks(cluster: &Cluster) -> Result<(), String> {
     let log_bytes = 10 * setup.editlog_bytes + setup.merge_bytes;
     // A node keeps two bases. Each holds two values in each of two databases.
     let base_bytes = 2 * (4 * setup.value_bytes_max + 64 * 1024);
-    let bound = journals.len() as u64 * (log_bytes + base_bytes + 2 * setup.value_bytes_max);
+    // `redoubt recover` does not know the size of the editlogs, and writes zeros ahead as it does for large ones.
+    let zero_bytes = if journals[0].record.lock().inherited.is_some() {
+        2 * MIB
+    } else {
+        0
+    };
+    let bound = journals.len() as u64 * (log_bytes + base_bytes + 2 * setup.value_bytes_max) + zero_bytes;
     for node in cluster.members().get() {
         let used = node.disk.lock().files.used_space();
         if used > bound {
@@ -34,7 +40,10 @@ async fn check_disks(cluster: &Cluster) -> Result<(), String> {
                 let _may_be_refused = journal.client(&cluster.env).compact(DEADLINE).await;
             }
             cluster.env.sleep(Duration::from_secs(1)).await;
-            return Err(format!("disk use stays high: {} uses {used} bytes, and the bound is {bound}", node.name));
+            return Err(format!(
+                "disk use stays high: {} uses {used} bytes, and the bound is {bound}",
+                node.name
+            ));
         }
     }
     Ok(())
@@ -42,13 +51,20 @@ async fn check_disks(cluster: &Cluster) -> Result<(), String> {
 
 fn check_memory(cluster: &Cluster) -> Result<(), String> {
     let bound = MEMORY_BYTES_MAX * cluster.setup.cells.len() as u64;
-    let cells = cluster.journals.get().into_iter().flat_map(|journal| journal.cells.get());
+    let cells = cluster
+        .journals
+        .get()
+        .into_iter()
+        .flat_map(|journal| journal.cells.get());
     let nodes = cluster.members().get().into_iter().map(|node| node.0);
     for service in nodes.chain(cells.flat_map(|cell| [cell.proxy, cell.replay])) {
         let used = service.pid().map_or(0, memory::used_by);
         tracing::debug!("{} uses {used} bytes of memory", service.name);
         if used > bound {
-            return Err(format!("memory use stays high: {} uses {used} bytes, and the bound is {bound}", service.name));
+            return Err(format!(
+                "memory use stays high: {} uses {used} bytes, and the bound is {bound}",
+                service.name
+            ));
         }
     }
     Ok(())

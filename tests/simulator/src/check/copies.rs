@@ -23,7 +23,9 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
     let tail = tail.await;
     let has_tail = || async {
         let end = journal.record.lock().end();
-        (end >= tail).then_some(()).ok_or(format!("a reader does not reach the tail: {end} of {tail}"))
+        (end >= tail)
+            .then_some(())
+            .ok_or(format!("a reader does not reach the tail: {end} of {tail}"))
     };
     eventually(env, SETTLE_BOUND, has_tail).await;
     check_history(journal);
@@ -41,12 +43,23 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
 
 fn check_history(journal: &Journal) {
     let record = journal.record.lock();
-    let last = record.dataset_at(record.end()).expect("the record covers its own end");
+    let last = record
+        .dataset_at(record.end())
+        .expect("the record covers its own end");
     let contents = |dataset: &Dataset, list: List| dataset.list(list.0, list.key().as_bytes());
     // If a trim has overtaken the record, the tokens from before a recovery can't be told from foreign tokens.
-    let inherited = record.inherited.map(|offset| record.dataset_at(offset).unwrap_or(last.clone()));
-    let inherited = |list| inherited.as_ref().map_or(0, |dataset| contents(dataset, list).len());
-    let verdict = journal.history.lock().check(|list| contents(&last, list), inherited);
+    let inherited = record
+        .inherited
+        .map(|offset| record.dataset_at(offset).unwrap_or(last.clone()));
+    let inherited = |list| {
+        inherited
+            .as_ref()
+            .map_or(0, |dataset| contents(dataset, list).len())
+    };
+    let verdict = journal
+        .history
+        .lock()
+        .check(|list| contents(&last, list), inherited);
     verdict.unwrap_or_else(|message| fail(&message));
 }
 
@@ -55,7 +68,9 @@ fn compare(journal: &Journal, name: &str, offset: u64, dataset: &Dataset) -> Res
     let expected = journal.record.lock().dataset_at(offset);
     let expected = expected.ok_or(format!("a copy is beyond the journal: {name} is at {offset}"))?;
     match dataset.difference(&expected) {
-        Some(difference) => Err(format!("a copy differs from the journal: {name} at {offset}: {difference}")),
+        Some(difference) => Err(format!(
+            "a copy differs from the journal: {name} at {offset}: {difference}"
+        )),
         None => Ok(()),
     }
 }
@@ -64,19 +79,38 @@ fn check_server(journal: &Journal, cell: &Cell, tail: u64) -> Result<(), String>
     let server = cell.model.get().ok_or("a server has not started")?;
     let offset = server.offset();
     if offset < tail {
-        return Err(format!("a server does not catch up: {} is at {offset} of {tail}", cell.name));
+        return Err(format!(
+            "a server does not catch up: {} is at {offset} of {tail}",
+            cell.name
+        ));
     }
     compare(journal, &cell.server.name, offset, &server.dataset())
 }
 
 /// Reads the stream from `from`, and compares it with the record. Returns the offset at which the stream ends.
-async fn compare_stream(env: &Env, client: &Client, journal: &Journal, name: &str, from: Offset) -> Result<u64, String> {
+async fn compare_stream(
+    env: &Env,
+    client: &Client,
+    journal: &Journal,
+    name: &str,
+    from: Offset,
+) -> Result<u64, String> {
     let (mut tail, mut end) = (client.tail(from, false), from.get());
     loop {
-        let next = in_time(env, &format!("a copy can't be read: {name} is silent"), tail.next()).await;
+        let next = in_time(
+            env,
+            &format!("a copy can't be read: {name} is silent"),
+            tail.next(),
+        )
+        .await;
         match next.map_err(|error| format!("a copy can't be read: {name}: {error}"))? {
-            TailEvent::Entry(entry) if !journal.record.lock().agrees_with(entry.start.get(), &entry.bytes) => {
-                fail(&format!("a copy differs from the journal: {name} at {}", entry.start));
+            TailEvent::Entry(entry)
+                if !journal.record.lock().agrees_with(entry.start.get(), &entry.bytes) =>
+            {
+                fail(&format!(
+                    "a copy differs from the journal: {name} at {}",
+                    entry.start
+                ));
             }
             TailEvent::Entry(entry) => end = entry.start.get() + entry.bytes.len() as u64,
             TailEvent::End => return Ok(end),
@@ -95,12 +129,17 @@ async fn check_node(env: &Env, journal: &Journal, node: Node, tail: u64) -> Resu
     let described = client.describe_node(&address, false).await;
     let described = described.map_err(|error| format!("a node does not come back: {name}: {error}"))?;
     if described.position.tail.get() < tail {
-        return Err(format!("a node does not catch up: {name} is at {} of {tail}", described.position.tail));
+        return Err(format!(
+            "a node does not catch up: {name} is at {} of {tail}",
+            described.position.tail
+        ));
     }
     if described.base.is_some() && !described.holds_base {
         return Err(format!("a node does not get the base: {name}"));
     }
-    compare_stream(env, &client, journal, name, described.beginning).await.map(drop)
+    compare_stream(env, &client, journal, name, described.beginning)
+        .await
+        .map(drop)
 }
 
 async fn check_bases(client: &Client, journal: &Journal) -> Result<(), String> {
@@ -116,14 +155,22 @@ async fn check_bases(client: &Client, journal: &Journal) -> Result<(), String> {
 }
 
 async fn check_archive(cluster: &Cluster, journal: &Journal, tail: u64) -> Result<(), String> {
-    let (env, archive) = (&cluster.env, cluster.archive.journal_archive(journal.id, &journal.name));
+    let (env, archive) = (
+        &cluster.env,
+        cluster.archive.journal_archive(journal.id, &journal.name),
+    );
     let unreadable = |error| format!("the archive can't be read: {error}");
-    let verified = redoubt_archive::verify(env, &archive, None, drop).await.map_err(unreadable)?;
+    let verified = redoubt_archive::verify(env, &archive, None, drop)
+        .await
+        .map_err(unreadable)?;
     if let Some(damage) = verified.damage.first() {
         fail(&format!("the archive is damaged: {damage}"));
     }
     if verified.end.get() < tail {
-        return Err(format!("the archive does not catch up: it is at {} of {tail}", verified.end));
+        return Err(format!(
+            "the archive does not catch up: it is at {} of {tail}",
+            verified.end
+        ));
     }
     let served = redoubt_archive::serve(env, archive).await.map_err(unreadable)?;
     let config = ClientConfig {
@@ -132,7 +179,9 @@ async fn check_archive(cluster: &Cluster, journal: &Journal, tail: u64) -> Resul
     };
     let client = Client::new(served, config);
     let described = client.describe(DEADLINE).await;
-    let beginning = described.map_err(|error| format!("the archive can't be read: {error}"))?.beginning;
+    let beginning = described
+        .map_err(|error| format!("the archive can't be read: {error}"))?
+        .beginning;
     if compare_stream(env, &client, journal, "the archive", beginning).await? < tail {
         return Err("the archive does not catch up: its stream ends early".to_owned());
     }

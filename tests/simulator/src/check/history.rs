@@ -36,7 +36,9 @@ pub(crate) struct Token(u64);
 impl Token {
     /// Returns token 0, which no write has, if `text` is no token.
     fn parse(text: &[u8]) -> Token {
-        let number = str::from_utf8(text).ok().and_then(|text| text.strip_prefix("token-")?.parse().ok());
+        let number = str::from_utf8(text)
+            .ok()
+            .and_then(|text| text.strip_prefix("token-")?.parse().ok());
         Token(number.unwrap_or(0))
     }
 }
@@ -92,7 +94,10 @@ impl fmt::Display for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Access { during, version, .. } = self;
         match self.wrote {
-            Some(token) => write!(f, "the write of {token} during {during:.6?} made version {version}"),
+            Some(token) => write!(
+                f,
+                "the write of {token} during {during:.6?} made version {version}"
+            ),
             None => write!(f, "a read during {during:.6?} saw version {version}"),
         }
     }
@@ -112,7 +117,9 @@ impl History {
     }
 
     pub(crate) fn end_write(&mut self, token: Token, outcome: Outcome) {
-        self.writes.entry(token).and_modify(|write| write.outcome = outcome);
+        self.writes
+            .entry(token)
+            .and_modify(|write| write.outcome = outcome);
     }
 
     pub(crate) fn note_read(&mut self, list: List, last: Option<&[u8]>, during: Range<Duration>) {
@@ -132,7 +139,11 @@ impl History {
 
     /// Returns a write that began after `time` and was acknowledged.
     pub(crate) fn acknowledged_since(&self, time: Duration) -> Option<Token> {
-        let mut later = self.writes.iter().rev().take_while(|(_, write)| write.began > time);
+        let mut later = self
+            .writes
+            .iter()
+            .rev()
+            .take_while(|(_, write)| write.began > time);
         let found = later.find(|(_, write)| matches!(write.outcome, Outcome::Acknowledged { .. }));
         found.map(|(token, _)| *token)
     }
@@ -155,9 +166,14 @@ impl History {
         let mut versions = BTreeMap::new();
         for list in List::all() {
             for (version, token) in (1..).zip(contents(list).iter().map(|text| Token::parse(text))) {
-                let is_own = self.writes.get(&token).is_some_and(|write| write.lists.contains(&list));
+                let is_own = self
+                    .writes
+                    .get(&token)
+                    .is_some_and(|write| write.lists.contains(&list));
                 if !is_own && version > inherited(list) {
-                    return Err(format!("a write is in the wrong journal or list: {token} in {list:?}"));
+                    return Err(format!(
+                        "a write is in the wrong journal or list: {token} in {list:?}"
+                    ));
                 }
                 if versions.insert((list, token), version).is_some() {
                     return Err(format!("a write ran twice: {token} in {list:?}"));
@@ -166,11 +182,20 @@ impl History {
         }
         let mut accesses: BTreeMap<List, Vec<Access>> = BTreeMap::new();
         for (token, write) in &self.writes {
-            let found = Vec::from_iter(write.lists.iter().filter_map(|list| versions.get(&(*list, *token)).copied()));
+            let found = Vec::from_iter(
+                write
+                    .lists
+                    .iter()
+                    .filter_map(|list| versions.get(&(*list, *token)).copied()),
+            );
             let ended = check_write(*token, write, &found)?;
             for (list, version) in write.lists.iter().zip(found) {
                 let (during, wrote) = (write.began..ended, Some(*token));
-                accesses.entry(*list).or_default().push(Access { during, version, wrote });
+                accesses.entry(*list).or_default().push(Access {
+                    during,
+                    version,
+                    wrote,
+                });
             }
         }
         for Read { list, last, during } in &self.reads {
@@ -181,7 +206,11 @@ impl History {
                 })?,
             };
             let (during, wrote) = (during.clone(), None);
-            accesses.entry(*list).or_default().push(Access { during, version, wrote });
+            accesses.entry(*list).or_default().push(Access {
+                during,
+                version,
+                wrote,
+            });
         }
         let is_lost = |token: &&Token| List::all().all(|list| !versions.contains_key(&(list, **token)));
         if let Some(token) = self.messages.iter().find(is_lost) {
@@ -216,9 +245,12 @@ fn check_order(accesses: &[Access]) -> Result<(), String> {
     let mut newest: Option<&Access> = None;
     for access in by_start {
         while let Some(earlier) = ended.next_if(|earlier| earlier.during.end < access.during.start) {
-            newest = newest.filter(|newest| newest.version >= earlier.version).or(Some(earlier));
+            newest = newest
+                .filter(|newest| newest.version >= earlier.version)
+                .or(Some(earlier));
         }
-        let is_stale = |newest: &&Access| access.version < newest.version + usize::from(access.wrote.is_some());
+        let is_stale =
+            |newest: &&Access| access.version < newest.version + usize::from(access.wrote.is_some());
         if let Some(newest) = newest.filter(is_stale) {
             return Err(format!("the history is not linearizable: {newest}, but {access}"));
         }

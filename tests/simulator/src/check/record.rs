@@ -30,15 +30,22 @@ impl Record {
         let stream = self.stream.get(..offset.checked_sub(self.start)? as usize)?;
         let (mut dataset, mut db) = self.first.clone();
         if let Err(why) = dataset.apply_stream(&mut db, stream) {
-            fail(&format!("the journal holds no whole transactions: before {offset}: {why}"));
+            fail(&format!(
+                "the journal holds no whole transactions: before {offset}: {why}"
+            ));
         }
         Some(dataset)
     }
 
     /// Whether `bytes`, which begin at `offset`, equal the record wherever the two overlap.
     pub(super) fn agrees_with(&self, offset: u64, bytes: &[u8]) -> bool {
-        let own = self.stream.get(offset.saturating_sub(self.start) as usize..).unwrap_or_default();
-        let other = bytes.get(self.start.saturating_sub(offset) as usize..).unwrap_or_default();
+        let own = self
+            .stream
+            .get(offset.saturating_sub(self.start) as usize..)
+            .unwrap_or_default();
+        let other = bytes
+            .get(self.start.saturating_sub(offset) as usize..)
+            .unwrap_or_default();
         let len = own.len().min(other.len());
         own[..len] == other[..len]
     }
@@ -50,7 +57,10 @@ pub(super) async fn read_base(client: &Client, base: &Base) -> Result<(Dataset, 
     while let Some(chunk) = reader.next().await? {
         rdb.extend_from_slice(&chunk);
     }
-    Ok(Dataset::from_rdb(&rdb).unwrap_or_else(|why| fail(&format!("a base is no RDB: {}: {why}", base.name))))
+    Ok(
+        Dataset::from_rdb(&rdb)
+            .unwrap_or_else(|why| fail(&format!("a base is no RDB: {}: {why}", base.name))),
+    )
 }
 
 /// Keeps the record of `journal` up to date.
@@ -73,6 +83,7 @@ pub(crate) async fn follow(env: Env, journal: &Journal) {
             TailError::BeyondEnd { .. } | TailError::Forked { .. } => {
                 fail(&format!("the journal takes back committed bytes: {error}"));
             }
+            _ if journal.history.lock().ended.is_some() => return,
             _ => {}
         }
         env.sleep(Duration::from_millis(500)).await;
@@ -91,7 +102,11 @@ async fn extend(client: &Client, journal: &Journal) -> TailError {
 }
 
 async fn restart_at_base(client: &Client, journal: &Journal) {
-    if let Some(base) = client.describe(DEADLINE).await.ok().and_then(|journal| journal.base)
+    if let Some(base) = client
+        .describe(DEADLINE)
+        .await
+        .ok()
+        .and_then(|journal| journal.base)
         && let Ok(first) = read_base(client, &base).await
     {
         let mut record = journal.record.lock();

@@ -87,12 +87,19 @@ impl Cluster {
             bytes_per_second: self.setup.bytes_per_second,
         };
         let client = self.journal(0).client(&self.env);
-        repeat(&self.env, "create a journal", || client.create_journal(&name, quota, DEADLINE)).await;
+        repeat(&self.env, "create a journal", || {
+            client.create_journal(&name, quota, DEADLINE)
+        })
+        .await;
         let describe = || async {
             let described = client.of_journal(&name).describe(DEADLINE).await;
             let id = described.map_err(|error| error.to_string())?.cluster;
             let is_former = self.former_journals.lock().iter().any(|former| former.id == id);
-            if is_former { Err("a node describes the deleted journal".to_owned()) } else { Ok(id) }
+            if is_former {
+                Err("a node describes the deleted journal".to_owned())
+            } else {
+                Ok(id)
+            }
         };
         let id = repeat(&self.env, "describe the new journal", describe).await;
         self.add_journal((name, id), self.members(), self.setup.cells[1])
@@ -101,9 +108,15 @@ impl Cluster {
     pub(crate) async fn delete_journal(&self, name: &JournalName) {
         let client = self.journal(0).client(&self.env);
         let delete = || async {
-            let listing = client.journals(DEADLINE).await.map_err(|error| error.to_string())?;
+            let listing = client
+                .journals(DEADLINE)
+                .await
+                .map_err(|error| error.to_string())?;
             match listing.get(name) {
-                Some(listed) => client.delete_journal(name, listed.number, DEADLINE).await.map_err(|error| error.to_string()),
+                Some(listed) => client
+                    .delete_journal(name, listed.number, DEADLINE)
+                    .await
+                    .map_err(|error| error.to_string()),
                 None => Ok(()),
             }
         };
@@ -115,10 +128,21 @@ impl Cluster {
         let journal = self.journal(0);
         let client = journal.client(&self.env);
         let described = repeat(&self.env, "describe", || client.describe(DEADLINE)).await;
-        let first = described.lineage.steps().next().expect("a journal has a replid").replid;
-        let (address, new) = (node.address(), client_of(&self.env, vec![node.address()], &journal.name));
+        let first = described
+            .lineage
+            .steps()
+            .next()
+            .expect("a journal has a replid")
+            .replid;
+        let (address, new) = (
+            node.address(),
+            client_of(&self.env, vec![node.address()], &journal.name),
+        );
         let identity = repeat(&self.env, "reach the new node", || new.identify(&address)).await;
-        repeat(&self.env, "join", || new.join(&address, journal.id, first, identity.node)).await;
+        repeat(&self.env, "join", || {
+            new.join(&address, journal.id, first, identity.node)
+        })
+        .await;
         Member {
             node: identity.node,
             name: identity.name,
@@ -143,20 +167,23 @@ impl Cluster {
     /// Makes a node that has lost its disk a member again, under a new identity.
     pub(crate) async fn replace_member(&self, node: Node) {
         let new = &self.join(node).await;
-        self.change_members(|client| async move { client.replace_member(&node.name, new, DEADLINE).await }).await;
+        self.change_members(|client| async move { client.replace_member(&node.name, new, DEADLINE).await })
+            .await;
     }
 
     pub(crate) async fn add_member(&'static self) {
         let node = self.add_node();
         let change = &MemberChange::Add(self.join(node).await);
         self.members().lock().push(node);
-        self.change_members(|client| async move { client.change_member(change, DEADLINE).await }).await;
+        self.change_members(|client| async move { client.change_member(change, DEADLINE).await })
+            .await;
     }
 
     /// Removes a member. Its process goes on.
     pub(crate) async fn remove_member(&self, node: Node) {
         let change = &MemberChange::Remove(node.name.clone());
-        self.change_members(|client| async move { client.change_member(change, DEADLINE).await }).await;
+        self.change_members(|client| async move { client.change_member(change, DEADLINE).await })
+            .await;
         self.members().lock().retain(|member| *member != node);
     }
 

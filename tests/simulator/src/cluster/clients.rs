@@ -60,14 +60,23 @@ struct Client {
 /// A request that waits for its replies.
 enum Request {
     /// The last of `replies` replies holds the positions.
-    Write { token: Token, replies: usize },
-    Read { list: List, began: Duration },
+    Write {
+        token: Token,
+        replies: usize,
+    },
+    Read {
+        list: List,
+        began: Duration,
+    },
     /// The reply does not matter.
     Other,
 }
 
 fn encode(command: &[&str], output: &mut BytesMut) {
-    encode_command(&Vec::from_iter(command.iter().map(|word| word.as_bytes())), output);
+    encode_command(
+        &Vec::from_iter(command.iter().map(|word| word.as_bytes())),
+        output,
+    );
 }
 
 impl Client {
@@ -85,7 +94,9 @@ impl Client {
     async fn connect(&mut self) -> Option<Connection> {
         let cell = self.random.pick(&self.journal.cells.get());
         let address = format!("{}:{PROXY_PORT}", cell.host.ip());
-        let connected = self.env.timeout(Duration::from_millis(500), self.env.net().connect(&address));
+        let connected = self
+            .env
+            .timeout(Duration::from_millis(500), self.env.net().connect(&address));
         let conn = connected.await.ok()?.ok()?;
         (cell.strangers.get() == 0).then(|| Connection::new(conn, 4096))
     }
@@ -93,7 +104,10 @@ impl Client {
     async fn listen(&mut self, mut connection: Connection) -> Result<(), Error> {
         connection.send(&[&["SUBSCRIBE", CHANNEL]]).await?;
         loop {
-            let push = self.env.timeout(Duration::from_secs(5), connection.reply()).await??;
+            let push = self
+                .env
+                .timeout(Duration::from_secs(5), connection.reply())
+                .await??;
             match push.as_array() {
                 Some([_, _, Value::Bulk(token)]) => self.journal.history.lock().note_message(token),
                 Some(_) => {}
@@ -106,7 +120,13 @@ impl Client {
     async fn send_requests(&mut self, mut connection: Connection) -> Result<(), Error> {
         let (env, patience) = (self.env.clone(), self.random.millis(256..=16_000));
         self.db = u32::from(self.random.one_in(4));
-        if self.db > 0 && env.timeout(patience, connection.call(&["SELECT", "1"])).await??.as_error().is_some() {
+        if self.db > 0
+            && env
+                .timeout(patience, connection.call(&["SELECT", "1"]))
+                .await??
+                .as_error()
+                .is_some()
+        {
             return Ok(());
         }
         while !self.random.one_in(100) {
@@ -115,11 +135,17 @@ impl Client {
             let requests: Vec<_> = (0..depth).map(|_| self.next_request(&mut output)).collect();
             env.timeout(patience, connection.write(&output)).await??;
             for request in requests {
-                env.timeout(patience, self.receive(&mut connection, request)).await??;
+                env.timeout(patience, self.receive(&mut connection, request))
+                    .await??;
             }
             // Some requests come in bursts.
-            let longest = if self.random.one_in(3) { 1 } else { self.cluster.setup.think_millis };
-            env.sleep(Duration::from_millis(self.random.within(0..=longest))).await;
+            let longest = if self.random.one_in(3) {
+                1
+            } else {
+                self.cluster.setup.think_millis
+            };
+            env.sleep(Duration::from_millis(self.random.within(0..=longest)))
+                .await;
         }
         Ok(())
     }
@@ -129,15 +155,28 @@ impl Client {
         let (one, other) = (List(self.db, first), List(self.db, (first + 1) % LISTS_PER_DB));
         let mut send = |command: &[&str]| encode(command, output);
         let begin = |lists: &[List]| self.journal.history.lock().begin_write(lists, clock::now());
-        let choice = if self.only_reads { 0 } else { self.random.below(100) };
+        let choice = if self.only_reads {
+            0
+        } else {
+            self.random.below(100)
+        };
         match choice {
             0..35 => {
                 send(&["LINDEX", &one.key(), "-1"]);
-                Request::Read { list: one, began: clock::now() }
+                Request::Read {
+                    list: one,
+                    began: clock::now(),
+                }
             }
             35..43 => {
                 let (key, value) = self.key_and_value();
-                send(&["SET", &key, &value, "PX", &self.random.scaled(1..=20_000).to_string()]);
+                send(&[
+                    "SET",
+                    &key,
+                    &value,
+                    "PX",
+                    &self.random.scaled(1..=20_000).to_string(),
+                ]);
                 Request::Other
             }
             43..60 => {
@@ -152,9 +191,21 @@ impl Client {
                 Request::Write { token, replies: 6 }
             }
             60..62 if self.cluster.setup.has_scripts => {
-                let (token, millis) = (begin(&[one, other]), self.random.scaled(1..=4 * BUSY_AFTER_MILLIS));
+                let (token, millis) = (
+                    begin(&[one, other]),
+                    self.random.scaled(1..=4 * BUSY_AFTER_MILLIS),
+                );
                 let text = token.to_string();
-                send(&["EVAL", SPIN_SCRIPT, "2", &one.key(), &other.key(), &millis.to_string(), &text, &text]);
+                send(&[
+                    "EVAL",
+                    SPIN_SCRIPT,
+                    "2",
+                    &one.key(),
+                    &other.key(),
+                    &millis.to_string(),
+                    &text,
+                    &text,
+                ]);
                 Request::Write { token, replies: 1 }
             }
             _ => {
@@ -178,21 +229,29 @@ impl Client {
             Request::Other => {}
             Request::Read { .. } if reply.as_error().is_some() => {}
             Request::Read { list, began } => {
-                self.journal.history.lock().note_read(list, reply.as_bytes(), began..clock::now());
+                self.journal
+                    .history
+                    .lock()
+                    .note_read(list, reply.as_bytes(), began..clock::now());
             }
             Request::Write { token, replies } => {
                 for _ in 1..replies {
                     reply = connection.reply().await?;
                 }
                 let positions = match &reply {
-                    Value::Array(replies) => [replies.first(), replies.last()].into_iter().flatten().collect(),
+                    Value::Array(replies) => {
+                        [replies.first(), replies.last()].into_iter().flatten().collect()
+                    }
                     single => vec![single],
                 };
                 let outcome = match reply.as_error() {
                     Some(error) => Outcome::Refused(error.to_owned()),
                     None => Outcome::Acknowledged {
                         at: clock::now(),
-                        positions: positions.into_iter().map(|it| it.as_int().unwrap_or(0) as usize).collect(),
+                        positions: positions
+                            .into_iter()
+                            .map(|it| it.as_int().unwrap_or(0) as usize)
+                            .collect(),
                     },
                 };
                 if reply.as_error().is_some_and(|error| error.contains("BUSY")) {

@@ -80,10 +80,17 @@ impl Cluster {
         Node(self.add_service(name, host, |launch| self.run_node(launch)))
     }
 
-    fn run_node(&self, Launch { env, service, stop, .. }: Launch) -> Main {
+    fn run_node(
+        &self,
+        Launch {
+            env, service, stop, ..
+        }: Launch,
+    ) -> Main {
         let (setup, node) = (&self.setup, Node(service));
         let journals = self.journals.get().into_iter().chain(self.former_journals.get());
-        let members = journals.map(|journal| journal.members).find(|members| members.lock().contains(&node));
+        let members = journals
+            .map(|journal| journal.members)
+            .find(|members| members.lock().contains(&node));
         let mut peers = members.map(addresses).unwrap_or_default();
         peers.retain(|peer| *peer != node.address());
         let config = NodeConfig {
@@ -141,7 +148,9 @@ impl Cluster {
             history: Shared::default(),
             record: Shared::default(),
         });
-        journal.cells.set((0..cells).map(|_| self.add_cell(journal)).collect());
+        journal
+            .cells
+            .set((0..cells).map(|_| self.add_cell(journal)).collect());
         self.spawn(record::follow(self.env.clone(), journal));
         self.spawn(journal.follow_roles(self.env.clone()));
         clients::add(self, journal);
@@ -169,8 +178,12 @@ impl Cluster {
         };
         leak(Cell {
             server: self.add_service(named("server"), host, run_own_server),
-            replay: self.add_service(named("replay"), host, |launch| self.run_replay(launch, replayed.get())),
-            proxy: self.add_service(named("proxy"), host, move |launch| self.run_proxy(launch, journal, &cell_name)),
+            replay: self.add_service(named("replay"), host, |launch| {
+                self.run_replay(launch, replayed.get())
+            }),
+            proxy: self.add_service(named("proxy"), host, move |launch| {
+                self.run_proxy(launch, journal, &cell_name)
+            }),
             name,
             host,
             model,
@@ -210,7 +223,10 @@ impl Cluster {
             }),
         };
         let replay = redoubt_replay::run(config, launch.env);
-        until_stopped(launch.stop, Box::pin(async { replay.await.map_err(|error| error.to_string()) }))
+        until_stopped(
+            launch.stop,
+            Box::pin(async { replay.await.map_err(|error| error.to_string()) }),
+        )
     }
 
     fn run_proxy(&self, launch: Launch, journal: &Journal, name: &str) -> Main {

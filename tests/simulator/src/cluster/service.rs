@@ -89,7 +89,14 @@ impl Service {
     fn start(&'static self) {
         let (stop_sender, stop) = oneshot::channel();
         let stop = Box::pin(async { drop(stop.await) });
-        let main = |env, pid| (self.main)(Launch { env, pid, service: self, stop });
+        let main = |env, pid| {
+            (self.main)(Launch {
+                env,
+                pid,
+                service: self,
+                stop,
+            })
+        };
         let pid = process::start(&self.name, self.host, &self.disk.get(), main);
         self.running.set(Some((pid, Some(stop_sender))));
     }

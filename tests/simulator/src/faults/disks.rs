@@ -1,9 +1,19 @@
 //! Injects the faults of the nodes' disks. A power cut also loses, tears and reorders the writes that were not synced.
 
 use super::Injection;
-use crate::cluster::Node;
 use crate::cluster::programs::{DIR, DISK_BYTES};
-use redoubt_env::sim_files::{Call, Fault};
+use crate::cluster::{Cluster, Node};
+use redoubt_env::sim_files::{Call, Fault, SimFiles};
+use std::time::Duration;
+
+async fn restart_after_failures(cluster: &Cluster, node: Node, files: SimFiles) {
+    let earlier = files.failed_calls().len();
+    while files.failed_calls().len() == earlier {
+        cluster.env.sleep(Duration::from_millis(500)).await;
+    }
+    cluster.env.sleep(Duration::from_secs(3)).await;
+    node.kill();
+}
 
 impl Injection {
     /// Waits until the administrator is free, and returns the target if the cluster can afford to lose that node's data.
@@ -29,27 +39,41 @@ impl Injection {
         let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str())).join(", ");
         self.begin(&format!("only {free} bytes are free on {names}"));
         let disks = Vec::from_iter(nodes.iter().map(|node| node.disk.get().files));
-        disks.iter().for_each(|disk| disk.set_capacity(Some(disk.used_space() + free)));
+        disks
+            .iter()
+            .for_each(|disk| disk.set_capacity(Some(disk.used_space() + free)));
         self.last().await;
         disks.iter().for_each(|disk| disk.set_capacity(Some(DISK_BYTES)));
     }
 
     pub(super) async fn fail_disk_call(&mut self) {
-        let Some((_admin, node)) = self.expendable_node().await else { return };
-        let call = self.random.pick(&[Call::Write, Call::Sync, Call::Sync, Call::SyncDir, Call::Read]);
+        let Some((_admin, node)) = self.expendable_node().await else {
+            return;
+        };
+        let call = self
+            .random
+            .pick(&[Call::Write, Call::Sync, Call::Sync, Call::SyncDir, Call::Read]);
         self.begin(&format!("a {call:?} call of {} fails", node.name));
         self.cluster.damaged.set(Some(node));
         node.may_fail.set(true);
-        node.disk.lock().files.fail_nth(call, self.random.scaled(1..=15), Fault::Io);
+        let files = node.disk.get().files;
+        files.fail_nth(call, self.random.scaled(1..=15), Fault::Io);
+        // A named journal whose write has failed stays closed until the administrator restarts the node.
+        self.cluster
+            .spawn(restart_after_failures(self.cluster, node, files));
     }
 
     /// Flips one bit of a file, before the zeros at its end.
     pub(super) async fn flip_bit(&mut self) {
-        let Some((_admin, node)) = self.expendable_node().await else { return };
+        let Some((_admin, node)) = self.expendable_node().await else {
+            return;
+        };
         let files = node.disk.get().files;
         let mut written = Vec::new();
         for path in files.paths().into_iter().filter(|path| path.starts_with(DIR)) {
-            let last = files.contents(&path).and_then(|bytes| bytes.iter().rposition(|byte| *byte != 0));
+            let last = files
+                .contents(&path)
+                .and_then(|bytes| bytes.iter().rposition(|byte| *byte != 0));
             written.extend(last.map(|last| (path, last)));
         }
         if written.is_empty() {
@@ -57,7 +81,11 @@ impl Injection {
         }
         let (path, last) = self.random.pick(&written);
         let byte = self.random.below(last + 1);
-        self.begin(&format!("byte {byte} of {} rots on {}", path.display(), node.name));
+        self.begin(&format!(
+            "byte {byte} of {} rots on {}",
+            path.display(),
+            node.name
+        ));
         self.cluster.damaged.set(Some(node));
         files.flip_bit(&path, byte as u64, self.random.below(8) as u8);
         // A start reads the files, and so finds the damage.
@@ -68,7 +96,9 @@ impl Injection {
 
     /// Starts a node again on an empty disk. The administrator replaces the member only when the fault is over.
     pub(super) async fn wipe_disk(&self) {
-        let Some((_admin, node)) = self.expendable_node().await else { return };
+        let Some((_admin, node)) = self.expendable_node().await else {
+            return;
+        };
         self.begin(&format!("the disk of {} is wiped", node.name));
         node.kill();
         node.disk.set(self.cluster.new_disk());

@@ -48,7 +48,10 @@ impl Injection {
     pub(super) async fn pause_host(&mut self) {
         let stops_clock = self.cluster.setup.quorum_reads && self.random.one_in(2);
         let clock = if stops_clock { "stops" } else { "runs" };
-        self.begin(&format!("the host of {} is paused, and its clock {clock}", self.service.name));
+        self.begin(&format!(
+            "the host of {} is paused, and its clock {clock}",
+            self.service.name
+        ));
         if stops_clock {
             self.host.stop_clock();
         }
@@ -72,7 +75,8 @@ impl Injection {
     pub(super) async fn cut_power_everywhere(&self) {
         self.begin("all hosts lose their power");
         let has_services = |host: &Host| !self.cluster.services_on(*host).is_empty();
-        self.cut_power_of(&Vec::from_iter(Host::all().filter(has_services))).await;
+        self.cut_power_of(&Vec::from_iter(Host::all().filter(has_services)))
+            .await;
     }
 
     pub(super) fn drift_clock(&mut self) {
@@ -85,11 +89,19 @@ impl Injection {
     pub(super) async fn jump_clock(&mut self) {
         let seconds = self.random.scaled(1..=4000);
         if self.cluster.setup.quorum_reads && self.random.one_in(2) {
-            self.begin(&format!("both clocks of {} jump by {seconds} s", self.service.name));
-            return self.host.change_clock(|clock| clock.jump(Duration::from_secs(seconds)));
+            self.begin(&format!(
+                "both clocks of {} jump by {seconds} s",
+                self.service.name
+            ));
+            return self
+                .host
+                .change_clock(|clock| clock.jump(Duration::from_secs(seconds)));
         }
         let seconds = seconds as i64 * self.random.pick(&[-1, 1]);
-        self.begin(&format!("the wall clock of {} is set by {seconds} s", self.service.name));
+        self.begin(&format!(
+            "the wall clock of {} is set by {seconds} s",
+            self.service.name
+        ));
         self.host.change_clock(|clock| clock.step_wall_time(seconds));
         self.last().await;
         self.host.change_clock(|clock| clock.step_wall_time(-seconds));

@@ -15,15 +15,20 @@ impl Injection {
             links.extend((self.fault.direction != Direction::In).then_some((self.host, other)));
             links.extend((self.fault.direction != Direction::Out).then_some((other, self.host)));
         }
-        links.iter().for_each(|(from, to)| network::change_link(*from, *to, &change));
+        links
+            .iter()
+            .for_each(|(from, to)| network::change_link(*from, *to, &change));
         self.last().await;
-        links.iter().for_each(|(from, to)| network::change_link(*from, *to, &undo));
+        links
+            .iter()
+            .for_each(|(from, to)| network::change_link(*from, *to, &undo));
     }
 
     async fn cut(&self, others: Vec<Host>, names: &str) {
         let (name, direction) = (&self.service.name, self.fault.direction);
         self.begin(&format!("the host of {name} is cut from {names} ({direction:?})"));
-        self.change_links(others, |link| link.cuts += 1, |link| link.cuts -= 1).await;
+        self.change_links(others, |link| link.cuts += 1, |link| link.cuts -= 1)
+            .await;
     }
 
     pub(super) async fn isolate(&self) {
@@ -33,33 +38,50 @@ impl Injection {
     /// Cuts a host from the nodes. Clients and cells still reach it.
     pub(super) async fn cut_from_nodes(&self) {
         let nodes = self.journal.members.get();
-        self.cut(nodes.iter().map(|node| node.host).collect(), "the nodes").await;
+        self.cut(nodes.iter().map(|node| node.host).collect(), "the nodes")
+            .await;
     }
 
     pub(super) async fn cut_link(&self) {
         let other = Target::find(self.journal, self.fault.other).service(Program::Proxy);
         if other.host != self.host {
- self.cut(vec![other.host], &other.name).await;
-}
+            self.cut(vec![other.host], &other.name).await;
+        }
     }
 
     pub(super) async fn delay_links(&mut self) {
-        let (delay, name, direction) = (self.random.millis(8..=3000), &self.service.name, self.fault.direction);
+        let (delay, name, direction) = (
+            self.random.millis(8..=3000),
+            &self.service.name,
+            self.fault.direction,
+        );
         let others = Vec::from_iter(Host::all().filter(|_| !self.random.one_in(3)));
-        self.begin(&format!("most links of {name} take {delay:?} more ({direction:?})"));
-        self.change_links(others, |link| link.extra_delay += delay, |link| link.extra_delay -= delay).await;
+        self.begin(&format!(
+            "most links of {name} take {delay:?} more ({direction:?})"
+        ));
+        self.change_links(
+            others,
+            |link| link.extra_delay += delay,
+            |link| link.extra_delay -= delay,
+        )
+        .await;
     }
 
     /// Resets about half of the host's connections. These may include the connections between its own programs.
     pub(super) fn reset_connections(&mut self) {
-        self.begin(&format!("connections of the host of {} are reset", self.service.name));
+        self.begin(&format!(
+            "connections of the host of {} are reset",
+            self.service.name
+        ));
         for other in Host::all().filter(|_| self.random.one_in(2)) {
             network::reset_connections(self.host, other);
         }
     }
 
     pub(super) async fn change_address(&self) {
-        let Some(_admin) = self.as_admin().await else { return };
+        let Some(_admin) = self.as_admin().await else {
+            return;
+        };
         let ip = self.cluster.new_ip();
         self.begin(&format!("{} moves to {ip}", self.service.name));
         power_off(self.cluster, self.host);
@@ -74,7 +96,10 @@ impl Injection {
         let cluster = self.cluster;
         match self.target {
             Target::Cell(cell) if cell.strangers.get() == 0 => {
-                self.begin(&format!("a stock server takes the address of {}", cell.proxy.name));
+                self.begin(&format!(
+                    "a stock server takes the address of {}",
+                    cell.proxy.name
+                ));
                 cell.proxy.retire();
                 cell.strangers.set(1);
                 let stranger = cluster.add_stock_server(self.host);
@@ -85,7 +110,9 @@ impl Injection {
             }
             // A program without a cluster id accepts the first cluster that answers.
             Target::Node(_) if cluster.setup.pins_cluster => {
-                let Some((_admin, node)) = self.as_admin().await else { return };
+                let Some((_admin, node)) = self.as_admin().await else {
+                    return;
+                };
                 self.begin(&format!("another cluster takes the address of {}", node.name));
                 node.retire();
                 let stranger = cluster.add_node_on(self.host, "stranger".to_owned());

@@ -53,8 +53,14 @@ impl Injection {
     }
 
     pub(super) async fn remove_member(&self) {
-        let Some((_admin, node)) = self.as_admin().await else { return };
-        let fewest = if self.cluster.damaged.get().is_some() { 3 } else { 1 };
+        let Some((_admin, node)) = self.as_admin().await else {
+            return;
+        };
+        let fewest = if self.cluster.damaged.get().is_some() {
+            3
+        } else {
+            1
+        };
         if self.cluster.members().lock().len() > fewest {
             self.begin(&format!("{} is removed", node.name));
             self.cluster.remove_member(node).await;
@@ -84,7 +90,9 @@ impl Injection {
     /// Makes one node a new cluster with new cells. The other nodes return, and the old cells and their clients go on with them.
     pub(super) async fn recover(&self) {
         let cluster = self.cluster;
-        let Some((_admin, node)) = self.as_admin().await else { return };
+        let Some((_admin, node)) = self.as_admin().await else {
+            return;
+        };
         let old = cluster.journal(0);
         let is_simple = cluster.journals.lock().len() == 1 && cluster.former_journals.lock().is_empty();
         if !is_simple || !cluster.setup.pins_cluster || cluster.damaged.get().is_some() {
@@ -101,7 +109,8 @@ impl Injection {
                 // The administrator does not accept the loss of the base.
                 let survivor = survivor.filter(|survivor| survivor.lacks_base.is_none());
                 let recover = |it: Survivor| (it.make_new_cluster(&env, Path::new(DIR), &node.address()), it);
-                done.send(survivor.map(recover)).map_err(|_| "the director is gone".to_owned())
+                done.send(survivor.map(recover))
+                    .map_err(|_| "the director is gone".to_owned())
             })
         });
         match recovered.await.ok().flatten() {
@@ -120,6 +129,8 @@ impl Injection {
         }
         node.release();
         self.last().await;
-        lost.iter().filter(|other| **other != node).for_each(|other| other.release());
+        lost.iter()
+            .filter(|other| **other != node)
+            .for_each(|other| other.release());
     }
 }

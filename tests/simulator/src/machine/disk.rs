@@ -31,7 +31,11 @@ impl Disk {
             false => SimFiles::new(number),
         };
         let sync_micros = Arc::new(AtomicU64::new(sync_time.as_micros() as u64));
-        Disk { files, number, sync_micros }
+        Disk {
+            files,
+            number,
+            sync_micros,
+        }
     }
 
     /// Returns the file system for a process on `host`.
@@ -41,7 +45,8 @@ impl Disk {
     }
 
     pub(crate) fn set_sync_time(&self, sync_time: Duration) {
-        self.sync_micros.store(sync_time.as_micros() as u64, Ordering::Relaxed);
+        self.sync_micros
+            .store(sync_time.as_micros() as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn power_cut(&self) {

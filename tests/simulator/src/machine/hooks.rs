@@ -27,7 +27,10 @@ thread_local! {
 pub(crate) fn install(seed: u64, child_program: ChildProgram) {
     random::draw(|random| *random = random::Random(!seed));
     simulation::install(Box::leak(Box::new(Hooks(child_program))));
-    assert!(simulation::is_active(), "this build has no simulation: use `make simulate`");
+    assert!(
+        simulation::is_active(),
+        "this build has no simulation: use `make simulate`"
+    );
 }
 
 /// Counts one use of a rare path.
@@ -56,7 +59,10 @@ impl Simulator for Hooks {
             let pid = process::current();
             let clock = process::with(pid, |process| process.host).clock();
             // tokio rounds a timer up to the next millisecond.
-            schedule(clock.true_delay(delay + Duration::from_millis(1)), Event::Run(pid));
+            schedule(
+                clock.true_delay(delay + Duration::from_millis(1)),
+                Event::Run(pid),
+            );
         }
     }
 
@@ -81,10 +87,13 @@ impl Simulator for Hooks {
     fn start_child(&self, command: &Command) -> io::Result<u32> {
         let dir = command.get_current_dir().ok_or(io::ErrorKind::InvalidInput)?;
         // A simulated process has no working directory.
-        let args = command.get_args().map(|arg| if arg == "." { dir.as_os_str() } else { arg });
+        let args = command
+            .get_args()
+            .map(|arg| if arg == "." { dir.as_os_str() } else { arg });
         let args = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
         let parent = process::current();
-        let (name, host, disk) = process::with(parent, |p| (format!("{}/child", p.name), p.host, p.disk.clone()));
+        let (name, host, disk) =
+            process::with(parent, |p| (format!("{}/child", p.name), p.host, p.disk.clone()));
         let child = process::start(&name, host, &disk, |env, pid| (self.0.main)(env, pid, args));
         process::with(child, |process| process.parent = Some(parent));
         Ok(child.0)

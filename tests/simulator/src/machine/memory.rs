@@ -38,7 +38,9 @@ fn add(account: usize, change: isize) {
 
 /// Returns the layout with its prefix, and the size of the prefix.
 fn with_prefix(layout: Layout) -> (Layout, usize) {
-    Layout::new::<usize>().extend(layout).unwrap_or_else(|_| std::process::abort())
+    Layout::new::<usize>()
+        .extend(layout)
+        .unwrap_or_else(|_| std::process::abort())
 }
 
 struct Counting;

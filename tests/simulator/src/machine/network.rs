@@ -100,7 +100,9 @@ fn free_port() -> u16 {
 }
 
 fn parse(address: &str) -> io::Result<SocketAddrV4> {
-    address.parse().map_err(|_| io::Error::other(format!("{address} is no address")))
+    address
+        .parse()
+        .map_err(|_| io::Error::other(format!("{address} is no address")))
 }
 
 fn host_of(pid: Pid) -> Host {
@@ -117,7 +119,10 @@ impl Net for SimNet {
             // A child's socket is reached as /proc/PID/cwd/NAME.
             if let Some(path) = address.strip_prefix(UNIX) {
                 let pid = path.split('/').nth(2).and_then(|pid| pid.parse().ok());
-                return open(Port::Unix(Pid(pid.ok_or(ErrorKind::NotFound)?)), Ipv4Addr::LOCALHOST);
+                return open(
+                    Port::Unix(Pid(pid.ok_or(ErrorKind::NotFound)?)),
+                    Ipv4Addr::LOCALHOST,
+                );
             }
             let address = parse(address)?;
             let (ip, mut retry) = (*address.ip(), SYN_RETRY);
@@ -145,7 +150,11 @@ impl Net for SimNet {
                     if address.port() == 0 {
                         address.set_port(free_port());
                     }
-                    (Port::Tcp(host, address.port()), *address.ip(), address.to_string())
+                    (
+                        Port::Tcp(host, address.port()),
+                        *address.ip(),
+                        address.to_string(),
+                    )
                 }
             };
             if !ip.is_loopback() && !ip.is_unspecified() && ip != host.ip() {
@@ -170,7 +179,11 @@ impl Net for SimNet {
 
 /// Connects the running process to the listener at `port`, which must listen on `ip`.
 fn open(port: Port, ip: Ipv4Addr) -> io::Result<Box<dyn Conn>> {
-    let own_ip = if ip.is_loopback() { ip } else { host_of(process::current()).ip() };
+    let own_ip = if ip.is_loopback() {
+        ip
+    } else {
+        host_of(process::current()).ip()
+    };
     let own_address = format!("{own_ip}:{}", free_port());
     NETWORK.with_borrow_mut(|network| {
         let backlog = network.listeners.get_mut(&port);
@@ -195,9 +208,15 @@ impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Conn>, String)>> {
         Box::pin(poll_fn(|context| {
             NETWORK.with_borrow_mut(|network| {
-                let backlog = network.listeners.get_mut(&self.port).ok_or(ErrorKind::NotConnected)?;
+                let backlog = network
+                    .listeners
+                    .get_mut(&self.port)
+                    .ok_or(ErrorKind::NotConnected)?;
                 backlog.waker = Some(context.waker().clone());
-                backlog.connections.pop_front().map_or(Poll::Pending, |new| Poll::Ready(Ok(new)))
+                backlog
+                    .connections
+                    .pop_front()
+                    .map_or(Poll::Pending, |new| Poll::Ready(Ok(new)))
             })
         }))
     }

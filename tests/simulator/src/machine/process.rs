@@ -135,7 +135,9 @@ pub(crate) fn kill(pid: Pid) {
         socket::close_all_of(pid);
         network::close_listeners_of(pid);
         thread::forget_all_of(pid);
-        all_where(|process| process.parent == Some(pid)).into_iter().for_each(kill);
+        all_where(|process| process.parent == Some(pid))
+            .into_iter()
+            .for_each(kill);
     }
 }
 

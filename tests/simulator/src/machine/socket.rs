@@ -59,7 +59,9 @@ thread_local! {
 /// Gives access to a socket and its peer.
 fn with<T>(Id(id): Id, access: impl FnOnce(&mut State, &mut State) -> T) -> T {
     SOCKETS.with_borrow_mut(|sockets| {
-        let [own, peer] = sockets.get_disjoint_mut([id, id ^ 1]).expect("sockets come in pairs");
+        let [own, peer] = sockets
+            .get_disjoint_mut([id, id ^ 1])
+            .expect("sockets come in pairs");
         access(own, peer)
     })
 }
@@ -89,7 +91,11 @@ impl State {
     }
 
     fn send(&mut self, id: Id, to: Host, segment: Segment) {
-        let bytes = if let Segment::Data(data) = &segment { data.len() } else { 0 };
+        let bytes = if let Segment::Data(data) = &segment {
+            data.len()
+        } else {
+            0
+        };
         let previous = self.sent.back().map_or(Duration::ZERO, |(arrival, _)| *arrival);
         let arrival = previous.max(clock::now() + travel_time(self.host, to)) + BYTE_TIME * bytes as u32;
         if self.sent.is_empty() {
@@ -186,7 +192,8 @@ pub(super) fn close_all_of(pid: Pid) {
 pub(super) fn drop_all_of(host: Host) {
     for_each(|id, own, _| {
         if own.host == host {
-            own.sent.truncate(random::draw(|random| random.below(2) * own.sent.len()));
+            own.sent
+                .truncate(random::draw(|random| random.below(2) * own.sent.len()));
             if !std::mem::replace(&mut own.is_closed, true) {
                 schedule(KEEPALIVE, Event::Probe(Id(id.0 ^ 1)));
             }
@@ -206,11 +213,17 @@ pub(super) fn reset_between(one: Host, other: Host) {
 pub(super) struct Socket(Id);
 
 impl AsyncRead for Socket {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         with(self.0, |own, peer| {
             if own.received.is_empty() && !own.has_received_fin {
                 own.reader = Some(context.waker().clone());
-                return own.error.map_or(Poll::Pending, |error| Poll::Ready(Err(error.into())));
+                return own
+                    .error
+                    .map_or(Poll::Pending, |error| Poll::Ready(Err(error.into())));
             }
             while let Some(data) = own.received.front_mut().filter(|_| buf.remaining() > 0) {
                 let len = data.len().min(buf.remaining());

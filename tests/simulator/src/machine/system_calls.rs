@@ -2,7 +2,10 @@
 //!
 //! The dependencies of Redoubt don't use [`redoubt_env::Env`]. tokio and h2 read the clock through the standard library. openraft's election
 //! timeouts, tokio's choices and every `HashMap` take their seeds from `getrandom`. The linker gives them these functions instead.
-#![allow(unsafe_code, reason = "the functions have the C library's names and take its pointers")]
+#![allow(
+    unsafe_code,
+    reason = "the functions have the C library's names and take its pointers"
+)]
 
 use super::{clock, random};
 use rustix::time::{ClockId, clock_gettime as real_time};

@@ -42,7 +42,9 @@ pub(super) fn spawn(run: Box<dyn FnOnce() + Send>) {
 fn park(pid: Pid, thread: Thread, (key, at_most): Request) {
     let wait = Wait(WAITS.replace(WAITS.get() + 1));
     WAITING.with_borrow_mut(|waiting| waiting.insert((pid, wait), (key, thread)));
-    let delay = process::with(pid, |process| process.host).clock().true_delay(at_most);
+    let delay = process::with(pid, |process| process.host)
+        .clock()
+        .true_delay(at_most);
     schedule(delay + process::scheduling_delay(), Event::Resume(pid, wait));
 }
 
@@ -84,7 +86,10 @@ pub(super) fn wait(key: Option<usize>, at_most: Duration) {
 fn wait_in_runtime() {
     let (at, count) = RUNTIME_WAITS.get();
     let count = if at == clock::now() { count + 1 } else { 0 };
-    assert!(count < RUNTIME_WAITS_MAX, "a task blocks on a lock that a sleeping thread holds");
+    assert!(
+        count < RUNTIME_WAITS_MAX,
+        "a task blocks on a lock that a sleeping thread holds"
+    );
     RUNTIME_WAITS.set((clock::now(), count));
     let pid = process::current();
     for wait in waits_of(pid, |key| key.is_none()) {

@@ -28,7 +28,10 @@ pub(super) fn run(args: &Args) -> bool {
             command.env("REDOUBT_PLANTED_BUGS", bug);
             // A seed that also fails without the bug has not found it.
             let failure = report_of(command).failure?;
-            report_of(trace_command(seed, None)).failure.is_none().then_some((seed - args.first + 1, failure))
+            report_of(trace_command(seed, None))
+                .failure
+                .is_none()
+                .then_some((seed - args.first + 1, failure))
         });
         Some((bug, found, began.elapsed().as_secs_f64()))
     };

@@ -75,7 +75,10 @@ impl Totals {
     fn print(&self, elapsed: Duration) {
         let Totals { seeds, failed, .. } = self;
         let faults = self.counts.get(INJECTED).map_or(0, |(sum, _)| *sum);
-        let (hours, minutes) = (self.simulated.as_secs_f64() / 3600.0, elapsed.as_secs_f64() / 60.0);
+        let (hours, minutes) = (
+            self.simulated.as_secs_f64() / 3600.0,
+            elapsed.as_secs_f64() / 60.0,
+        );
         println!(
             "{seeds} seeds ({failed} failed), {faults} faults and {hours:.1} simulated hours in {minutes:.1} minutes; \
              per minute {:.0} seeds, {:.0} faults and {:.2} simulated hours",
@@ -92,7 +95,9 @@ pub(super) fn in_parallel<T: Send>(
     run: impl Fn(u64) -> Option<T> + Sync,
     receive: impl FnMut(T),
 ) {
-    let jobs = jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
+    let jobs = jobs
+        .or(std::thread::available_parallelism().ok())
+        .map_or(1, usize::from);
     let (next, run, (sender, results)) = (&AtomicU64::new(0), &run, mpsc::channel());
     std::thread::scope(|scope| {
         for sender in vec![sender; jobs] {
@@ -113,7 +118,10 @@ pub(super) fn run(args: &Args) -> bool {
     println!("the first seed is {first}");
     let (mut totals, mut printed) = (Totals::default(), began);
     let run_seed = |number| {
-        let (seed, is_due) = (first.wrapping_add(number), number < args.seeds && began.elapsed() < args.time);
+        let (seed, is_due) = (
+            first.wrapping_add(number),
+            number < args.seeds && began.elapsed() < args.time,
+        );
         is_due.then(|| (seed, report_of(trace_command(seed, None))))
     };
     in_parallel(args.jobs, run_seed, |(seed, report)| {

@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn only_the_needed_items_remain() {
-        let needs = |needed: &'static [usize]| move |items: &[usize]| needed.iter().all(|it| items.contains(it));
+        let needs =
+            |needed: &'static [usize]| move |items: &[usize]| needed.iter().all(|it| items.contains(it));
         assert_eq!(shrink((0..20).collect(), needs(&[3, 4, 17])), [3, 4, 17]);
         assert!(shrink((0..5).collect(), needs(&[])).is_empty());
     }

@@ -16,12 +16,23 @@ fn write(history: &mut History, list: List, began: u64, position: usize) -> Toke
 }
 
 fn read(history: &mut History, token: Token, during: Range<u64>) {
-    history.note_read(A, Some(token.to_string().as_bytes()), at(during.start)..at(during.end));
+    history.note_read(
+        A,
+        Some(token.to_string().as_bytes()),
+        at(during.start)..at(during.end),
+    );
 }
 
 /// Returns the kind of the error, if list `A` ends as `tokens` and all other lists are empty.
 fn verdict(history: &History, tokens: &[Token]) -> String {
-    let contents = |list| Vec::from_iter(tokens.iter().filter(|_| list == A).map(|it| it.to_string().into()));
+    let contents = |list| {
+        Vec::from_iter(
+            tokens
+                .iter()
+                .filter(|_| list == A)
+                .map(|it| it.to_string().into()),
+        )
+    };
     let error = history.check(contents, |_| 0).err().unwrap_or_default();
     error.split(':').next().unwrap().to_owned()
 }
@@ -32,10 +43,16 @@ fn acknowledged_writes_must_be_there_once_and_in_their_order() {
     let (first, second) = (write(&mut history, A, 0, 1), write(&mut history, A, 2, 2));
     assert_eq!(verdict(&history, &[first, second]), "");
     assert_eq!(verdict(&history, &[first]), "an acknowledged write is lost");
-    assert_eq!(verdict(&history, &[second, first]), "an acknowledged write is lost");
+    assert_eq!(
+        verdict(&history, &[second, first]),
+        "an acknowledged write is lost"
+    );
     assert_eq!(verdict(&history, &[first, second, second]), "a write ran twice");
     let foreign = write(&mut History::default(), A, 0, 3);
-    assert_eq!(verdict(&history, &[first, second, foreign]), "a write is in the wrong journal or list");
+    assert_eq!(
+        verdict(&history, &[first, second, foreign]),
+        "a write is in the wrong journal or list"
+    );
 }
 
 #[test]
@@ -65,7 +82,10 @@ fn a_read_may_miss_a_write_only_while_they_overlap() {
 fn a_transaction_is_whole_and_a_refused_write_is_absent() {
     let mut history = History::default();
     let transaction = history.begin_write(&[A, B], at(0));
-    assert_eq!(verdict(&history, &[transaction]), "a part of a transaction survives");
+    assert_eq!(
+        verdict(&history, &[transaction]),
+        "a part of a transaction survives"
+    );
     let refused = history.begin_write(&[A], at(0));
     history.end_write(refused, Outcome::Refused("BUSY".to_owned()));
     assert_eq!(verdict(&history, &[]), "");

@@ -151,7 +151,9 @@ async fn run_until(
     let nodes = ClientConfig {
         endpoints: config.endpoints.clone(),
         journal: config.journal.clone(),
-        cluster: config.cluster,
+        cluster: config
+            .cluster
+            .filter(|_| !planted::on("h26_proxy_ignores_its_cluster")),
     };
     let journal = Client::new(env.clone(), nodes.clone());
     let stale_readers = readers.stale_reads.is_some().then(|| config.take_stale_readers());

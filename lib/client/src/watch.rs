@@ -195,7 +195,10 @@ impl WriterWatch {
             return;
         }
         let request = v1::WatchWriterRequest {
-            cluster_id: inner.cluster_id(),
+            cluster_id: match redoubt_env::planted::on("h26_watch_names_no_cluster") {
+                true => String::new(),
+                false => inner.cluster_id(),
+            },
             journal: inner.journal.clone(),
         };
         let Ok(mut journal) = inner.nodes.journal(node) else {

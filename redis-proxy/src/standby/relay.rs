@@ -19,6 +19,7 @@ use crate::standby::holder;
 use crate::standby::serving_cell::{ServingCell, WriterLocation};
 use bytes::{Buf, BytesMut};
 use redoubt_env::net::Conn;
+use redoubt_env::planted;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
 use redoubt_types::{HolderId, JournalName};
 use std::io;
@@ -72,6 +73,7 @@ impl Introductions {
     /// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
     fn for_writer(&self, writer: HolderId) -> Option<Vec<u8>> {
         match holder::confirms_itself(writer) {
+            _ if planted::on("h26_forwards_to_any_server") => None,
             true => Some(introduction_of_holder(writer)),
             false => self.journal_introduction.clone(),
         }

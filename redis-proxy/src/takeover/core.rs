@@ -447,7 +447,9 @@ impl Takeover {
         why: String,
         moment: Moment,
     ) -> Action {
-        if moment.now.since(progress.since) > FEED_STALL_MAX {
+        if moment.now.since(progress.since) > FEED_STALL_MAX
+            && !planted::on("h18_hung_replay_keeps_the_lease")
+        {
             self.feed_failure = progress
                 .at
                 .map(|(_, offset, replid)| FeedFailure::StalledAt(offset, replid));

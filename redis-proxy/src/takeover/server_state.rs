@@ -160,7 +160,8 @@ impl ServerState {
     pub(crate) fn why_stream_is_foreign(&self, last_writer: &LastWriter) -> Option<String> {
         let replication = &self.replication;
         let end = last_writer.lineage.end_of(&replication.replid, last_writer.tail);
-        (replication.link_up && end.is_none_or(|end| replication.offset > end)).then(|| {
+        let is_foreign = replication.link_up && end.is_none_or(|end| replication.offset > end);
+        (is_foreign && !planted::on("h26_foreign_stream_is_progress")).then(|| {
             format!(
                 "its replay feeds the server from another journal, under replid {}: give the proxy and the replay the same \
                  --endpoints, --journal and --cluster",

@@ -108,6 +108,9 @@ impl KnownServers<'_> {
             links.extend((!is_local(&standby.address)).then(|| standby.address.clone()));
             links
         };
+        let masters = masters
+            .into_iter()
+            .filter(|_| !redoubt_env::planted::on("h19_master_is_no_candidate"));
         all.extend(standbys.into_iter().chain(masters).map(|upstream| Candidate {
             address: upstream.address.clone(),
             is_master: upstream.is_master,

@@ -138,11 +138,16 @@ impl Injection {
 
     /// Waits until the fault is over.
     async fn last(&self) {
-        let _is_over = self
-            .cluster
-            .env
-            .timeout(self.fault.lasts, self.cluster.wait_for(Stage::Healing))
-            .await;
+        let cluster = self.cluster;
+        match self.fault.outlasts_healing {
+            true => cluster.wait_for(Stage::Checks).await,
+            false => drop(
+                cluster
+                    .env
+                    .timeout(self.fault.lasts, cluster.wait_for(Stage::Healing))
+                    .await,
+            ),
+        }
         tracing::info!("fault {} ends", self.fault.number);
     }
 

@@ -174,6 +174,8 @@ pub(crate) struct Fault {
     /// From that time on, the fault waits until its program has logged this many lines. It then hits one of the program's steps.
     pub(crate) after_lines: u64,
     pub(crate) lasts: Duration,
+    /// Whether the fault ends only once every journal serves again. The cluster must do without the host that it hits.
+    pub(crate) outlasts_healing: bool,
     pub(crate) journal: usize,
     pub(crate) place: Place,
     /// The other end of a link.
@@ -233,6 +235,7 @@ fn draw_faults(random: &mut Random, setup: &Setup) -> Vec<Fault> {
                 true => random.millis(1..=30_000),
                 false => random.millis(512..=8000),
             },
+            outlasts_healing: false,
             journal: random.below(setup.cells.len()),
             place: draw_place(random, only_nodes),
             other: draw_place(random, true),
@@ -244,10 +247,35 @@ fn draw_faults(random: &mut Random, setup: &Setup) -> Vec<Fault> {
     (0..count).map(draw_fault).collect()
 }
 
+/// Whether the cluster must serve although `fault` goes on.
+fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
+    use Kind::*;
+    let hits_one_host = matches!(
+        fault.kind,
+        Kill | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | WrongJournal
+    );
+    let needs_nodes = |other: &Fault| {
+        matches!(
+            other.kind,
+            NewAddress | DiskError | Rot | WipeDisk | AddMember | RemoveMember | CreateAgain | Recover
+        )
+    };
+    hits_one_host
+        && match fault.place {
+            Place::Leader | Place::Node(_) => setup.nodes >= 3 && !all.iter().any(needs_nodes),
+            Place::ServingCell | Place::Standby(_) => setup.cells[fault.journal] >= 2,
+        }
+}
+
 /// Returns the configuration and the faults of `seed`.
 pub(crate) fn of(seed: u64) -> (Setup, Vec<Fault>) {
     let mut random = Random(seed);
     let setup = Setup::draw(&mut random);
-    let faults = draw_faults(&mut random, &setup);
+    let mut faults = draw_faults(&mut random, &setup);
+    let tolerable =
+        Vec::from_iter((0..faults.len()).filter(|at| is_tolerable(&faults[*at], &faults, &setup)));
+    if !tolerable.is_empty() && random.one_in(2) {
+        faults[random.pick(&tolerable)].outlasts_healing = true;
+    }
     (setup, faults)
 }

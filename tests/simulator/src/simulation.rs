@@ -72,10 +72,15 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     tracing::info!("{setup:?}");
     let cluster = Cluster::new(env.clone(), setup);
     check::in_time(&env, "the cluster can't be created", cluster.create()).await;
-    let injections = faults
-        .into_iter()
-        .map(|fault| env.spawn(faults::inject(cluster, fault)));
-    let injections = join_all(injections);
+    let (lasting, ending): (Vec<_>, Vec<_>) = faults.into_iter().partition(|fault| fault.outlasts_healing);
+    let inject = |faults: Vec<Fault>| {
+        join_all(
+            faults
+                .into_iter()
+                .map(|it| env.spawn(faults::inject(cluster, it))),
+        )
+    };
+    let (_lasting, injections) = (inject(lasting), inject(ending));
     env.sleep(cluster.setup.duration + Duration::from_secs(2)).await;
     tracing::info!("all faults end");
     cluster.stage.send_replace(Stage::Healing);

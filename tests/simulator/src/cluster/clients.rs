@@ -118,7 +118,13 @@ impl Client {
 
     /// Sends pipelines of requests, until an error or a timeout.
     async fn send_requests(&mut self, mut connection: Connection) -> Result<(), Error> {
-        let (env, patience) = (self.env.clone(), self.random.millis(256..=16_000));
+        // Once the faults end, a client soon leaves a cell that does not answer.
+        let longest = if *self.cluster.stage.borrow() == Stage::Faults {
+            16_000
+        } else {
+            3000
+        };
+        let (env, patience) = (self.env.clone(), self.random.millis(256..=longest));
         self.db = u32::from(self.random.one_in(4));
         if self.db > 0
             && env

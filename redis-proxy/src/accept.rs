@@ -58,7 +58,6 @@ pub async fn serve(
     let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
     let dedicated_permits = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
     let log = Arc::new(PacedLog::new(&env));
-    let own_holder = writer_location.borrow().own_holder();
     let (mut threads, mut worker_tasks) = (Vec::new(), Vec::new());
     for thread in 0..env.threads() {
         let common = Arc::new(ThreadContext {
@@ -67,7 +66,7 @@ pub async fn serve(
             options: options.clone(),
             draining: draining.clone(),
             marker_prefix: Arc::clone(&marker_prefix),
-            introductions: Introductions::new(own_holder, &options.journal),
+            introductions: Introductions::new(&options.journal),
             worker_sender: watch::Sender::new(None),
             dedicated_permits: Arc::clone(&dedicated_permits),
             log: Arc::clone(&log),

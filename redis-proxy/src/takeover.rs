@@ -109,6 +109,7 @@ impl Cell {
             holder,
             (port, reached_at.clone()),
         );
+        let location = WriterLocation::new(holder, reached_at.clone()).with_journal(client.clone());
         Cell {
             env,
             config,
@@ -116,7 +117,7 @@ impl Cell {
             upstream,
             holder,
             port,
-            writer_location: watch::Sender::new(WriterLocation::new(holder, reached_at.clone())),
+            writer_location: watch::Sender::new(location),
             reached_at,
             standby_reason: watch::Sender::default(),
             server_observation: watch::Sender::default(),

@@ -235,6 +235,11 @@ impl Client {
         }
     }
 
+    /// Returns the cluster that this client is bound to. It is the configured cluster, or else the first that a quorum has confirmed.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.inner.cluster.get().copied()
+    }
+
     /// Returns the number of configured nodes.
     pub fn nodes(&self) -> usize {
         self.inner.nodes.len()

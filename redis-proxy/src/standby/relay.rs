@@ -9,9 +9,12 @@
 //! first bytes before it forwards the client. Waiting for these bytes adds no delay, because a client always sends before it receives.
 //!
 //! The serving cell is the journal's *writer*. After a writer has died, a stock server or another journal's cell may listen at its address
-//! (H26). So the standby first sends an *introduction* that names the writer's holder id. The standby forwards a client only if the other
-//! proxy confirms that id. A writer of an earlier release can't confirm a holder id. It can confirm only its journal's name, and only if
-//! that name is not `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
+//! (H26). So the standby first sends an *introduction* that names the writer's holder id and the cluster id. The standby forwards a client
+//! only if the other proxy confirms both. The holder id alone proves too little: a recovered journal still names the last writer of the old
+//! cluster, and that writer may go on serving the old cluster.
+//!
+//! A writer of an earlier release can't confirm a holder id. It can confirm only its journal's name, and only if that name is not
+//! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
 
 use crate::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use crate::accept::thread_state::{ThreadContext, drain_requested};
@@ -21,7 +24,7 @@ use bytes::{Buf, BytesMut};
 use redoubt_env::net::Conn;
 use redoubt_env::planted;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
-use redoubt_types::{HolderId, JournalName};
+use redoubt_types::{ClusterId, HolderId, JournalName};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,33 +60,34 @@ pub(crate) enum RelayOutcome {
 
 /// The introductions that this cell confirms.
 pub(crate) struct Introductions {
-    holder_introduction: Vec<u8>,
     /// `None` for the journal `default`. In earlier releases, the cells of that journal neither send nor confirm an introduction.
     journal_introduction: Option<Vec<u8>>,
 }
 
 impl Introductions {
-    pub(crate) fn new(own_holder: HolderId, journal: &JournalName) -> Self {
+    pub(crate) fn new(journal: &JournalName) -> Self {
         Introductions {
-            holder_introduction: introduction_of_holder(own_holder),
             journal_introduction: (!journal.is_default()).then(|| introduction(journal.as_str())),
         }
     }
 
     /// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
-    fn for_writer(&self, writer: HolderId) -> Option<Vec<u8>> {
+    fn for_writer(&self, writer: HolderId, cluster: Option<ClusterId>) -> Option<Vec<u8>> {
         match holder::confirms_itself(writer) {
             _ if planted::on("h26_forwards_to_any_server") => None,
-            true => Some(introduction_of_holder(writer)),
+            true => Some(introduction_of_holder(writer, cluster)),
             false => self.journal_introduction.clone(),
         }
     }
 }
 
-/// Returns the introduction that names `holder`. This name contains a space character and a journal's name never does, so the two can't be
-/// confused.
-fn introduction_of_holder(holder: HolderId) -> Vec<u8> {
-    introduction(&format!("holder {}", holder.get()))
+/// Returns the introduction that names `holder` and its cluster. This name contains a space character and a journal's name never does, so
+/// the two can't be confused.
+fn introduction_of_holder(holder: HolderId, cluster: Option<ClusterId>) -> Vec<u8> {
+    match cluster.filter(|_| !planted::on("h26_writer_of_any_cluster")) {
+        Some(cluster) => introduction(&format!("holder {} of {cluster}", holder.get())),
+        None => introduction(&format!("holder {}", holder.get())),
+    }
 }
 
 fn introduction(name: &str) -> Vec<u8> {
@@ -102,10 +106,7 @@ async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &
 /// Confirms an introduction that names this process or its journal. Returns `None` when the client is gone, or is a cell that looks for
 /// another writer.
 pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
-    let Introductions {
-        holder_introduction,
-        journal_introduction,
-    } = &common.introductions;
+    let journal_introduction = &common.introductions.journal_introduction;
     if journal_introduction.is_none() {
         let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
         // Serve the connection as an ordinary client unless it begins with an introduction. This includes a client that sends part of a
@@ -114,7 +115,11 @@ pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut I
             return Some(());
         }
     }
-    for introduction in std::iter::once(holder_introduction).chain(journal_introduction) {
+    let holder_introduction = {
+        let location = common.writer_location.borrow();
+        introduction_of_holder(location.own_holder(), location.cluster())
+    };
+    for introduction in std::iter::once(&holder_introduction).chain(journal_introduction) {
         if begins_with(&mut arrival.conn, &mut arrival.input, introduction).await? {
             arrival.input.advance(introduction.len());
             return arrival.conn.write_all(CONFIRMED).await.ok();
@@ -223,7 +228,8 @@ async fn connect_to_cell(
     if common.options.proxy_protocol || peer_port.is_some() {
         conn.write_all(proxy_header(peer).as_bytes()).await?;
     }
-    let introduction = common.introductions.for_writer(to.holder);
+    let cluster = common.writer_location.borrow().cluster();
+    let introduction = common.introductions.for_writer(to.holder, cluster);
     conn.write_all(&[introduction.as_deref().unwrap_or_default(), FORWARD_MARKER].concat())
         .await?;
     let mut reply = BytesMut::with_capacity(REPLY_BYTES_MAX);

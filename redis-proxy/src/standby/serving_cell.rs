@@ -10,7 +10,7 @@ use super::holder;
 use redoubt_client::{Client, Description, Writer};
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{BootTime, Epoch, HolderId};
+use redoubt_types::{BootTime, ClusterId, Epoch, HolderId};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -37,6 +37,8 @@ pub struct WriterLocation {
     own_holder: HolderId,
     /// Where clients reach this cell.
     own_address: Option<String>,
+    /// The client whose cluster `writer` belongs to.
+    journal: Option<Client>,
     writer: Option<Writer>,
     /// The epoch whose renewal was last seen, and the end of that lease.
     renewed: (Option<Epoch>, BootTime),
@@ -48,9 +50,21 @@ impl WriterLocation {
         WriterLocation {
             own_holder,
             own_address,
+            journal: None,
             writer: None,
             renewed: (None, BootTime::default()),
         }
+    }
+
+    /// Names the client through which this cell reaches its journal.
+    pub(crate) fn with_journal(mut self, journal: Client) -> Self {
+        self.journal = Some(journal);
+        self
+    }
+
+    /// Returns the cluster id of this cell's journal, once it is known.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.journal.as_ref()?.cluster()
     }
 
     /// Returns this process's holder id.

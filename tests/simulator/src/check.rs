@@ -3,6 +3,7 @@
 
 mod bounds;
 mod copies;
+pub(crate) mod durable;
 pub(crate) mod history;
 pub(crate) mod record;
 
@@ -55,6 +56,8 @@ pub(crate) async fn all(cluster: &Cluster) {
     join_all(journals.iter().copied().map(serves)).await;
     tracing::info!("every journal serves again");
     cluster.stage.send_replace(Stage::Checks);
+    // The clients stop at their next tick.
+    env.sleep(Duration::from_millis(100)).await;
     join_all(journals.iter().map(|journal| copies::check(cluster, journal))).await;
     bounds::check(cluster).await;
     for former in cluster.former_journals.get() {

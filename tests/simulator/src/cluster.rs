@@ -6,6 +6,7 @@
 pub(crate) mod admin;
 pub(crate) mod clients;
 pub(crate) mod programs;
+mod readers;
 pub(crate) mod service;
 
 use crate::check::history::History;
@@ -22,6 +23,7 @@ use service::Service;
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio::sync::watch;
 
 pub(crate) const NODE_PORT: u16 = 7100;
@@ -143,6 +145,8 @@ pub(crate) struct Cluster {
     pub(crate) env: Env,
     pub(crate) setup: Setup,
     pub(crate) stage: watch::Sender<Stage>,
+    /// Until this time the clients send requests without a pause.
+    pub(crate) burst_end: watch::Sender<Duration>,
     /// The current journals. The first is `default`.
     pub(crate) journals: Shared<Vec<&'static Journal>>,
     /// The journals that were deleted or recovered. Their cells and clients go on.
@@ -162,6 +166,7 @@ impl Cluster {
             env,
             setup,
             stage: watch::Sender::new(Stage::Faults),
+            burst_end: watch::Sender::default(),
             journals: Shared::default(),
             former_journals: Shared::default(),
             services: Shared::default(),
@@ -196,6 +201,10 @@ impl Cluster {
 
     pub(crate) fn members(&self) -> &'static Shared<Vec<Node>> {
         self.journal(0).members
+    }
+
+    pub(crate) fn is_in_burst(&self) -> bool {
+        crate::machine::clock::now() < *self.burst_end.borrow()
     }
 
     /// Runs `task` until the simulation ends.

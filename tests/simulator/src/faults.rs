@@ -12,7 +12,7 @@ use crate::cluster::{Cell, Cluster, Journal, Node, Stage};
 use crate::machine::host::Host;
 use crate::machine::random::Random;
 use crate::machine::scheduler::delay;
-use crate::machine::{self, trace};
+use crate::machine::{self, clock, process, trace};
 use crate::plan::{Fault, Kind, Place, Program};
 use std::time::Duration;
 
@@ -80,7 +80,17 @@ pub(crate) async fn inject(cluster: &'static Cluster, fault: Fault) {
             .timeout(LINES_TIMEOUT, trace::wait_for_lines(pid, fault.after_lines))
             .await;
     }
-    delay(random.micros(1..=20_000)).await;
+    // All clients send requests now, so that the fault hits writes on their way.
+    let commit_time = (4 * cluster.setup.latency + cluster.setup.sync_time).as_micros() as u64;
+    let lead = Duration::from_micros(random.within(0..=3 * commit_time));
+    cluster.burst_end.send_replace(clock::now() + 2 * lead);
+    process::run_all_soon();
+    delay(if fault.after_lines > 0 {
+        random.micros(1..=commit_time)
+    } else {
+        lead
+    })
+    .await;
     if *cluster.stage.borrow() == Stage::Faults {
         let host = service.host;
         Injection {

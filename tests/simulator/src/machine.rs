@@ -19,3 +19,4 @@ mod thread;
 pub(crate) mod trace;
 
 pub(crate) use hooks::{ChildProgram, count, counts, install};
+pub(crate) use system_calls::exit;

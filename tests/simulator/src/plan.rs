@@ -32,7 +32,7 @@ pub(crate) struct Setup {
     pub(crate) scrub_every: Duration,
     pub(crate) latency: Duration,
     pub(crate) sync_time: Duration,
-    /// The number of clients of each journal.
+    /// The number of writing clients of each journal.
     pub(crate) clients: usize,
     /// The longest pause between two requests of a client.
     pub(crate) think_millis: u64,
@@ -63,13 +63,13 @@ impl Setup {
             cache_bytes: random.pick(&[4 * KIB, 64 * KIB, 16 * KIB * KIB]),
             merge_bytes: random.pick(&[0, 4 * editlog_bytes]),
             checkpoint_entries: random.scaled(8..=4000),
-            compact_at_bytes: random.scaled(16 * KIB..=4 * KIB * KIB),
+            compact_at_bytes: random.scaled(4 * KIB..=KIB * KIB),
             retention: Duration::from_secs(random.pick(&[0, 0, 5, 3600])),
             scrub_every: Duration::from_secs(random.pick(&[4, 86_400])),
             latency: random.micros(32..=4000),
             sync_time: random.micros(128..=16_000),
-            clients: 2 + random.below(4),
-            think_millis: random.scaled(64..=511),
+            clients: 2 + random.below(3),
+            think_millis: random.scaled(128..=1023),
             value_bytes_max: random.pick(&[16, 4 * KIB, 100 * KIB, 3 * editlog_bytes]),
             has_scripts: random.one_in(4),
             duration: Duration::from_secs(random.within(6..=20)),
@@ -103,7 +103,7 @@ pub(crate) enum Direction {
 }
 
 /// The kinds of fault. `faults.rs` says what each does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Kind {
     Kill,
     Stop,
@@ -199,8 +199,8 @@ fn draw_place(random: &mut Random, only_nodes: bool) -> Place {
 }
 
 /// Draws the faults. Each seed uses only some of the kinds, so that a rare combination is frequent in some seeds.
-fn draw_faults(random: &mut Random, setup: &Setup) -> Vec<Fault> {
-    let share = random.pick(&[1, 2, 4]);
+fn draw_faults(random: &mut Random, setup: &Setup, focus: &[Kind]) -> Vec<Fault> {
+    let share = random.pick(&[1, 2, 4, 8]);
     let mut kinds = vec![Kind::Kill];
     for (kind, weight) in WEIGHTS {
         kinds.extend(std::iter::repeat_n(
@@ -208,8 +208,11 @@ fn draw_faults(random: &mut Random, setup: &Setup) -> Vec<Fault> {
             weight * usize::from(random.one_in(share)),
         ));
     }
+    if !focus.is_empty() {
+        kinds = focus.to_vec();
+    }
     let mut at = Duration::ZERO;
-    let count = random.scaled(2..=24) as usize;
+    let count = random.within(2..=30) as usize;
     let draw_fault = |number| {
         let kind = random.pick(&kinds);
         // Half of the faults come while the cluster still handles the previous fault.
@@ -233,7 +236,7 @@ fn draw_faults(random: &mut Random, setup: &Setup) -> Vec<Fault> {
             },
             lasts: match random.one_in(3) {
                 true => random.millis(1..=30_000),
-                false => random.millis(512..=8000),
+                false => random.millis(256..=4095),
             },
             outlasts_healing: false,
             journal: random.below(setup.cells.len()),
@@ -267,11 +270,11 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
         }
 }
 
-/// Returns the configuration and the faults of `seed`.
-pub(crate) fn of(seed: u64) -> (Setup, Vec<Fault>) {
+/// Returns the configuration and the faults of `seed`. If `focus` lists kinds of fault, all faults are of those kinds.
+pub(crate) fn of(seed: u64, focus: &[Kind]) -> (Setup, Vec<Fault>) {
     let mut random = Random(seed);
     let setup = Setup::draw(&mut random);
-    let mut faults = draw_faults(&mut random, &setup);
+    let mut faults = draw_faults(&mut random, &setup, focus);
     let tolerable =
         Vec::from_iter((0..faults.len()).filter(|at| is_tolerable(&faults[*at], &faults, &setup)));
     if !tolerable.is_empty() && random.one_in(2) {

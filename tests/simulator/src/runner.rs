@@ -6,8 +6,9 @@ mod planted;
 mod search;
 mod shrink;
 
+use crate::plan::{self, Fault, Kind, Setup};
 use crate::simulation::{self, Report};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use std::io::Read;
 use std::process::{self, ExitCode, Stdio};
 use std::sync::mpsc;
@@ -24,10 +25,8 @@ pub(crate) enum Command {
     Search(search::Args),
     /// Runs one seed, and prints its trace.
     Trace {
-        seed: u64,
-        /// Inject only the faults with these numbers.
-        #[arg(long, value_delimiter = ',', num_args = 0..)]
-        faults: Option<Vec<usize>>,
+        #[command(flatten)]
+        run: Run,
         /// The log lines to trace, as in RUST_LOG.
         #[arg(long, default_value = "redoubt=info")]
         log: Targets,
@@ -36,7 +35,7 @@ pub(crate) enum Command {
         quiet: bool,
     },
     /// Leaves out the faults that a seed does not need in order to fail, and prints the trace of the rest.
-    Shrink { seed: u64 },
+    Shrink(Run),
     /// Plants each known bug in turn, and prints how soon a seed finds it.
     Planted(planted::Args),
 }
@@ -45,13 +44,8 @@ impl Command {
     pub(crate) fn run(self) -> ExitCode {
         let has_passed = match self {
             Command::Search(args) => search::run(&args),
-            Command::Trace {
-                seed,
-                faults,
-                log,
-                quiet,
-            } => simulation::run(seed, faults.as_deref(), log, !quiet),
-            Command::Shrink { seed } => shrink::run(seed),
+            Command::Trace { run, log, quiet } => simulation::run(run.seed, run.plan(), log, !quiet),
+            Command::Shrink(run) => shrink::run(&run),
             Command::Planted(args) => planted::run(&args),
         };
         if has_passed {
@@ -62,23 +56,61 @@ impl Command {
     }
 }
 
-/// Returns the command that traces `seed`.
-fn trace_command(seed: u64, faults: Option<&[usize]>) -> process::Command {
-    let mut command = process::Command::new("/proc/self/exe");
-    command.args(["trace", &seed.to_string()]);
-    if let Some(faults) = faults {
-        command.arg("--faults").args(faults.iter().map(usize::to_string));
-    }
-    command
+/// Everything that decides the course of one simulation.
+#[derive(Clone, clap::Args)]
+pub(crate) struct Run {
+    seed: u64,
+    /// Draw all faults from these kinds.
+    #[arg(long, value_delimiter = ',')]
+    focus: Vec<Kind>,
+    /// Inject only the faults with these numbers.
+    #[arg(long, value_delimiter = ',', num_args = 0..)]
+    faults: Option<Vec<usize>>,
 }
 
-/// Runs a command from [`trace_command`] without its trace, and returns the report.
+impl Run {
+    fn new(seed: u64, focus: &[Kind]) -> Self {
+        let (focus, faults) = (focus.to_vec(), None);
+        Run { seed, focus, faults }
+    }
+
+    fn plan(&self) -> (Setup, Vec<Fault>) {
+        let (setup, mut faults) = plan::of(self.seed, &self.focus);
+        faults.retain(|fault| {
+            self.faults
+                .as_ref()
+                .is_none_or(|only| only.contains(&fault.number))
+        });
+        (setup, faults)
+    }
+
+    /// Returns the arguments that trace this run.
+    fn arguments(&self) -> Vec<String> {
+        let mut arguments = vec!["trace".to_owned(), self.seed.to_string()];
+        let kinds = self.focus.iter().filter_map(Kind::to_possible_value);
+        arguments.extend(kinds.map(|kind| format!("--focus={}", kind.get_name())));
+        if let Some(faults) = &self.faults {
+            arguments.push("--faults".to_owned());
+            arguments.extend(faults.iter().map(usize::to_string));
+        }
+        arguments
+    }
+
+    fn command(&self) -> process::Command {
+        let mut command = process::Command::new("/proc/self/exe");
+        command.args(self.arguments());
+        command
+    }
+
+    fn report(&self) -> Report {
+        report_of(self.command())
+    }
+}
+
+/// Runs a command from [`Run::command`] without its trace, and returns the report.
 fn report_of(mut command: process::Command) -> Report {
-    let mut child = command
-        .arg("--quiet")
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("this program can start itself");
+    let spawned = command.arg("--quiet").stdout(Stdio::piped()).spawn();
+    let mut child = spawned.expect("this program can start itself");
     let (mut stdout, (sender, output)) = (child.stdout.take().expect("it is piped"), mpsc::channel());
     std::thread::spawn(move || {
         let mut text = String::new();

@@ -6,7 +6,7 @@ use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::machine::{self, clock, network, process, scheduler, trace};
 use crate::plan::{Fault, Setup};
-use crate::{check, faults, plan};
+use crate::{check, faults};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ fn finish(failure: Option<&str>) -> ! {
             .collect(),
     };
     println!("{}", serde_json::to_string(&report).expect("a report is JSON"));
-    std::process::exit(failure.is_some().into())
+    machine::exit(failure.is_some().into())
 }
 
 /// Ends the simulation as failed.
@@ -50,15 +50,14 @@ pub(crate) fn fail(message: &str) -> ! {
     finish(Some(message))
 }
 
-/// Runs `seed`, and ends the process. If `only` is given, only the faults with those numbers are injected.
-pub(crate) fn run(seed: u64, only: Option<&[usize]>, log: Targets, prints_trace: bool) -> ! {
-    let (setup, mut faults) = plan::of(seed);
-    faults.retain(|fault| only.is_none_or(|only| only.contains(&fault.number)));
+/// Runs a seed with its plan, and ends the process.
+pub(crate) fn run(seed: u64, (setup, faults): (Setup, Vec<Fault>), log: Targets, prints_trace: bool) -> ! {
     // openraft's histograms share 26 MB of tables. Build them now, or the first node would be charged for them.
     drop(base2histogram::Histogram::<()>::new());
     machine::install(seed, SCRATCH_SERVER);
     trace::begin(log, prints_trace);
     std::panic::set_hook(Box::new(|panic| fail(&format!("a program panics: {panic}"))));
+    machine::disk::observe_syncs(check::durable::note_sync);
     network::set_latency(setup.latency);
     let (host, disk) = (Host::add(Ipv4Addr::new(10, 0, 1, 1)), Disk::new(setup.sync_time));
     process::start("director", host, &disk, |env, _| {

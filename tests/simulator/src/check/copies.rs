@@ -28,7 +28,7 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
             .ok_or(format!("a reader does not reach the tail: {end} of {tail}"))
     };
     eventually(env, SETTLE_BOUND, has_tail).await;
-    check_history(journal);
+    check_history(journal, tail);
     for cell in journal.cells.get() {
         eventually(env, SETTLE_BOUND, || async { check_server(journal, cell, tail) }).await;
     }
@@ -41,11 +41,11 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
     }
 }
 
-fn check_history(journal: &Journal) {
+fn check_history(journal: &Journal, tail: u64) {
     let record = journal.record.lock();
     let last = record
-        .dataset_at(record.end())
-        .expect("the record covers its own end");
+        .dataset_at(tail.max(record.start))
+        .expect("the record has reached the tail");
     let contents = |dataset: &Dataset, list: List| dataset.list(list.0, list.key().as_bytes());
     // If a trim has overtaken the record, the tokens from before a recovery can't be told from foreign tokens.
     let inherited = record

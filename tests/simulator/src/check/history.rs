@@ -34,18 +34,20 @@ impl List {
 pub(crate) struct Token(u64);
 
 impl Token {
+    pub(super) const PREFIX: &str = "token-";
+
     /// Returns token 0, which no write has, if `text` is no token.
-    fn parse(text: &[u8]) -> Token {
+    pub(crate) fn parse(text: &[u8]) -> Token {
         let number = str::from_utf8(text)
             .ok()
-            .and_then(|text| text.strip_prefix("token-")?.parse().ok());
+            .and_then(|text| text.strip_prefix(Self::PREFIX)?.parse().ok());
         Token(number.unwrap_or(0))
     }
 }
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "token-{}", self.0)
+        write!(f, "{}{}", Self::PREFIX, self.0)
     }
 }
 

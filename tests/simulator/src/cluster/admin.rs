@@ -1,6 +1,7 @@
 //! Does an administrator's work through the client library. Each command is repeated until it succeeds.
 
 use super::{Cluster, Journal, Node, Shared, addresses, leak};
+use crate::check::durable;
 use futures_util::future::join_all;
 use redoubt_client::{Client, ClientConfig, Member, MemberChange, Replacing};
 use redoubt_env::Env;
@@ -60,6 +61,7 @@ impl Journal {
 impl Cluster {
     /// Starts the nodes, creates the journals, and starts their cells and clients.
     pub(crate) async fn create(&'static self) {
+        durable::allow_voters(self.setup.nodes);
         let nodes = (0..self.setup.nodes).map(|_| self.add_node());
         let members = leak(Shared::new(nodes.collect()));
         let bootstraps = (0..self.setup.bootstraps).map(|_| self.bootstrap(addresses(members)));
@@ -181,6 +183,7 @@ impl Cluster {
 
     /// Removes a member. Its process goes on.
     pub(crate) async fn remove_member(&self, node: Node) {
+        durable::allow_voters(self.members().lock().len() - 1);
         let change = &MemberChange::Remove(node.name.clone());
         self.change_members(|client| async move { client.change_member(change, DEADLINE).await })
             .await;

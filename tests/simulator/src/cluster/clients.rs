@@ -3,7 +3,9 @@
 //! A write pushes a new token to one or two lists, and its reply gives the token's positions. A read asks for the last token of a list.
 
 use super::programs::BUSY_AFTER_MILLIS;
-use super::{Cluster, Journal, PROXY_PORT, Stage};
+use super::readers::Reader;
+use super::{Cell, Cluster, Journal, PROXY_PORT, Stage};
+use crate::check::durable;
 use crate::check::history::{LISTS_PER_DB, List, Outcome, Token};
 use crate::machine::random::{self, Random};
 use crate::machine::{self, clock, process};
@@ -15,35 +17,64 @@ use redoubt_resp_client::{Connection, Error};
 use redoubt_server_model::SPIN_SCRIPT;
 use std::time::Duration;
 
-const CHANNEL: &str = "tokens";
+pub(super) const CHANNEL: &str = "tokens";
 /// The number of keys that hold the large values.
-pub(crate) const VALUE_KEYS: usize = 2;
+const VALUE_KEYS: usize = 2;
 
-/// Starts the clients of `journal`, each on its own host. The first also has a subscription.
+/// Starts the clients of `journal`, each on its own host. Each cell gets a reader, and the first cell also gets a subscriber.
 pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
-    for number in 0..cluster.setup.clients {
-        let (host, name) = cluster.new_host("client");
-        process::start(&name, host, &cluster.new_disk(), |env, _| {
-            let new = move || Client {
-                env: env.clone(),
+    for _ in 0..cluster.setup.clients {
+        let random = Random(random::draw(Random::next));
+        start(cluster, "client", |env| {
+            Client {
+                env,
                 cluster,
                 journal,
-                random: Random(random::draw(Random::next)),
+                random,
                 db: 0,
-                only_reads: number == 1,
-            };
-            let (client, subscriber) = (new(), (number == 0).then(new));
-            Box::pin(async move {
-                let _subscriber = subscriber.map(|it| it.env.clone().spawn(it.run(true)));
-                tokio::select! {
-                    biased;
-                    () = cluster.wait_for(Stage::Checks) => {}
-                    () = client.run(false) => {}
-                }
-                Ok(())
-            })
+            }
+            .run()
         });
     }
+    let cells = journal.cells.get();
+    let readers = cells.iter().map(|cell| (*cell, false));
+    for (cell, subscribes) in readers.chain(cells.first().map(|cell| (*cell, true))) {
+        start(cluster, "reader", |env| {
+            Reader {
+                env,
+                cluster,
+                journal,
+                cell,
+            }
+            .run(subscribes)
+        });
+    }
+}
+
+fn start<F: Future<Output = ()> + Send + 'static>(
+    cluster: &'static Cluster,
+    prefix: &str,
+    run: impl FnOnce(Env) -> F,
+) {
+    let (host, name) = cluster.new_host(prefix);
+    process::start(&name, host, &cluster.new_disk(), |env, _| {
+        let running = run(env);
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = cluster.wait_for(Stage::Checks) => {}
+                () = running => {}
+            }
+            Ok(())
+        })
+    });
+}
+
+pub(super) async fn connect(env: &Env, cell: &Cell) -> Option<Connection> {
+    let address = format!("{}:{PROXY_PORT}", cell.host.ip());
+    let connected = env.timeout(Duration::from_millis(500), env.net().connect(&address));
+    let conn = connected.await.ok()?.ok()?;
+    (cell.strangers.get() == 0).then(|| Connection::new(conn, 4096))
 }
 
 struct Client {
@@ -53,8 +84,6 @@ struct Client {
     random: Random,
     /// The selected database. The proxy gives a client of database 1 a dedicated connection.
     db: u32,
-    /// A client that never writes never waits for a commit of its own, so it goes on reading from a cell that is cut off.
-    only_reads: bool,
 }
 
 /// A request that waits for its replies.
@@ -80,39 +109,13 @@ fn encode(command: &[&str], output: &mut BytesMut) {
 }
 
 impl Client {
-    async fn run(mut self, subscribes: bool) {
+    async fn run(mut self) {
         loop {
-            let _any_end = match self.connect().await {
-                Some(connection) if subscribes => self.listen(connection).await,
-                Some(connection) => self.send_requests(connection).await,
-                None => Ok(()),
-            };
-            self.env.sleep(self.random.millis(16..=255)).await;
-        }
-    }
-
-    async fn connect(&mut self) -> Option<Connection> {
-        let cell = self.random.pick(&self.journal.cells.get());
-        let address = format!("{}:{PROXY_PORT}", cell.host.ip());
-        let connected = self
-            .env
-            .timeout(Duration::from_millis(500), self.env.net().connect(&address));
-        let conn = connected.await.ok()?.ok()?;
-        (cell.strangers.get() == 0).then(|| Connection::new(conn, 4096))
-    }
-
-    async fn listen(&mut self, mut connection: Connection) -> Result<(), Error> {
-        connection.send(&[&["SUBSCRIBE", CHANNEL]]).await?;
-        loop {
-            let push = self
-                .env
-                .timeout(Duration::from_secs(5), connection.reply())
-                .await??;
-            match push.as_array() {
-                Some([_, _, Value::Bulk(token)]) => self.journal.history.lock().note_message(token),
-                Some(_) => {}
-                None => return Ok(()),
+            let cell = self.random.pick(&self.journal.cells.get());
+            if let Some(connection) = connect(&self.env, cell).await {
+                let _any_end = self.send_requests(connection).await;
             }
+            self.env.sleep(self.random.millis(16..=255)).await;
         }
     }
 
@@ -144,16 +147,18 @@ impl Client {
                 env.timeout(patience, self.receive(&mut connection, request))
                     .await??;
             }
-            // Some requests come in bursts.
-            let longest = if self.random.one_in(3) {
-                1
-            } else {
-                self.cluster.setup.think_millis
-            };
-            env.sleep(Duration::from_millis(self.random.within(0..=longest)))
-                .await;
+            self.think().await;
         }
         Ok(())
+    }
+
+    /// Pauses between two requests, but not during a burst.
+    async fn think(&mut self) {
+        let mut burst_end = self.cluster.burst_end.subscribe();
+        if !self.cluster.is_in_burst() {
+            let pause = Duration::from_millis(self.random.within(0..=self.cluster.setup.think_millis));
+            let _no_burst = self.env.timeout(pause, burst_end.changed()).await;
+        }
     }
 
     fn next_request(&mut self, output: &mut BytesMut) -> Request {
@@ -161,20 +166,15 @@ impl Client {
         let (one, other) = (List(self.db, first), List(self.db, (first + 1) % LISTS_PER_DB));
         let mut send = |command: &[&str]| encode(command, output);
         let begin = |lists: &[List]| self.journal.history.lock().begin_write(lists, clock::now());
-        let choice = if self.only_reads {
-            0
-        } else {
-            self.random.below(100)
-        };
-        match choice {
-            0..35 => {
+        match self.random.below(100) {
+            0..20 => {
                 send(&["LINDEX", &one.key(), "-1"]);
                 Request::Read {
                     list: one,
                     began: clock::now(),
                 }
             }
-            35..43 => {
+            20..30 => {
                 let (key, value) = self.key_and_value();
                 send(&[
                     "SET",
@@ -185,7 +185,7 @@ impl Client {
                 ]);
                 Request::Other
             }
-            43..60 => {
+            30..60 => {
                 let (token, (key, value)) = (begin(&[one, other]), self.key_and_value());
                 let text = token.to_string();
                 send(&["MULTI"]);
@@ -223,7 +223,11 @@ impl Client {
     }
 
     fn key_and_value(&mut self) -> (String, String) {
-        let len = self.random.scaled(1..=self.cluster.setup.value_bytes_max) as usize;
+        let longest = self.cluster.setup.value_bytes_max;
+        let len = match self.random.one_in(if self.cluster.is_in_burst() { 2 } else { 8 }) {
+            true => self.random.within(1..=longest),
+            false => self.random.scaled(1..=longest),
+        } as usize;
         let mut value = format!("{:x}", self.random.next()).repeat(len / 8 + 1);
         value.truncate(len);
         (format!("value:{}", self.random.below(VALUE_KEYS)), value)
@@ -233,13 +237,7 @@ impl Client {
         let mut reply = connection.reply().await?;
         match request {
             Request::Other => {}
-            Request::Read { .. } if reply.as_error().is_some() => {}
-            Request::Read { list, began } => {
-                self.journal
-                    .history
-                    .lock()
-                    .note_read(list, reply.as_bytes(), began..clock::now());
-            }
+            Request::Read { list, began } => self.journal.note_read(list, &reply, began),
             Request::Write { token, replies } => {
                 for _ in 1..replies {
                     reply = connection.reply().await?;
@@ -260,8 +258,10 @@ impl Client {
                             .collect(),
                     },
                 };
-                if reply.as_error().is_some_and(|error| error.contains("BUSY")) {
-                    machine::count("a client gets -BUSY");
+                match reply.as_error() {
+                    Some(error) if error.contains("BUSY") => machine::count("a client gets -BUSY"),
+                    Some(_) => {}
+                    None => durable::check(token, "an acknowledgement"),
                 }
                 self.journal.history.lock().end_write(token, outcome);
             }

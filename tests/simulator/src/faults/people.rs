@@ -1,6 +1,7 @@
 //! Injects an administrator's commands and mistakes.
 
 use super::{Injection, Target};
+use crate::check::durable;
 use crate::cluster::admin::DEADLINE;
 use crate::cluster::programs::DIR;
 use crate::cluster::{Shared, leak};
@@ -115,6 +116,7 @@ impl Injection {
         });
         match recovered.await.ok().flatten() {
             Some((Ok(id), survivor)) => {
+                durable::allow_voters(1);
                 cluster.former_journals.lock().push(old);
                 let members = leak(Shared::new(vec![node]));
                 let new = cluster.add_journal((old.name.clone(), id), members, cluster.setup.cells[0]);

@@ -1,16 +1,29 @@
 //! Gives [`SimFiles`] a speed. A thread waits during each sync, so other work goes on, and a crash can come in between.
 
 use super::host::Host;
-use super::{memory, random, thread};
+use super::{memory, process, random, thread};
+use redoubt_env::blocking::lock;
 use redoubt_env::files::{DirLock, File, Files, Mode, Volume};
 use redoubt_env::sim_files::SimFiles;
+use std::cell::Cell;
 use std::io::{self, IoSlice};
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// Receives a host, the path at which it opened a file, and the bytes that it has just synced to that file.
+type SyncObserver = fn(Host, &Path, &[u8]);
+
+thread_local! {
+    static ON_SYNC: Cell<SyncObserver> = const { Cell::new(|_, _, _| {}) };
+}
+
+pub(crate) fn observe_syncs(observer: SyncObserver) {
+    ON_SYNC.set(observer);
+}
 
 /// A disk. Clones share it.
 #[derive(Clone)]
@@ -72,7 +85,15 @@ fn pause(time: Duration) {
 
 impl Files for Disk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(DiskFile(self.files.open(path, mode)?, self.clone())))
+        let file = self.files.open(path, mode)?;
+        // A killed process may have written any of the bytes without a sync.
+        let contents = || self.files.contents(path).filter(|_| mode == Mode::Write);
+        Ok(Arc::new(DiskFile {
+            file,
+            disk: self.clone(),
+            path: path.to_owned(),
+            unsynced: Mutex::new(memory::charge_to(None, contents).unwrap_or_default()),
+        }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -119,35 +140,51 @@ impl Files for Disk {
     }
 }
 
-struct DiskFile(Arc<dyn File>, Disk);
+struct DiskFile {
+    file: Arc<dyn File>,
+    disk: Disk,
+    path: PathBuf,
+    /// The bytes that this handle's next sync covers.
+    unsynced: Mutex<Vec<u8>>,
+}
 
 impl File for DiskFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        self.0.read_at(buf, pos)
+        self.file.read_at(buf, pos)
     }
 
     fn write_at(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()> {
-        memory::charge_to(None, || self.0.write_at(bufs, pos))
+        memory::charge_to(None, || {
+            self.file.write_at(bufs, pos)?;
+            let mut unsynced = lock(&self.unsynced);
+            bufs.iter().for_each(|buf| unsynced.extend_from_slice(buf));
+            Ok(())
+        })
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.1.sync(|| self.0.sync_data())
+        self.disk.sync(|| {
+            self.file.sync_data()?;
+            let host = process::with(process::current(), |process| process.host);
+            ON_SYNC.get()(host, &self.path, &std::mem::take(&mut *lock(&self.unsynced)));
+            Ok(())
+        })
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.0.len()
+        self.file.len()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        memory::charge_to(None, || self.0.set_len(len))
+        memory::charge_to(None, || self.file.set_len(len))
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        self.0.allocate(len)
+        self.file.allocate(len)
     }
 
     fn taken(&self) -> io::Result<u64> {
-        self.0.taken()
+        self.file.taken()
     }
 
     fn forget(&self, _pos: u64, _len: u64) {}

@@ -177,6 +177,11 @@ pub(super) fn run_soon(pid: Pid) {
     }
 }
 
+/// Runs every process soon. The caller has woken tasks of other processes through shared memory.
+pub(crate) fn run_all_soon() {
+    all_where(|_| true).into_iter().for_each(run_soon);
+}
+
 pub(super) fn handle(pid: Pid, event: Event) {
     let Some((runtime, idle)) = with(pid, |process| process.runtime.clone()) else {
         return;

@@ -42,3 +42,9 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, _flags: libc::c_uint
     }
     len as isize
 }
+
+/// Ends the program at once. The usual exit would drop the simulated processes, in the middle of their work.
+pub(crate) fn exit(status: i32) -> ! {
+    // SAFETY: the call takes no pointer.
+    unsafe { libc::_exit(status) }
+}

@@ -1,7 +1,8 @@
 //! Runs many seeds on all cores, and sums up their reports.
 
-use super::{report_of, trace_command};
+use super::Run;
 use crate::faults::INJECTED;
+use crate::plan::Kind;
 use crate::simulation::{ANSWERED, Report};
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -47,6 +48,9 @@ pub(crate) struct Args {
     /// Start no seed after this time.
     #[arg(long, default_value = "10m", value_parser = humantime::parse_duration)]
     time: Duration,
+    /// Draw all faults from these kinds.
+    #[arg(long, value_delimiter = ',')]
+    focus: Vec<Kind>,
     /// The number of seeds that run at once. [default: the number of cores]
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
@@ -122,7 +126,7 @@ pub(super) fn run(args: &Args) -> bool {
             first.wrapping_add(number),
             number < args.seeds && began.elapsed() < args.time,
         );
-        is_due.then(|| (seed, report_of(trace_command(seed, None))))
+        is_due.then(|| (seed, Run::new(seed, &args.focus).report()))
     };
     in_parallel(args.jobs, run_seed, |(seed, report)| {
         if let Some(failure) = &report.failure {
@@ -139,7 +143,7 @@ pub(super) fn run(args: &Args) -> bool {
     for path in RARE_PATHS {
         let (sum, seeds) = totals.counts.get(path).copied().unwrap_or_default();
         println!("{sum:>10} {seeds:>8}  {path}");
-        has_unreached_path |= seeds == 0 && totals.seeds >= LONG_RUN_SEEDS;
+        has_unreached_path |= seeds == 0 && totals.seeds >= LONG_RUN_SEEDS && args.focus.is_empty();
     }
     println!();
     totals.print(began.elapsed());

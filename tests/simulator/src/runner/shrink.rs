@@ -1,7 +1,6 @@
 //! Looks for the fewest faults with which a seed still fails in the same way.
 
-use super::{kind_of, report_of, trace_command};
-use crate::plan;
+use super::{Run, kind_of};
 
 /// Removes ever smaller runs of `items` while `still_fails` holds.
 fn shrink(mut items: Vec<usize>, mut still_fails: impl FnMut(&[usize]) -> bool) -> Vec<usize> {
@@ -22,28 +21,38 @@ fn shrink(mut items: Vec<usize>, mut still_fails: impl FnMut(&[usize]) -> bool) 
 }
 
 /// Returns whether the seed passes.
-pub(super) fn run(seed: u64) -> bool {
-    let all = Vec::from_iter(plan::of(seed).1.iter().map(|fault| fault.number));
-    let failure_with = |faults: &[usize]| report_of(trace_command(seed, Some(faults))).failure;
-    let failure = failure_with(&all);
-    let needed = match &failure {
-        Some(failure) => shrink(all.clone(), |faults| {
-            failure_with(faults).is_some_and(|other| kind_of(&other) == kind_of(failure))
-        }),
-        None => all.clone(),
+pub(super) fn run(whole: &Run) -> bool {
+    let with = |faults: &[usize]| Run {
+        faults: Some(faults.to_vec()),
+        ..whole.clone()
     };
-    drop(trace_command(seed, Some(&needed)).status());
-    let list = Vec::from_iter(needed.iter().map(usize::to_string)).join(" ");
-    match &failure {
-        Some(failure) => println!(
-            "\nseed {seed} fails with {} of its {} faults: {}\nthis trace is from `redoubt-simulator trace {seed} --faults {list}`",
-            needed.len(),
-            all.len(),
-            kind_of(failure),
-        ),
-        None => println!("\nseed {seed} passes"),
-    }
-    failure.is_none()
+    let Some(failure) = whole.report().failure else {
+        drop(whole.command().status());
+        println!("\nseed {} passes", whole.seed);
+        return true;
+    };
+    let (kind, all) = (
+        kind_of(&failure),
+        Vec::from_iter(whole.plan().1.iter().map(|fault| fault.number)),
+    );
+    let needed = shrink(all.clone(), |faults| {
+        with(faults)
+            .report()
+            .failure
+            .is_some_and(|other| kind_of(&other) == kind)
+    });
+    drop(with(&needed).command().status());
+    println!(
+        "\nseed {} fails with {} of its {} faults: {kind}",
+        whole.seed,
+        needed.len(),
+        all.len()
+    );
+    println!(
+        "this trace is from `redoubt-simulator {}`",
+        with(&needed).arguments().join(" ")
+    );
+    false
 }
 
 #[cfg(test)]

@@ -1,0 +1,96 @@
+//! Runs the clients that only read and listen.
+//!
+//! A reader stays at one cell, and sends its next read without waiting for a reply. So a cell that was paused or cut off always has reads
+//! that began after another cell took over.
+
+use super::clients::{CHANNEL, connect};
+use super::{Cell, Cluster, Journal};
+use crate::check::durable;
+use crate::check::history::{LISTS_PER_DB, List, Token};
+use crate::machine::{clock, random};
+use redoubt_env::Env;
+use redoubt_resp::reply::Value;
+use redoubt_resp_client::{Connection, Error};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// A reader connects again once this many of its reads have no reply.
+const UNANSWERED_MAX: usize = 40;
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) struct Reader {
+    pub(super) env: Env,
+    pub(super) cluster: &'static Cluster,
+    pub(super) journal: &'static Journal,
+    pub(super) cell: &'static Cell,
+}
+
+impl Reader {
+    pub(super) async fn run(self, subscribes: bool) {
+        loop {
+            let _any_end = match connect(&self.env, self.cell).await {
+                Some(connection) if subscribes => self.listen(connection).await,
+                Some(connection) => self.read(connection).await,
+                None => Ok(()),
+            };
+            self.env.sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    async fn listen(&self, mut connection: Connection) -> Result<(), Error> {
+        connection.send(&[&["SUBSCRIBE", CHANNEL]]).await?;
+        loop {
+            let push = self
+                .env
+                .timeout(Duration::from_secs(5), connection.reply())
+                .await??;
+            match push.as_array() {
+                Some([_, _, Value::Bulk(message)]) => {
+                    durable::check(Token::parse(message), "a message");
+                    self.journal.history.lock().note_message(message);
+                }
+                Some(_) => {}
+                None => return Ok(()),
+            }
+        }
+    }
+
+    async fn read(&self, mut connection: Connection) -> Result<(), Error> {
+        let list = List(0, random::draw(|random| random.below(LISTS_PER_DB)));
+        let (mut unanswered, mut burst_end) = (VecDeque::new(), self.cluster.burst_end.subscribe());
+        let mut pause = self.env.timer(Duration::ZERO);
+        while unanswered.len() < UNANSWERED_MAX {
+            tokio::select! {
+                biased;
+                reply = connection.reply() => {
+                    let (reply, Some(began)) = (reply?, unanswered.pop_front()) else { break };
+                    self.journal.note_read(list, &reply, began);
+                    if !self.cluster.is_in_burst() || !unanswered.is_empty() {
+                        continue;
+                    }
+                }
+                _ = burst_end.changed() => {}
+                () = &mut pause => {}
+            }
+            unanswered.push_back(clock::now());
+            connection.send(&[&["LINDEX", &list.key(), "-1"]]).await?;
+            pause = self.env.timer(random::draw(|random| random.millis(128..=511)));
+        }
+        Ok(())
+    }
+}
+
+impl Journal {
+    /// Records the reply to a `LINDEX` of the last token of `list`.
+    pub(super) fn note_read(&self, list: List, reply: &Value, began: Duration) {
+        if reply.as_error().is_some() {
+            return;
+        }
+        if let Some(last) = reply.as_bytes() {
+            durable::check(Token::parse(last), "a read");
+        }
+        self.history
+            .lock()
+            .note_read(list, reply.as_bytes(), began..clock::now());
+    }
+}

@@ -26,7 +26,9 @@
 //!
 //! 1. the identity, with the new cluster id;
 //! 2. the vote, for this node in the new term;
-//! 3. the membership of this node alone, after the log's last record.
+//! 3. the membership of this node alone, after the log's last record, and the release of the last writer's lease.
+//!
+//! That writer may go on serving the old cluster. Without the release, the new cells would send their clients to it (H26).
 //!
 //! After an interruption, the node's members are still the old nodes, which refuse its new cluster id. The node elects no leader, and the
 //! same command repeats all steps. Its log is still the old cluster's, so it can be compared with other directories ([`furthest`]). If step
@@ -41,7 +43,7 @@ pub use choose::furthest;
 pub use write_rate::WriteRate;
 
 use super::raft::checkpoint::Checkpoint;
-use super::raft::types::{Membership, Peer, entry_from_disk, entry_to_disk, log_id};
+use super::raft::types::{EncodedCommand, Entry, Membership, Peer, entry_from_disk, entry_to_disk, log_id};
 use crate::admission::{Admission, AdmissionOutcome, Command, Position};
 use crate::base::BaseStore;
 use crate::host::catalog::Catalog;
@@ -216,6 +218,8 @@ impl Survivor {
             execution: Execution::Immediate,
             ..options
         };
+        let release = release_of_last_writer(env, dir)?
+            .map(|command| EntryPayload::Normal(EncodedCommand(command.encode())));
         let (storage, found) = Storage::open(env, dir, &self.name, options, metadata)?;
         let end = found.last.map(|last| LogEnd {
             term: last.term,
@@ -253,14 +257,28 @@ impl Survivor {
         run_storage_operation(|done| storage.save_vote(vote, done))?;
 
         let membership = single_node_membership(&self.name, me, address)?;
-        let record = entry_to_disk(&super::raft::types::Entry {
-            log_id: log_id(term, self.end.index + 1),
-            payload: EntryPayload::Membership(membership),
+        let payloads = std::iter::once(EntryPayload::Membership(membership)).chain(release);
+        let records = (self.end.index + 1..).zip(payloads).map(|(index, payload)| {
+            let log_id = log_id(term, index);
+            entry_to_disk(&Entry { log_id, payload })
         });
-        run_storage_operation(|done| storage.append(vec![record], done))?;
+        run_storage_operation(|done| storage.append(records.collect(), done))?;
         run_storage_operation(|done| storage.close(done))?;
         Ok(cluster)
     }
+}
+
+/// Reads the log, and returns the command that releases its last writer's lease, if that writer still holds it.
+fn release_of_last_writer(env: &Env, dir: &Path) -> Result<Option<Command>, SurvivorError> {
+    let salvage = Salvage::open(env, dir, &MapMetadata::default(), &mut |_| {})?;
+    let admission = ReplayedLog::from_salvage(&salvage)?.admission;
+    let writer = admission
+        .writer()
+        .filter(|writer| !writer.released && !planted::on("h26_recovery_keeps_the_writer"));
+    Ok(writer.map(|writer| Command::Release {
+        epoch: writer.epoch,
+        holder: writer.holder,
+    }))
 }
 
 fn single_node_membership(name: &str, id: u64, address: &str) -> io::Result<Membership> {

@@ -3,7 +3,6 @@
 
 use super::*;
 use crate::admission::{Acquire, AppendEntry, Genesis};
-use crate::raft::types::{EncodedCommand, Entry};
 use crate::storage::{Identity, Recovered};
 use bytes::Bytes;
 use redoubt_env::sim_files::{Fault, SimFiles};
@@ -164,6 +163,16 @@ fn a_node_in_use_or_used_since_is_left_alone() {
 }
 
 #[test]
+fn h26_a_recovered_journal_has_no_writer() {
+    let (_, env) = killed_node();
+    let has_writer = || release_of_last_writer(&env, Path::new(DIR)).unwrap().is_some();
+    assert!(has_writer());
+    recover(&env, &inspect(&env)).unwrap();
+    assert!(!has_writer());
+    assert_eq!(inspect(&env).end.index, END.index + 2);
+}
+
+#[test]
 fn a_recovery_interrupted_at_any_call_finishes_when_repeated() {
     let calls = {
         let (files, env) = killed_node();
@@ -206,7 +215,7 @@ fn a_recovery_interrupted_at_any_call_finishes_when_repeated() {
             assert_journal(&done);
             assert!(done.is_alone() && done.cluster != OLD);
             assert_eq!(done.address(), Some("new:1"));
-            assert!(done.end.term > TERM_GAP && done.end.index == END.index + 1);
+            assert!(done.end.term > TERM_GAP && done.end.index > END.index);
         }
     }
     assert!(

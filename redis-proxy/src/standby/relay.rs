@@ -10,8 +10,8 @@
 //!
 //! The serving cell is the journal's *writer*. After a writer has died, a stock server or another journal's cell may listen at its address
 //! (H26). So the standby first sends an *introduction* that names the writer's holder id and the cluster id. The standby forwards a client
-//! only if the other proxy confirms both. The holder id alone proves too little: a recovered journal still names the last writer of the old
-//! cluster, and that writer may go on serving the old cluster.
+//! only if the other proxy confirms both. The holder id alone proves too little: a journal that an earlier release has recovered still names
+//! the last writer of the old cluster, and that writer may go on serving the old cluster.
 //!
 //! A writer of an earlier release can't confirm a holder id. It can confirm only its journal's name, and only if that name is not
 //! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.

@@ -21,6 +21,8 @@ const LINES_TIMEOUT: Duration = Duration::from_secs(4);
 /// The counter of the faults that were not left out.
 pub(crate) const INJECTED: &str = "a fault is injected";
 
+pub(crate) const CLOCK_JUMPS: &str = "a clock jumps";
+
 /// The host that a fault hits.
 #[derive(Clone, Copy)]
 enum Target {

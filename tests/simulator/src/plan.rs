@@ -1,6 +1,7 @@
 //! Derives a simulation's configuration and faults from its seed. This module is pure.
 
 use crate::machine::random::Random;
+use redoubt_journal::base::Retention;
 use std::time::Duration;
 
 const KIB: u64 = 1024;
@@ -28,7 +29,7 @@ pub(crate) struct Setup {
     pub(crate) merge_bytes: u64,
     pub(crate) checkpoint_entries: u64,
     pub(crate) compact_at_bytes: u64,
-    pub(crate) retention: Duration,
+    pub(crate) retention: Retention,
     pub(crate) scrub_every: Duration,
     pub(crate) latency: Duration,
     pub(crate) sync_time: Duration,
@@ -64,7 +65,13 @@ impl Setup {
             merge_bytes: random.pick(&[0, 4 * editlog_bytes]),
             checkpoint_entries: random.scaled(8..=4000),
             compact_at_bytes: random.scaled(4 * KIB..=KIB * KIB),
-            retention: Duration::from_secs(random.pick(&[0, 0, 5, 3600])),
+            retention: match random.pick(&[0, 0, 5, 3600]) {
+                3600 => Retention::default(),
+                seconds => Retention {
+                    age: Duration::from_secs(seconds),
+                    bytes: 512 * KIB,
+                },
+            },
             scrub_every: Duration::from_secs(random.pick(&[4, 86_400])),
             latency: random.micros(32..=4000),
             sync_time: random.micros(128..=16_000),

@@ -3,6 +3,7 @@
 use super::{SETTLE_BOUND, eventually};
 use crate::cluster::Cluster;
 use crate::cluster::admin::DEADLINE;
+use crate::faults::CLOCK_JUMPS;
 use crate::machine::{self, memory};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ const MEMORY_BYTES_MAX: u64 = 8 * MIB;
 
 pub(super) async fn check(cluster: &Cluster) {
     // A longer retention keeps the whole simulation.
-    if cluster.setup.retention < Duration::from_secs(60) {
+    if cluster.setup.retention.age < Duration::from_secs(60) {
         eventually(&cluster.env, SETTLE_BOUND, || check_disks(cluster)).await;
         machine::count("disk use is checked");
     }
@@ -23,7 +24,11 @@ pub(super) async fn check(cluster: &Cluster) {
 async fn check_disks(cluster: &Cluster) -> Result<(), String> {
     let (setup, journals) = (&cluster.setup, cluster.journals.get());
     // The spares and the reserve take six editlogs. A trim keeps the file in which it cuts, and that may be a merged file.
-    let log_bytes = 10 * setup.editlog_bytes + setup.merge_bytes;
+    let mut log_bytes = 10 * setup.editlog_bytes + setup.merge_bytes;
+    // The journal's time never goes back. After a writer's clock was ahead, no base ages, and only the size of the history is limited.
+    if machine::counts().contains_key(CLOCK_JUMPS) {
+        log_bytes += setup.retention.bytes;
+    }
     // A node keeps two bases. Each holds two values in each of two databases.
     let base_bytes = 2 * (4 * setup.value_bytes_max + 64 * 1024);
     // `redoubt recover` does not know the size of the editlogs, and writes zeros ahead as it does for large ones.

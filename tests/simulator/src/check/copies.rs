@@ -45,7 +45,7 @@ fn check_history(journal: &Journal, tail: u64) {
     let record = journal.record.lock();
     let last = record
         .dataset_at(tail.max(record.start))
-        .expect("the record has reached the tail");
+        .unwrap_or_else(|why| fail(&format!("the journal ends inside a transaction: {why}")));
     let contents = |dataset: &Dataset, list: List| dataset.list(list.0, list.key().as_bytes());
     // If a trim has overtaken the record, the tokens from before a recovery can't be told from foreign tokens.
     let inherited = record
@@ -66,7 +66,8 @@ fn check_history(journal: &Journal, tail: u64) {
 /// Compares a dataset with the journal at `offset`.
 fn compare(journal: &Journal, name: &str, offset: u64, dataset: &Dataset) -> Result<(), String> {
     let expected = journal.record.lock().dataset_at(offset);
-    let expected = expected.ok_or(format!("a copy is beyond the journal: {name} is at {offset}"))?;
+    let expected =
+        expected.map_err(|why| format!("a copy differs from the journal: {name} is at {offset}: {why}"))?;
     match dataset.difference(&expected) {
         Some(difference) => Err(format!(
             "a copy differs from the journal: {name} at {offset}: {difference}"
@@ -182,7 +183,12 @@ async fn check_archive(cluster: &Cluster, journal: &Journal, tail: u64) -> Resul
     let beginning = described
         .map_err(|error| format!("the archive can't be read: {error}"))?
         .beginning;
-    if compare_stream(env, &client, journal, "the archive", beginning).await? < tail {
+    // The nodes may trim the journal while the archiver is down. The archive then has a gap, and reports it.
+    let from = verified
+        .gaps
+        .last()
+        .map_or(beginning, |gap| gap.to.max(beginning));
+    if compare_stream(env, &client, journal, "the archive", from).await? < tail {
         return Err("the archive does not catch up: its stream ends early".to_owned());
     }
     machine::count("an archive is compared");

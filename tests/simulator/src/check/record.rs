@@ -25,16 +25,15 @@ impl Record {
         self.start + self.stream.len() as u64
     }
 
-    /// Returns the dataset at `offset`, or `None` if the record does not cover that offset.
-    pub(super) fn dataset_at(&self, offset: u64) -> Option<Dataset> {
-        let stream = self.stream.get(..offset.checked_sub(self.start)? as usize)?;
+    /// Returns the dataset at `offset`, which must lie in the record and between two transactions.
+    pub(super) fn dataset_at(&self, offset: u64) -> Result<Dataset, String> {
+        let stream = offset
+            .checked_sub(self.start)
+            .and_then(|len| self.stream.get(..len as usize));
+        let stream = stream.ok_or(format!("the record goes from {} to {}", self.start, self.end()))?;
         let (mut dataset, mut db) = self.first.clone();
-        if let Err(why) = dataset.apply_stream(&mut db, stream) {
-            fail(&format!(
-                "the journal holds no whole transactions: before {offset}: {why}"
-            ));
-        }
-        Some(dataset)
+        dataset.apply_stream(&mut db, stream)?;
+        Ok(dataset)
     }
 
     /// Whether `bytes`, which begin at `offset`, equal the record wherever the two overlap.

@@ -10,7 +10,7 @@ use clap::Parser;
 use redoubt_archive::ArchiveConfig;
 use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_journal::base::{CompactionThresholds, Retention};
+use redoubt_journal::base::CompactionThresholds;
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
 use redoubt_journal::storage::Options;
 use redoubt_replay::{CompactionConfig, ScratchConfig};
@@ -119,10 +119,7 @@ impl Cluster {
                 bytes: setup.compact_at_bytes,
                 ..CompactionThresholds::default()
             },
-            retention: Retention {
-                age: setup.retention,
-                ..Retention::default()
-            },
+            retention: setup.retention,
             archive: setup.has_archiver.then(|| self.archive.clone()),
             tls: Default::default(),
             ports: Default::default(),

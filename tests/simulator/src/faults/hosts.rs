@@ -87,6 +87,7 @@ impl Injection {
 
     /// Sets the wall clock. Under quorum reads the boot-time clock may jump too, since no guarantee depends on it then.
     pub(super) async fn jump_clock(&mut self) {
+        crate::machine::count(super::CLOCK_JUMPS);
         let seconds = self.random.scaled(1..=4000);
         if self.cluster.setup.quorum_reads && self.random.one_in(2) {
             self.begin(&format!(

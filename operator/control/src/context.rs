@@ -19,30 +19,45 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{oneshot, watch};
 
+/// Returns the site of a declared host. It receives the operator's executor, the host's name and the host's declared address.
+pub type HostSites = Box<dyn Fn(&Executor, &str, &str) -> Arc<dyn Site> + Send + Sync>;
+
 pub(crate) struct Context {
     pub(crate) env: Env,
     pub(crate) flags: Flags,
     pub(crate) executor: Executor,
     pub(crate) fleet: Fleet,
     pub(crate) metrics: Metrics,
-    agents: Agents,
+    hosts: HostSites,
     declaration: watch::Sender<Arc<Declaration>>,
     endpoints: watch::Sender<Vec<String>>,
 }
 
 impl Context {
-    /// Reads the declaration, and begins to poll its sites.
-    pub(crate) fn new(env: &Env, flags: Flags, reloads: &Reloads) -> Result<Arc<Context>, Box<dyn Error>> {
-        let declaration = Arc::new(declaration::read(&flags.declaration)?);
+    /// Reads the declaration, and begins to poll its sites. Without `hosts`, the operator reaches each host through its agent.
+    pub(crate) fn new(
+        env: &Env,
+        flags: Flags,
+        reloads: &Reloads,
+        hosts: Option<HostSites>,
+    ) -> Result<Arc<Context>, Box<dyn Error>> {
+        let declaration = Arc::new(declaration::read(env, &flags.declaration)?);
         if flags.members.is_none() && flags.endpoints.is_empty() {
             return Err("name the journal nodes, with --members FILE or --endpoints".into());
         }
         let env = flags.tls.reloadable_towards_nodes(env, reloads)?;
         let executor = Executor::new(&env, &flags.executor)?;
+        let hosts: HostSites = match hosts {
+            Some(hosts) => hosts,
+            None => {
+                let agents = Agents::new(&env, &executor, &flags.tls, reloads)?;
+                Box::new(move |_, name, address| Arc::new(agents.site(name, address)))
+            }
+        };
         let context = Context {
             fleet: Fleet::new(&env),
             metrics: Metrics::default(),
-            agents: Agents::new(&env, &executor, &flags.tls, reloads)?,
+            hosts,
             declaration: watch::Sender::new(Arc::clone(&declaration)),
             endpoints: watch::Sender::default(),
             env,
@@ -76,7 +91,7 @@ impl Context {
 
     fn add_site(&self, name: &str, access: &SiteAccess) {
         let site: Arc<dyn Site> = match access {
-            SiteAccess::Agent(address) => Arc::new(self.agents.site(name, address)),
+            SiteAccess::Agent(address) => (self.hosts)(&self.executor, name, address),
             SiteAccess::Kubernetes(config) => {
                 Arc::new(KubernetesSite::new(&self.env, &self.executor, name, config))
             }

@@ -7,8 +7,8 @@ mod tests;
 
 pub(crate) use parse::parse;
 
-use redoubt_env::Env;
-use redoubt_env::files::read_through;
+use redoubt_env::files::{Mode, read_small, read_through};
+use redoubt_env::{Env, blocking, simulation};
 use redoubt_kubernetes::KubernetesConfig;
 use redoubt_workload::{Cell, Kind, Server, Settings, Workload};
 use serde::{Deserialize, Serialize};
@@ -118,33 +118,40 @@ impl Instance {
     }
 }
 
-pub(crate) fn read(path: &Path) -> Result<Declaration, String> {
-    parse_file(path, &read_bytes(path))
+pub(crate) fn read(env: &Env, path: &Path) -> Result<Declaration, String> {
+    parse_file(path, &read_bytes(env, path))
 }
 
 /// Watches the file, and sends the declaration after each change. It waits until two reads in a row are equal, so that it does not parse a
 /// half-written file.
 pub(crate) fn watch(env: &Env, path: PathBuf) -> io::Result<mpsc::Receiver<Result<Declaration, String>>> {
     let (sender, changes) = mpsc::channel(1);
-    let clock = env.clone();
+    let thread_env = env.clone();
     env.spawn_thread("declaration", move || {
         let (mut sent, mut previous) = (None, None);
         while !sender.is_closed() {
-            let current = read_bytes(&path);
+            let current = read_bytes(&thread_env, &path);
             if previous.as_ref() == Some(&current) && sent != previous {
-                // An error means that the receiver is gone, which ends the loop.
-                let _ = sender.blocking_send(parse_file(&path, &current));
+                // If the receiver is gone, the loop ends.
+                blocking::send(&sender, parse_file(&path, &current));
                 sent = previous;
             }
             previous = Some(current);
-            clock.block(READ_INTERVAL);
+            thread_env.block(READ_INTERVAL);
         }
     })?;
     Ok(changes)
 }
 
-fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
-    read_through(path, FILE_BYTES_MAX).map_err(|error| error.to_string())
+fn read_bytes(env: &Env, path: &Path) -> Result<Vec<u8>, String> {
+    // On a real machine the file may be a pipe, which `Env::files` can't read.
+    let bytes = if simulation::is_active() {
+        let len = env.files().open(path, Mode::Read).and_then(|file| file.len());
+        len.and_then(|len| read_small(env.files().as_ref(), path, FILE_BYTES_MAX.min(len as usize)))
+    } else {
+        read_through(path, FILE_BYTES_MAX)
+    };
+    bytes.map_err(|error| error.to_string())
 }
 
 fn parse_file(path: &Path, bytes: &Result<Vec<u8>, String>) -> Result<Declaration, String> {

@@ -28,4 +28,5 @@ mod stored;
 mod metrics;
 mod report;
 
-pub use program::main;
+pub use context::HostSites;
+pub use program::{Flags, main, run};

@@ -1,6 +1,6 @@
 //! Parses the command line, and runs the operator or one of its reports.
 
-use crate::context::Context;
+use crate::context::{Context, HostSites};
 use crate::{report, service};
 use clap::{Parser, Subcommand, ValueEnum};
 use redoubt_client::{parse_listed_address, printable_lines, refuse_url};
@@ -13,11 +13,12 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Makes instances and quorums match their declaration. Without a command it runs until it is stopped.
 #[derive(Debug, Parser)]
 #[command(name = "redoubt-operator", version, mut_args(|arg| arg.global(true)))]
-pub(crate) struct Flags {
+pub struct Flags {
     #[command(subcommand)]
     command: Option<ReportCommand>,
     /// This operator's name in events.
@@ -98,7 +99,7 @@ pub fn main() -> ExitCode {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Box::from);
-    match runtime.and_then(|runtime| runtime.block_on(run(flags, source))) {
+    match runtime.and_then(|runtime| runtime.block_on(run_on_this_machine(flags, source))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let text = error.to_string();
@@ -109,17 +110,47 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(mut flags: Flags, source: Source) -> Result<(), Box<dyn Error>> {
+/// Runs an operator in `env` until `stop` is ready. The operator reaches the declared hosts through `hosts`, and not through their agents.
+/// It ignores a command in `flags`.
+///
+/// # Errors
+/// When the flags or the declaration are unusable, or a part of the operator panics.
+pub async fn run(
+    flags: Flags,
+    env: Env,
+    hosts: HostSites,
+    stop: impl Future<Output = ()>,
+) -> Result<(), String> {
+    let reloads = Reloads::default();
+    let context = Context::new(&env, flags, &reloads, Some(hosts)).map_err(|error| error.to_string())?;
+    let served = service::run(context, reloads, stop).await;
+    served.map_err(|error| error.to_string())
+}
+
+/// Returns a future that becomes ready at SIGTERM or SIGINT.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    Ok(async move {
+        tokio::select! {
+            biased;
+            _ = term.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+async fn run_on_this_machine(mut flags: Flags, source: Source) -> Result<(), Box<dyn Error>> {
     let env = Env::real();
     // Each instance takes a few connections.
     redoubt_env::raise_open_files()?;
     let Some(report) = flags.command else {
         let (reloads, _reloading) = Service::start(source).reload_at_hangup(&env)?;
-        return service::run(Context::new(&env, flags, &reloads)?, reloads).await;
+        let context = Context::new(&env, flags, &reloads, None)?;
+        return Ok(service::run(context, reloads, stop_signal()?).await?);
     };
     // Reset the executor's flags, so that a report command raises no alarms.
     flags.executor = ExecutorFlags::default();
-    let context = Context::new(&env, flags, &Reloads::default())?;
+    let context = Context::new(&env, flags, &Reloads::default(), None)?;
     let text = match report {
         ReportCommand::Plan => report::plan(&context).await?,
         ReportCommand::Events => report::events(&context).await?,

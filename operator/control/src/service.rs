@@ -13,10 +13,9 @@ use redoubt_workload::Site;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::convert::Infallible;
-use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -24,10 +23,13 @@ const TICK: Duration = Duration::from_millis(250);
 /// Holds the store while this operator has the lease, and `None` otherwise.
 pub(crate) type ActiveStore = watch::Sender<Option<Arc<OperatorStore>>>;
 
-/// Runs until SIGTERM or SIGINT. The next operator continues any unfinished tasks.
-pub(crate) async fn run(context: Arc<Context>, reloads: Reloads) -> Result<(), Box<dyn Error>> {
+/// Runs until `stop` is ready. The next operator continues any unfinished tasks.
+pub(crate) async fn run(
+    context: Arc<Context>,
+    reloads: Reloads,
+    stop: impl Future<Output = ()>,
+) -> io::Result<()> {
     let env = &context.env;
-    let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let active_store = ActiveStore::default();
     let _metrics = metrics::serve(&context, &active_store, reloads).await?;
     let changes = declaration::watch(env, context.flags.declaration.clone())?;
@@ -43,9 +45,8 @@ pub(crate) async fn run(context: Arc<Context>, reloads: Reloads) -> Result<(), B
     env.notify_service_manager(ServiceState::Ready);
     let result = tokio::select! {
         biased;
-        _ = term.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
-        _ = select_all(loops) => Err("a part of the operator has panicked".into()),
+        () = stop => Ok(()),
+        _ = select_all(loops) => Err(io::Error::other("a part of the operator has panicked")),
     };
     tracing::info!("stopping");
     env.notify_service_manager(ServiceState::Stopping);

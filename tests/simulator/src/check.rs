@@ -5,6 +5,7 @@ mod bounds;
 mod copies;
 pub(crate) mod durable;
 pub(crate) mod history;
+mod instance;
 pub(crate) mod record;
 
 use crate::cluster::{Cluster, Journal, Stage};
@@ -58,6 +59,7 @@ pub(crate) async fn all(cluster: &Cluster) {
     cluster.stage.send_replace(Stage::Checks);
     // The clients stop at their next tick.
     env.sleep(Duration::from_millis(100)).await;
+    join_all(journals.iter().map(|journal| instance::check(env, journal))).await;
     join_all(journals.iter().map(|journal| copies::check(cluster, journal))).await;
     bounds::check(cluster).await;
     for former in cluster.former_journals.get() {

@@ -13,6 +13,7 @@ use crate::check::history::History;
 use crate::check::record::Record;
 use crate::machine::disk::Disk;
 use crate::machine::host::Host;
+use crate::operator::Instance;
 use crate::plan::Setup;
 use redoubt_archive::Archive;
 use redoubt_client::{Client, ClientConfig};
@@ -109,6 +110,8 @@ pub(crate) struct Journal {
     pub(crate) roles: Shared<(Option<String>, String)>,
     pub(crate) history: Shared<History>,
     pub(crate) record: Shared<Record>,
+    /// It is `None` unless operators manage the cells.
+    pub(crate) instance: Shared<Option<&'static Instance>>,
 }
 
 impl Journal {

@@ -2,6 +2,7 @@
 //!
 //! No fault breaks a condition of the guarantees. A fault that would do so, or that the configuration does not allow, is left out.
 
+mod declaration;
 mod disks;
 mod hosts;
 mod links;
@@ -28,6 +29,7 @@ pub(crate) const CLOCK_JUMPS: &str = "a clock jumps";
 enum Target {
     Node(Node),
     Cell(&'static Cell),
+    Operator(&'static Service),
 }
 
 impl Target {
@@ -41,6 +43,7 @@ impl Target {
                 Target::Node(*found.unwrap_or(&members[0]))
             }
             Place::Node(number) => Target::Node(members[number % members.len()]),
+            Place::Operator(number) => Target::Operator(journal.operator(number)),
             Place::Standby(number) if cells.len() > 1 => {
                 cells.remove(serving);
                 Target::Cell(cells[number % cells.len()])
@@ -52,6 +55,7 @@ impl Target {
     fn service(self, program: Program) -> &'static Service {
         match (self, program) {
             (Target::Node(node), _) => node.0,
+            (Target::Operator(operator), _) => operator,
             (Target::Cell(cell), Program::Proxy) => cell.proxy,
             (Target::Cell(cell), Program::Server) => cell.server,
             (Target::Cell(cell), Program::Replay) => cell.replay,
@@ -139,6 +143,7 @@ impl Injection {
             Kind::RemoveMember => self.remove_member().await,
             Kind::CreateAgain => self.delete_and_create_again().await,
             Kind::Recover => self.recover().await,
+            Kind::EditDeclaration => self.edit_declaration().await,
         }
     }
 

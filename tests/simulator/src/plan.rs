@@ -1,5 +1,7 @@
 //! Derives a simulation's configuration and faults from its seed. This module is pure.
 
+mod operator;
+
 use crate::machine::random::Random;
 use redoubt_journal::base::Retention;
 use std::time::Duration;
@@ -41,6 +43,8 @@ pub(crate) struct Setup {
     pub(crate) has_scripts: bool,
     /// How long faults are injected.
     pub(crate) duration: Duration,
+    /// The number of operators. If there is one, the operators manage the cells of the named journal.
+    pub(crate) operators: usize,
 }
 
 impl Setup {
@@ -80,6 +84,7 @@ impl Setup {
             value_bytes_max: random.pick(&[16, 4 * KIB, 100 * KIB, 3 * editlog_bytes]),
             has_scripts: random.one_in(4),
             duration: Duration::from_secs(random.within(6..=20)),
+            operators: 0,
         }
     }
 }
@@ -92,6 +97,8 @@ pub(crate) enum Place {
     ServingCell,
     /// A cell that does not serve, if there is one.
     Standby(usize),
+    /// Number 0 is the operator that took the lease last.
+    Operator(usize),
 }
 
 /// One of a cell's programs. A node's host runs only the node.
@@ -139,6 +146,7 @@ pub(crate) enum Kind {
     RemoveMember,
     CreateAgain,
     Recover,
+    EditDeclaration,
 }
 
 /// Each kind, and how often it is chosen.
@@ -274,14 +282,16 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
         && match fault.place {
             Place::Leader | Place::Node(_) => setup.nodes >= 3 && !all.iter().any(needs_nodes),
             Place::ServingCell | Place::Standby(_) => setup.cells[fault.journal] >= 2,
+            Place::Operator(_) => false,
         }
 }
 
 /// Returns the configuration and the faults of `seed`. If `focus` lists kinds of fault, all faults are of those kinds.
 pub(crate) fn of(seed: u64, focus: &[Kind]) -> (Setup, Vec<Fault>) {
     let mut random = Random(seed);
-    let setup = Setup::draw(&mut random);
+    let setup = operator::add_operators(seed, Setup::draw(&mut random), focus);
     let mut faults = draw_faults(&mut random, &setup, focus);
+    operator::add_faults(seed, &setup, focus, &mut faults);
     let tolerable =
         Vec::from_iter((0..faults.len()).filter(|at| is_tolerable(&faults[*at], &faults, &setup)));
     if !tolerable.is_empty() && random.one_in(2) {

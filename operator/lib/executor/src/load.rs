@@ -1,12 +1,16 @@
 //! Measures how busy this machine is. A separate thread samples `/proc`, because reading it can stall on an overloaded machine.
 
 use redoubt_env::Env;
+use redoubt_env::files::read_small;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Duration;
 
 const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
+/// The largest file is `/proc/stat`, which has a line for each core.
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The latest sample. The sampling thread ends after this value is dropped.
 pub(crate) struct MachineLoad(Arc<AtomicU8>);
@@ -14,12 +18,16 @@ pub(crate) struct MachineLoad(Arc<AtomicU8>);
 impl MachineLoad {
     pub(crate) fn start(env: &Env) -> io::Result<Self> {
         let load = MachineLoad(Arc::default());
-        let (latest, clock) = (Arc::downgrade(&load.0), env.clone());
+        let (latest, thread_env) = (Arc::downgrade(&load.0), env.clone());
         env.spawn_thread("load", move || {
             while let Some(latest) = latest.upgrade() {
-                let read = |name: &str| std::fs::read_to_string(format!("/proc/{name}")).ok();
+                let read = |name: &str| {
+                    let path = Path::new("/proc").join(name);
+                    let bytes = read_small(thread_env.files().as_ref(), &path, FILE_BYTES_MAX);
+                    String::from_utf8(bytes.ok()?).ok()
+                };
                 latest.store(sample(read), Relaxed);
-                clock.block(SAMPLE_PAUSE);
+                thread_env.block(SAMPLE_PAUSE);
             }
         })?;
         Ok(load)

@@ -37,7 +37,7 @@ async fn check_disks(cluster: &Cluster) -> Result<(), String> {
     } else {
         0
     };
-    let bound = journals.len() as u64 * (log_bytes + base_bytes + 2 * setup.value_bytes_max) + zero_bytes;
+    let bound = setup.journals() * (log_bytes + base_bytes + 2 * setup.value_bytes_max) + zero_bytes;
     for node in cluster.members().get() {
         let used = node.disk.lock().files.used_space();
         if used > bound {
@@ -55,7 +55,7 @@ async fn check_disks(cluster: &Cluster) -> Result<(), String> {
 }
 
 fn check_memory(cluster: &Cluster) -> Result<(), String> {
-    let bound = MEMORY_BYTES_MAX * cluster.setup.cells.len() as u64;
+    let bound = MEMORY_BYTES_MAX * cluster.setup.journals();
     let cells = cluster
         .journals
         .get()

@@ -74,6 +74,7 @@ impl Cluster {
         if self.setup.cells.len() > 1 {
             let named = self.create_named_journal().await;
             self.journals.lock().push(named);
+            self.add_operators(named);
         }
     }
 

@@ -62,8 +62,11 @@ impl Launch {
         drop(self.env.files().create_dir(Path::new(DIR)));
     }
 
-    /// Returns the current members, and notes that this process knows only those.
-    fn endpoints(&self, journal: &Journal) -> Vec<String> {
+    /// Returns the current members, and notes that this process knows only those. An agent's choice takes precedence.
+    pub(crate) fn endpoints(&self, journal: &Journal) -> Vec<String> {
+        if let Some(arguments) = self.service.arguments.get() {
+            return arguments.endpoints;
+        }
         self.service.endpoints.set(addresses(journal.members));
         self.service.endpoints.get()
     }
@@ -144,6 +147,7 @@ impl Cluster {
             roles: Shared::default(),
             history: Shared::default(),
             record: Shared::default(),
+            instance: Shared::default(),
         });
         journal
             .cells
@@ -165,9 +169,10 @@ impl Cluster {
         let run_own_server = move |launch: Launch| {
             launch.make_dir();
             let (ip, backlog) = (host.ip(), self.setup.backlog_bytes);
+            let more = launch.service.arguments.get().unwrap_or_default().settings;
             let args = format!(
                 "--port {SERVER_PORT} --bind {ip} --replicaof {ip} {REPLAY_PORT} --dir {DIR} --repl-backlog-size {backlog} \
-                 --busy-reply-threshold {BUSY_AFTER_MILLIS}"
+                 --busy-reply-threshold {BUSY_AFTER_MILLIS} {more}"
             );
             let server = new_server(launch.env, launch.pid, &words(&args));
             model.set(Some(server.clone()));
@@ -205,7 +210,7 @@ impl Cluster {
             endpoints: launch.endpoints(journal),
             journal: journal.name.clone(),
             cluster: self.setup.pins_cluster.then_some(journal.id),
-            name: launch.service.name.clone(),
+            name: (launch.service.arguments.get()).map_or(launch.service.name.clone(), |given| given.name),
             metrics: None,
             ports: Default::default(),
             fold: Some(CompactionConfig {

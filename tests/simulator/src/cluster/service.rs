@@ -5,6 +5,7 @@ use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::machine::process::{self, Main, Pid};
 use crate::machine::random;
+use crate::operator::Arguments;
 use crate::simulation::fail;
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
@@ -29,6 +30,8 @@ pub(crate) struct Service {
     pub(crate) disk: Shared<Disk>,
     /// The nodes that the running process was told about.
     pub(crate) endpoints: Shared<Vec<String>>,
+    /// The arguments that an agent has chosen. It is `None` unless an agent starts the program.
+    pub(crate) arguments: Shared<Option<Arguments>>,
     /// Whether a fault explains an exit with an error.
     pub(crate) may_fail: Shared<bool>,
     main: Box<dyn Fn(Launch) -> Main + Send + Sync>,
@@ -50,6 +53,7 @@ impl Cluster {
             host,
             disk: Shared::new(self.new_disk()),
             endpoints: Shared::default(),
+            arguments: Shared::default(),
             may_fail: Shared::default(),
             main: Box::new(main),
             running: Shared::default(),

@@ -128,7 +128,7 @@ impl Injection {
                 stranger.retire();
                 node.release();
             }
-            Target::Cell(_) | Target::Node(_) => {}
+            Target::Cell(_) | Target::Node(_) | Target::Operator(_) => {}
         }
     }
 }

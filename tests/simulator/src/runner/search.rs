@@ -11,7 +11,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The paths that some seed of a long run must reach. `redoubt_env::simulation::reached` marks those in the programs.
-const RARE_PATHS: [&str; 20] = [
+const RARE_PATHS: [&str; 26] = [
     "a base is compared",
     "a cell hands over",
     "a client gets -BUSY",
@@ -29,6 +29,12 @@ const RARE_PATHS: [&str; 20] = [
     "a node repairs its log",
     "a trim overtakes a replica's sync",
     "an archive is compared",
+    "an instance settles",
+    "an operator finds an open task",
+    "an operator moves the master",
+    "an operator removes a cell",
+    "an operator restarts a cell",
+    "an operator revives a process",
     "disk use is checked",
     "editlogs are merged",
     ANSWERED,

@@ -5,7 +5,7 @@ use crate::observe::serving_cell;
 use crate::record::JournalEnd;
 use crate::server::transient;
 use crate::task::{RecordChange, Target};
-use redoubt_client::{Client, Description, WriterError};
+use redoubt_client::{Client, Description, Writer, WriterError};
 use redoubt_executor::{Command, Failure, Weight};
 use redoubt_types::{HolderId, Quota};
 use redoubt_workload::PollResult;
@@ -62,7 +62,7 @@ pub(super) async fn await_takeover(job: &TaskContext, expected: Target) -> Resul
 pub(super) async fn hand_over(job: &TaskContext, to: Target) -> Result<TaskOutcome, Failure> {
     let (client, name) = (&job.context.client(&job.instance.name)?, to.container.as_str());
     let hand_over = || async move {
-        let mut description = describe(client).await?;
+        let mut description = describe_with_lease(client).await?;
         let (epoch, mut requested_leader) = (description.writer.epoch, None);
         while description.writer.epoch == epoch && serving_cell(&description.writer).as_deref() != Some(name)
         {
@@ -74,7 +74,7 @@ pub(super) async fn hand_over(job: &TaskContext, to: Target) -> Result<TaskOutco
                 requested_leader = description.leader;
             }
             job.context.env.sleep(POLL_INTERVAL).await;
-            description = describe(client).await?;
+            description = describe_with_lease(client).await?;
         }
         await_writer(job, client).await
     };
@@ -88,7 +88,7 @@ pub(super) async fn hand_over(job: &TaskContext, to: Target) -> Result<TaskOutco
 /// Waits until a cell serves. Returns its name and a text for the event.
 async fn await_writer(job: &TaskContext, client: &Client) -> Result<(String, String), Failure> {
     loop {
-        let writer = describe(client).await?.writer;
+        let writer = describe_with_lease(client).await?.writer;
         if let (Some(name), Some(epoch)) = (serving_cell(&writer), writer.epoch) {
             let text = format!("{name} serves in epoch {epoch}, and earlier masters are fenced");
             return Ok((name, text));
@@ -175,6 +175,26 @@ async fn describe(client: &Client) -> Result<Description, Failure> {
     client.describe(REQUEST_TIMEOUT).await.map_err(transient)
 }
 
+/// Describes the journal, including the time that is left of its lease. Only the leader knows that time. [`describe`] may never reach a
+/// leader whose address is not among the endpoints, because a follower's confirmed response is enough for that function.
+async fn describe_with_lease(client: &Client) -> Result<Description, Failure> {
+    let first = describe(client).await?;
+    let Some(leader) = first
+        .leader
+        .as_deref()
+        .filter(|_| lacks_lease_time(&first.writer))
+    else {
+        return Ok(first);
+    };
+    let second = client.describe_node(leader, true).await;
+    Ok(second.ok().filter(|second| second.confirmed).unwrap_or(first))
+}
+
+/// Whether a cell may serve, but the node that was asked can't tell.
+fn lacks_lease_time(writer: &Writer) -> bool {
+    writer.epoch.is_some() && !writer.released && writer.lease_remaining.is_none()
+}
+
 fn command(job: &TaskContext, weight: Weight, action: &str) -> Command {
     Command::new(weight, format!("journal {}", job.instance.name), action)
 }
@@ -183,5 +203,30 @@ fn to_failure(error: WriterError) -> Failure {
     match error {
         WriterError::Refused { message, .. } => Failure::Refused(message),
         other => transient(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use redoubt_types::{Epoch, WallTime};
+
+    #[test]
+    fn the_leader_is_asked_if_a_follower_reports_a_holder() {
+        let writer = |released, lease_remaining| Writer {
+            epoch: Epoch::new(1),
+            holder: HolderId::new(1),
+            holder_name: "a".to_owned(),
+            lease: Duration::from_secs(2),
+            released,
+            session: None,
+            lease_remaining,
+            renewed_wall: WallTime::default(),
+            holder_address: None,
+            since: WallTime::default(),
+        };
+        assert!(lacks_lease_time(&writer(false, None)));
+        assert!(!lacks_lease_time(&writer(false, Some(Duration::ZERO))));
+        assert!(!lacks_lease_time(&writer(true, None)));
     }
 }

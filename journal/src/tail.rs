@@ -216,7 +216,11 @@ impl Cursor {
             let from = self.at;
             return Err(TailError::BeforeBeginning { from, beginning });
         }
-        let read = self.read_next_entries().await;
+        let mut read = self.read_next_entries().await;
+        if let Some(seek) = seek_after_trim(self.seek, self.at, &read) {
+            self.seek = seek;
+            read = self.read_next_entries().await;
+        }
         // A reader may be so slow that the records it needs next have been trimmed from the log.
         let beginning = self.copy.state().beginning();
         match read {
@@ -278,5 +282,35 @@ impl Cursor {
         let account = self.account.as_ref().filter(|_| !self.ready.is_empty());
         self.read_ahead = account.map(|account| account.hold(bytes));
         Ok(!self.ready.is_empty())
+    }
+}
+
+/// Returns the position from which to repeat `read`, if a trim has removed the log index that the reader was waiting at.
+///
+/// The reader need not have missed a byte. For example, its last entry is record 68, and only lease renewals follow. A trim up to record 90
+/// then removes record 69, although the journal still begins at the reader's offset.
+fn seek_after_trim(seek: Seek, at: Offset, read: &Result<bool, TailError>) -> Option<Seek> {
+    let Err(TailError::Damaged { source, .. }) = read else {
+        return None;
+    };
+    matches!((seek, source), (Seek::Log(_), ReadError::NotFound { .. })).then_some(Seek::Offset(at))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_reader_seeks_by_offset_after_a_trim() {
+        let at = Offset::new(16_620);
+        let failed = |source| Err(TailError::Damaged { at, source });
+        let trimmed = failed(ReadError::NotFound { index: 69 });
+        assert_eq!(
+            seek_after_trim(Seek::Log(69), at, &trimmed),
+            Some(Seek::Offset(at))
+        );
+        assert_eq!(seek_after_trim(Seek::Offset(at), at, &trimmed), None);
+        let damaged = failed(ReadError::Damaged { index: 69 });
+        assert_eq!(seek_after_trim(Seek::Log(69), at, &damaged), None);
     }
 }

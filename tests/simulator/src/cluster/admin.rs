@@ -186,8 +186,14 @@ impl Cluster {
     pub(crate) async fn remove_member(&self, node: Node) {
         durable::allow_voters(self.members().lock().len() - 1);
         let change = &MemberChange::Remove(node.name.clone());
-        self.change_members(|client| async move { client.change_member(change, DEADLINE).await })
-            .await;
+        let remove = |client: Client| async move {
+            match client.change_member(change, DEADLINE).await {
+                // A leader that has restarted does not remember that an earlier attempt removed the member.
+                Err(error) if error.to_string().contains("no member is called") => Ok(Replacing::Done),
+                step => step,
+            }
+        };
+        self.change_members(remove).await;
         self.members().lock().retain(|member| *member != node);
     }
 

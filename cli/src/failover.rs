@@ -71,7 +71,7 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
 
 /// Returns the name of the cell that serves with a valid lease.
 async fn serving_cell(client: &Client) -> Option<String> {
-    let writer = client.describe(REQUEST_TIMEOUT).await.ok()?.writer;
+    let writer = client.describe_with_lease(REQUEST_TIMEOUT).await.ok()?.writer;
     let has_lease = writer.lease_remaining.is_some_and(|left| !left.is_zero());
     (writer.serves() && has_lease).then_some(writer.holder_name)
 }

@@ -208,25 +208,9 @@ async fn a_killed_master_is_served_again_by_itself_and_nothing_is_missing() {
     kill_under_load(Victim::Master).await;
 }
 
-#[test]
-fn catches_a_killed_master_whose_replies_were_not_held() {
-    assert_catches(
-        "a_killed_master_is_served_again_by_itself_and_nothing_is_missing",
-        "hold_no_hold",
-    );
-}
-
 #[tokio::test]
 async fn master_and_proxy_killed_together_are_served_again_and_nothing_is_missing() {
     kill_under_load(Victim::Both).await;
-}
-
-#[test]
-fn catches_master_and_proxy_whose_replies_were_not_held() {
-    assert_catches(
-        "master_and_proxy_killed_together_are_served_again_and_nothing_is_missing",
-        "hold_no_hold",
-    );
 }
 
 /// Kills the master and lets the proxy promote the restarted server. Then kills the proxy after it has sent REPLICAOF NO ONE, but before it

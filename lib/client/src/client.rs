@@ -195,6 +195,22 @@ impl Client {
         Err(ClientError::Unavailable(failures.summary(nodes)))
     }
 
+    /// Works like [`Client::describe`], but also tries to learn the time that is left of the lease. Only the leader knows that time, and
+    /// `describe` may never reach a leader that is not among the endpoints.
+    ///
+    /// # Errors
+    /// The same as for [`Client::describe`].
+    pub async fn describe_with_lease(&self, deadline: Duration) -> Result<Description, ClientError> {
+        let first = self.describe(deadline).await?;
+        let writer = &first.writer;
+        let lacks_time = writer.epoch.is_some() && !writer.released && writer.lease_remaining.is_none();
+        let Some(leader) = first.leader.as_deref().filter(|_| lacks_time) else {
+            return Ok(first);
+        };
+        let second = self.describe_node(leader, true).await;
+        Ok(second.ok().filter(|second| second.confirmed).unwrap_or(first))
+    }
+
     /// Returns one node's view of the journal, confirmed or not.
     ///
     /// # Errors

@@ -87,6 +87,21 @@ impl Setup {
             operators: 0,
         }
     }
+
+    /// Changes the configuration so that faults of these kinds are not left out.
+    fn allowing(mut self, kinds: &[Kind]) -> Setup {
+        for kind in kinds {
+            match kind {
+                Kind::WrongJournal | Kind::CreateAgain => self.cells.resize(2, 2),
+                Kind::Recover => self.cells.truncate(1),
+                Kind::DiskError | Kind::Rot | Kind::WipeDisk => self.nodes = self.nodes.max(3),
+                Kind::HandOver => self.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells)),
+                _ => {}
+            }
+            self.pins_cluster |= matches!(kind, Kind::CreateAgain | Kind::Recover | Kind::Stranger);
+        }
+        self
+    }
 }
 
 /// A host. It is looked up when the fault begins, and numbers wrap around.
@@ -289,7 +304,7 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
 /// Returns the configuration and the faults of `seed`. If `focus` lists kinds of fault, all faults are of those kinds.
 pub(crate) fn of(seed: u64, focus: &[Kind]) -> (Setup, Vec<Fault>) {
     let mut random = Random(seed);
-    let setup = operator::add_operators(seed, Setup::draw(&mut random), focus);
+    let setup = operator::add_operators(seed, Setup::draw(&mut random).allowing(focus), focus);
     let mut faults = draw_faults(&mut random, &setup, focus);
     operator::add_faults(seed, &setup, focus, &mut faults);
     let tolerable =

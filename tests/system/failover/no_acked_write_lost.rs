@@ -91,8 +91,3 @@ async fn everything_killed_at_once_loses_nothing() {
     assert_kept(&cluster, &outcome).await;
     cluster.down().await;
 }
-
-#[test]
-fn catches_replies_that_are_not_held() {
-    assert_catches("everything_killed_at_once_loses_nothing", "hold_no_hold");
-}

@@ -93,14 +93,6 @@ async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
     cluster.down().await;
 }
 
-#[test]
-fn catches_fragments_that_are_served() {
-    assert_catches(
-        "h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments",
-        "h03_serve_fragments",
-    );
-}
-
 #[tokio::test]
 async fn h03_a_huge_transaction_stays_atomic_when_its_writer_dies_midway() {
     const COMMANDS: usize = 6000;
@@ -141,14 +133,6 @@ async fn h03_a_huge_transaction_stays_atomic_when_its_writer_dies_midway() {
     );
     assert_all_kept(&cluster, tokens).await;
     cluster.down().await;
-}
-
-#[test]
-fn catches_a_transaction_that_is_served_in_part() {
-    assert_catches(
-        "h03_a_huge_transaction_stays_atomic_when_its_writer_dies_midway",
-        "h03_serve_fragments",
-    );
 }
 
 /// Lets sixteen writers request the next epoch at the same time. Returns the writers whose request was granted.

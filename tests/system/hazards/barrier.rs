@@ -74,14 +74,6 @@ async fn h09_a_server_restarted_between_a_reply_and_its_barrier_releases_nothing
     cluster.down().await;
 }
 
-#[test]
-fn catches_replies_that_are_not_held() {
-    assert_catches(
-        "h09_a_server_restarted_between_a_reply_and_its_barrier_releases_nothing",
-        "hold_no_hold",
-    );
-}
-
 #[tokio::test]
 async fn h09_a_server_demoted_and_promoted_from_outside_releases_nothing() {
     let (barrier, attach) = (

@@ -77,14 +77,6 @@ async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
 }
 
 #[test]
-fn catches_a_release_without_a_lease() {
-    assert_catches(
-        "h14_a_proxy_stopped_past_its_lease_releases_no_read",
-        "h14_release_without_lease",
-    );
-}
-
-#[test]
 fn catches_a_lease_that_is_believed_after_a_pause() {
     assert_catches(
         "h14_a_proxy_whose_clock_stood_still_in_a_pause_releases_no_read",

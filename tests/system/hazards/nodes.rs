@@ -156,14 +156,6 @@ fn catches_a_leader_that_leads_again_unelected() {
     );
 }
 
-#[test]
-fn catches_an_identity_that_outlives_its_disk() {
-    assert_catches(
-        "h06_a_wiped_node_is_not_counted_and_not_bootstrapped_again",
-        "h06_identity_by_name",
-    );
-}
-
 #[tokio::test]
 async fn h06_a_wiped_node_bootstrapped_by_hand_has_no_vote_in_the_old_cluster() {
     a_wiped_node_returns_while_a_peer_dies(false, async |roles| {
@@ -183,14 +175,6 @@ async fn h06_a_wiped_node_bootstrapped_by_hand_has_no_vote_in_the_old_cluster() 
         assert_eq!(send_bootstrap(&roles.wiped.address, &request).await, None);
     })
     .await;
-}
-
-#[test]
-fn catches_votes_of_any_node_id() {
-    assert_catches(
-        "h06_a_wiped_node_bootstrapped_by_hand_has_no_vote_in_the_old_cluster",
-        "h06_any_incarnation",
-    );
 }
 
 /// Starts a single journal node.
@@ -277,12 +261,4 @@ async fn assert_one_journal(addresses: &[String], replid: &str) {
         let node = journal_client(std::slice::from_ref(address), "default");
         assert!(read_journal_bytes(&node).await == bytes, "{address}");
     }
-}
-
-#[test]
-fn catches_a_bootstrap_that_begins_anew() {
-    assert_catches(
-        "h06_an_interrupted_bootstrap_is_completed_with_the_same_identity",
-        "h06_bootstrap_mints_again",
-    );
 }

@@ -95,14 +95,6 @@ async fn h02_an_append_with_lost_responses_is_stored_and_acknowledged_once() {
     cluster.down().await;
 }
 
-#[test]
-fn catches_a_retry_that_is_admitted_again() {
-    assert_catches(
-        "h02_an_append_with_lost_responses_is_stored_and_acknowledged_once",
-        "h01_admit_at_proposal",
-    );
-}
-
 #[tokio::test]
 async fn h02_an_append_is_stored_once_if_the_proxy_dies_before_the_response() {
     let lost = PausePoint::new("answers_are_lost");

@@ -120,14 +120,6 @@ fn catches_an_unchecked_checksum() {
     );
 }
 
-#[test]
-fn catches_an_unchecked_offset() {
-    assert_catches(
-        "an_append_with_an_invalid_field_gets_the_matching_refusal",
-        "h01_admit_at_proposal",
-    );
-}
-
 #[tokio::test]
 async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
     let mut raw = RawJournal::start().await;

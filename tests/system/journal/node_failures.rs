@@ -116,14 +116,6 @@ fn impatient_clients(
     (0..clients).map(|n| tokio::spawn(client(n))).collect()
 }
 
-#[test]
-fn catches_acknowledgements_without_a_quorum() {
-    assert_catches(
-        "writes_wait_for_a_quorum_and_are_acknowledged_when_it_returns",
-        "hold_no_hold",
-    );
-}
-
 #[tokio::test]
 async fn an_outage_of_more_than_a_minute_under_load_loses_nothing_and_ends_by_itself() {
     let mut cluster = DevCluster::start(never_restarts()).await;

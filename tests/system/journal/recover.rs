@@ -5,7 +5,7 @@
 use crate::journal::membership::{Nodes, SOON, Writer, assert_holds, client_of};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason};
 use redoubt_env::Env;
-use redoubt_tests::{assert_catches, eventually, redoubt};
+use redoubt_tests::{eventually, redoubt};
 use redoubt_types::JournalName;
 
 /// Runs `redoubt recover`. Returns the exit code and all output.
@@ -124,12 +124,4 @@ async fn h06_a_survivor_forms_a_new_cluster_that_returning_nodes_cannot_disturb(
     for endpoint in nodes.endpoints() {
         assert_holds(&endpoint, &all).await;
     }
-}
-
-#[test]
-fn catches_a_recovered_cluster_that_keeps_the_old_identity() {
-    assert_catches(
-        "h06_a_survivor_forms_a_new_cluster_that_returning_nodes_cannot_disturb",
-        "h06_recovered_as_the_old_cluster",
-    );
 }

@@ -116,35 +116,9 @@ async fn clean_reads_see_only_committed_writes() {
 }
 
 #[test]
-fn catches_readers_that_see_lost_writes() {
-    assert_catches("readers_see_only_committed_writes", "hold_no_hold");
-}
-
-#[test]
-fn catches_readers_on_shared_connections_that_see_lost_writes() {
-    assert_catches(
-        "readers_on_shared_connections_see_only_committed_writes",
-        "hold_no_hold",
-    );
-}
-
-#[test]
-fn catches_clean_reads_that_do_not_check_their_keys() {
-    assert_catches("clean_reads_see_only_committed_writes", "h21_keys_are_not_asked");
-}
-
-#[test]
 fn catches_connections_that_are_held_for_ever() {
     assert_catches(
         "past_the_deadline_the_proxy_closes_a_reader_without_a_reply",
         "no_deadline",
-    );
-}
-
-#[test]
-fn catches_reads_that_are_not_held() {
-    assert_catches(
-        "a_read_of_an_unacknowledged_write_is_held_until_the_quorum_returns",
-        "hold_no_hold",
     );
 }

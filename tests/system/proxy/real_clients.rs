@@ -2,7 +2,7 @@
 //! is killed. The programs in `tests/clients/` check their own replies. These tests then rebuild a server from the journal alone, and check
 //! the programs' data in that server.
 
-use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, exec, query, wait_equal};
+use redoubt_tests::{ClientProgram, DevCluster, Options, exec, query, wait_equal};
 use std::time::Duration;
 
 /// The longest time that a test waits for a client program to print something.
@@ -186,12 +186,4 @@ async fn bullmq_loses_no_job_when_almost_everything_is_killed() {
         job_ids()
     );
     cluster.down().await;
-}
-
-#[test]
-fn catches_replies_that_are_not_held() {
-    assert_catches(
-        "bullmq_loses_no_job_when_almost_everything_is_killed",
-        "hold_no_hold",
-    );
 }

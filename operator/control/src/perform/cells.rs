@@ -5,7 +5,7 @@ use crate::observe::serving_cell;
 use crate::record::JournalEnd;
 use crate::server::transient;
 use crate::task::{RecordChange, Target};
-use redoubt_client::{Client, Description, Writer, WriterError};
+use redoubt_client::{Client, Description, WriterError};
 use redoubt_executor::{Command, Failure, Weight};
 use redoubt_types::{HolderId, Quota};
 use redoubt_workload::PollResult;
@@ -175,24 +175,11 @@ async fn describe(client: &Client) -> Result<Description, Failure> {
     client.describe(REQUEST_TIMEOUT).await.map_err(transient)
 }
 
-/// Describes the journal, including the time that is left of its lease. Only the leader knows that time. [`describe`] may never reach a
-/// leader whose address is not among the endpoints, because a follower's confirmed response is enough for that function.
 async fn describe_with_lease(client: &Client) -> Result<Description, Failure> {
-    let first = describe(client).await?;
-    let Some(leader) = first
-        .leader
-        .as_deref()
-        .filter(|_| lacks_lease_time(&first.writer))
-    else {
-        return Ok(first);
-    };
-    let second = client.describe_node(leader, true).await;
-    Ok(second.ok().filter(|second| second.confirmed).unwrap_or(first))
-}
-
-/// Whether a cell may serve, but the node that was asked can't tell.
-fn lacks_lease_time(writer: &Writer) -> bool {
-    writer.epoch.is_some() && !writer.released && writer.lease_remaining.is_none()
+    client
+        .describe_with_lease(REQUEST_TIMEOUT)
+        .await
+        .map_err(transient)
 }
 
 fn command(job: &TaskContext, weight: Weight, action: &str) -> Command {
@@ -203,30 +190,5 @@ fn to_failure(error: WriterError) -> Failure {
     match error {
         WriterError::Refused { message, .. } => Failure::Refused(message),
         other => transient(other),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use redoubt_types::{Epoch, WallTime};
-
-    #[test]
-    fn the_leader_is_asked_if_a_follower_reports_a_holder() {
-        let writer = |released, lease_remaining| Writer {
-            epoch: Epoch::new(1),
-            holder: HolderId::new(1),
-            holder_name: "a".to_owned(),
-            lease: Duration::from_secs(2),
-            released,
-            session: None,
-            lease_remaining,
-            renewed_wall: WallTime::default(),
-            holder_address: None,
-            since: WallTime::default(),
-        };
-        assert!(lacks_lease_time(&writer(false, None)));
-        assert!(!lacks_lease_time(&writer(false, Some(Duration::ZERO))));
-        assert!(!lacks_lease_time(&writer(true, None)));
     }
 }

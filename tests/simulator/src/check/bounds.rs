@@ -5,6 +5,9 @@ use crate::cluster::Cluster;
 use crate::cluster::admin::DEADLINE;
 use crate::faults::CLOCK_JUMPS;
 use crate::machine::{self, memory};
+use crate::plan::Setup;
+use redoubt_client::Description;
+use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use std::time::Duration;
 
 const MIB: u64 = 1024 * 1024;
@@ -18,6 +21,23 @@ pub(super) async fn check(cluster: &Cluster) {
         machine::count("disk use is checked");
     }
     eventually(&cluster.env, SETTLE_BOUND, || async { check_memory(cluster) }).await;
+}
+
+/// Checks that a node which retains no history keeps at most one file before its base.
+pub(super) fn check_trim(setup: &Setup, name: &str, journal: &Description) -> Result<(), String> {
+    let retains_nothing = setup.retention.age.is_zero() && !machine::counts().contains_key(CLOCK_JUMPS);
+    let Some(base) = journal.base.as_ref().filter(|_| retains_nothing) else {
+        return Ok(());
+    };
+    let (beginning, base) = (journal.beginning.get(), base.name.at.get());
+    // The last entry of a file may go beyond the file's size.
+    let file_bytes = setup.editlog_bytes.max(setup.merge_bytes) + ENTRY_PAYLOAD_BYTES_MAX as u64;
+    match base.saturating_sub(beginning) > file_bytes {
+        true => Err(format!(
+            "a log is not trimmed: {name} begins at {beginning}, and its base is at {base}"
+        )),
+        false => Ok(()),
+    }
 }
 
 /// Asks for a compaction of every journal, if a node uses more than its bound.

@@ -33,7 +33,7 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
         eventually(env, SETTLE_BOUND, || async { check_server(journal, cell, tail) }).await;
     }
     for node in journal.members.get() {
-        eventually(env, SETTLE_BOUND, || check_node(env, journal, node, tail)).await;
+        eventually(env, SETTLE_BOUND, || check_node(cluster, journal, node, tail)).await;
     }
     eventually(env, SETTLE_BOUND, || check_bases(client, journal)).await;
     if cluster.setup.has_archiver {
@@ -120,8 +120,8 @@ async fn compare_stream(
     }
 }
 
-async fn check_node(env: &Env, journal: &Journal, node: Node, tail: u64) -> Result<(), String> {
-    let (name, address) = (&node.name, node.address());
+async fn check_node(cluster: &Cluster, journal: &Journal, node: Node, tail: u64) -> Result<(), String> {
+    let (env, name, address) = (&cluster.env, &node.name, node.address());
     let config = ClientConfig {
         endpoints: vec![address.clone()],
         ..journal.client_config()
@@ -138,6 +138,7 @@ async fn check_node(env: &Env, journal: &Journal, node: Node, tail: u64) -> Resu
     if described.base.is_some() && !described.holds_base {
         return Err(format!("a node does not get the base: {name}"));
     }
+    super::bounds::check_trim(&cluster.setup, name, &described)?;
     compare_stream(env, &client, journal, name, described.beginning)
         .await
         .map(drop)

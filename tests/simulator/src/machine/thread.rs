@@ -18,10 +18,12 @@ pub(super) struct Wait(u64);
 /// The key that ends a wait, and the time after which it ends anyway.
 type Request = (Option<usize>, Duration);
 type Thread = Coroutine<(), Request, ()>;
+/// A thread, and the key that ends its wait.
+type Waiting = (Option<usize>, Thread);
 type Yielder = corosensei::Yielder<(), Request>;
 
 thread_local! {
-    static WAITING: RefCell<BTreeMap<(Pid, Wait), (Option<usize>, Thread)>> = RefCell::default();
+    static WAITING: RefCell<BTreeMap<(Pid, Wait), Waiting>> = RefCell::default();
     static WAITS: Cell<u64> = const { Cell::new(0) };
     /// The handle with which the running thread waits. It is `None` while a runtime runs.
     static YIELDER: Cell<Option<&'static Yielder>> = const { Cell::new(None) };

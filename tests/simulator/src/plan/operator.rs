@@ -32,11 +32,11 @@ impl Setup {
     }
 }
 
-/// Gives one seed of four operators, and a named journal for them. With a focus, all seeds get operators if the focus needs them, and none
+/// Gives one seed of eight operators, and a named journal for them. With a focus, all seeds get operators if the focus needs them, and none
 /// otherwise.
 pub(super) fn add_operators(seed: u64, mut setup: Setup, focus: &[Kind]) -> Setup {
     let mut random = Random(seed ^ SETUP_SALT);
-    if (random.one_in(4) && focus.is_empty()) || focus.contains(&Kind::EditDeclaration) {
+    if (random.one_in(8) && focus.is_empty()) || focus.contains(&Kind::EditDeclaration) {
         setup.operators = random.pick(&[1, 2, 2]);
         setup.cells = vec![1, random.pick(&[1, 2, 2, 3, 3])];
         // An operator takes no cluster id. So the faults that need one are left out: another cluster, a recovery, and a new journal.

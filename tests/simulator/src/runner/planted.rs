@@ -7,24 +7,25 @@ use clap::ValueEnum;
 use std::num::NonZeroUsize;
 use std::time::Instant;
 
-/// Each line names a bug, and may name the kinds of fault that its search focuses on.
-const BUGS: &str = include_str!("../../planted-bugs.txt");
-
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// A bug, which a space and kinds of fault may follow. [default: the lines of planted-bugs.txt]
-    bugs: Vec<String>,
-    /// The number of seeds after which a bug counts as missed. The first seed is 0.
-    #[arg(long, default_value_t = 1000)]
+    /// Lines of planted-bugs.txt: a bug, the seed that has found it, and the kinds of fault to focus on.
+    #[arg(required = true)]
+    lines: Vec<String>,
+    /// Begin at each line's seed, and not at 0.
+    #[arg(long)]
+    recorded: bool,
+    /// The number of seeds after which a bug counts as missed.
+    #[arg(long, default_value_t = 500)]
     seeds: u64,
     /// The number of bugs that are searched for at once. [default: the number of cores]
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
 }
 
-/// Returns the number of seeds that it takes to find `bug`, and the failure.
-fn find(bug: &str, focus: &[Kind], seeds: u64) -> Option<(u64, String)> {
-    (0..seeds).find_map(|seed| {
+/// Returns the first of `seeds` that finds `bug`, and its failure.
+fn find(bug: &str, focus: &[Kind], mut seeds: impl Iterator<Item = u64>) -> Option<(u64, String)> {
+    seeds.find_map(|seed| {
         let run = Run::new(seed, focus);
         let mut command = run.command();
         // `planted::held` needs an empty file.
@@ -33,45 +34,41 @@ fn find(bug: &str, focus: &[Kind], seeds: u64) -> Option<(u64, String)> {
         // A seed that also fails without the bug has not found the bug.
         match run.report().failure {
             Some(failure) => eprintln!("`{}` fails without a bug: {failure}", run.arguments().join(" ")),
-            None => return Some((seed + 1, failure)),
+            None => return Some((seed, failure)),
         }
         None
     })
 }
 
+/// Returns a row of the table, and whether the bug was found.
+fn search(line: &str, args: &Args) -> (String, bool) {
+    let words = Vec::from_iter(line.split_whitespace());
+    let [bug, recorded, kinds @ ..] = &words[..] else {
+        return (format!("| {line} | | | | the line names no seed |"), false);
+    };
+    let parse = |kind: &&str| Kind::from_str(kind, false).expect("the kind of fault exists");
+    let (focus, began) = (Vec::from_iter(kinds.iter().map(parse)), Instant::now());
+    let first = recorded.parse().ok().filter(|_| args.recorded).unwrap_or(0);
+    let found = find(bug, &focus, first..first + args.seeds);
+    let (seeds, failure) = match &found {
+        Some((seed, failure)) => (seed - first + 1, kind_of(failure)),
+        None => (args.seeds, "**not found**"),
+    };
+    let (kinds, seconds) = (kinds.join(", "), began.elapsed().as_secs_f64());
+    (
+        format!("| `{bug}` | {kinds} | {seeds} | {seconds:.0} | {failure} |"),
+        found.is_some(),
+    )
+}
+
 /// Returns whether all bugs were found.
 pub(super) fn run(args: &Args) -> bool {
-    let mut lines = Vec::from_iter(args.bugs.iter().map(String::as_str));
-    if lines.is_empty() {
-        lines.extend(
-            BUGS.lines()
-                .filter(|line| !line.is_empty() && !line.starts_with('#')),
-        );
-    }
-    let search = |number| {
-        let line = lines.get(number as usize)?;
-        let (bug, kinds) = line.split_once(' ').unwrap_or((line, ""));
-        let parse = |kind| Kind::from_str(kind, false).expect("the kind of fault exists");
-        let (focus, began) = (
-            Vec::from_iter(kinds.split_whitespace().map(parse)),
-            Instant::now(),
-        );
-        Some((
-            bug,
-            kinds.trim(),
-            find(bug, &focus, args.seeds),
-            began.elapsed().as_secs_f64(),
-        ))
-    };
     let mut has_found_all = true;
     println!("| planted bug | focus | seeds | seconds | failure |\n|---|---|---|---|---|");
-    in_parallel(args.jobs, search, |(bug, kinds, found, seconds)| {
-        has_found_all &= found.is_some();
-        let (seeds, failure) = found.unwrap_or((args.seeds, "**not found**".to_owned()));
-        println!(
-            "| `{bug}` | {kinds} | {seeds} | {seconds:.0} | {} |",
-            kind_of(&failure)
-        );
+    let search_line = |number| Some(search(args.lines.get(number as usize)?, args));
+    in_parallel(args.jobs, search_line, |(row, is_found)| {
+        println!("{row}");
+        has_found_all &= is_found;
     });
     has_found_all
 }

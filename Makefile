@@ -38,6 +38,10 @@ FROM ?= a8f4d5b
 RELEASE ?= HEAD
 # The commit whose exported Rust items `make exports` requires.
 EXPORTS_FROM ?= b4a4acc
+# How long `make simulate` runs new seeds, the one seed that it repeats instead, and the kinds of fault that it is limited to.
+SIMULATE_TIME ?= 10m
+SEED ?=
+FOCUS ?=
 # The programs of a cluster, without the operator, the tests and the benchmarks.
 PROGRAMS := --bins --package redoubt-cli --package redoubt-journal --package redoubt-proxy --package redoubt-replay
 FUZZ_TARGETS := record values directory request pass reply stream psync
@@ -67,7 +71,7 @@ LONG_RUN = REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CAR
 .DEFAULT_GOAL := help
 .PHONY: help up down unit test test-system test-build lint advisories nightly fuzz packages clean release
 .PHONY: compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
-.PHONY: sentinel-clients handovers exports
+.PHONY: sentinel-clients handovers exports simulator simulate simulate-planted
 .PHONY: bench bench-stock bench-append bench-connections bench-open bench-bases bench-journals
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server
 
@@ -81,6 +85,8 @@ help:
 	@echo 'make test   run the unit, property and model tests, and system tests of each guarantee; needs no root'
 	@echo 'make test-system  run all other tests, as root; lists and installs the system packages that are missing'
 	@echo 'make versions  fetch the servers of other versions that are tested, into $(TARGET)/servers'
+	@echo 'make simulate  run new seeds of the simulator for $(SIMULATE_TIME) (SIMULATE_TIME=T, FOCUS=KIND,KIND); SEED=N repeats and shrinks one'
+	@echo 'make simulate-planted  print how soon the simulator finds each planted bug'
 	@echo 'make nightly  run the storage property tests $(NIGHTLY_CASES) times instead of 256 (NIGHTLY_CASES=N for another number)'
 	@echo 'make fuzz   fuzz the parsers of disk and network input, $(FUZZ_SECONDS) s each (FUZZ_SECONDS=N)'
 	@echo 'make clients  install the client libraries that tests run against the proxy'
@@ -164,6 +170,17 @@ nightly:
 
 release:
 	$(CARGO) build --release --workspace --exclude redoubt-simulator
+
+# The simulator is optimized like a release, but has the planted bugs. The build leaves the release programs as they are.
+SIMULATOR := $(TARGET)/release/redoubt-simulator
+simulator:
+	$(CARGO) build --release --workspace --bin redoubt-simulator --features redoubt-env/planted-bugs
+
+simulate: simulator
+	$(SIMULATOR) $(if $(SEED),shrink $(SEED),search --time $(SIMULATE_TIME)) $(if $(FOCUS),--focus $(FOCUS))
+
+simulate-planted: simulator
+	grep -v '^#' tests/simulator/planted-bugs.txt | xargs -d '\n' $(SIMULATOR) planted
 
 # The output ends with a table of the compared commands.
 compare: servers release
@@ -262,8 +279,8 @@ lint: ruff
 	fi
 	@awk 'FNR == 1 { open = 0 } open && !/^ *(\/\/|$$)/ { if (!/^ *biased;/) { print FILENAME ":" FNR ": select! without `biased;`: its choice would not be a function of the input"; bad = 1 } open = 0 } \
 		/select! *{$$/ { open = 1 } END { exit bad }' $$(git ls-files '*.rs')
-	@if $(CARGO) tree --workspace --edges features,normal,build --invert redoubt-env | grep -q planted-bugs; then \
-		echo 'planted bugs are in the default features of some crate: release builds would have them' >&2; exit 1; \
+	@if $(CARGO) tree --workspace --edges features,normal,build --invert redoubt-env | grep -Eq 'planted-bugs|"simulation"'; then \
+		echo 'planted bugs or the simulation are in the default features of some crate: release builds would have them' >&2; exit 1; \
 	fi
 
 advisories:

@@ -23,6 +23,7 @@ use redoubt_types::{ClusterId, JournalName};
 use service::Service;
 use std::net::Ipv4Addr;
 use std::ops::Deref;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -160,6 +161,8 @@ pub(crate) struct Cluster {
     pub(crate) admin: tokio::sync::Mutex<()>,
     /// The node whose disk may be damaged. The guarantees hold only while a majority keeps its data.
     pub(crate) damaged: Shared<Option<Node>>,
+    /// The files that have rotted. None rots twice, because a node that loses both copies of its vote must be replaced.
+    pub(crate) rotted: Shared<Vec<PathBuf>>,
     hosts: Shared<u8>,
 }
 
@@ -176,6 +179,7 @@ impl Cluster {
             archive: Archive::in_store(Arc::new(object_store::memory::InMemory::new())),
             admin: tokio::sync::Mutex::default(),
             damaged: Shared::default(),
+            rotted: Shared::default(),
             hosts: Shared::default(),
         })
     }

@@ -88,7 +88,7 @@ impl Setup {
         }
     }
 
-    /// Changes the configuration so that faults of these kinds are not left out.
+    /// Changes the configuration so that faults of these kinds are not left out, and have work to do.
     fn allowing(mut self, kinds: &[Kind]) -> Setup {
         for kind in kinds {
             match kind {
@@ -96,6 +96,14 @@ impl Setup {
                 Kind::Recover => self.cells.truncate(1),
                 Kind::DiskError | Kind::Rot | Kind::WipeDisk => self.nodes = self.nodes.max(3),
                 Kind::HandOver => self.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells)),
+                // Most editlogs then begin inside a transaction, and each base allows a trim.
+                Kind::Compact => {
+                    (self.editlog_bytes, self.merge_bytes, self.value_bytes_max) = (256 * KIB, 0, 768 * KIB);
+                    self.retention = Retention {
+                        age: Duration::ZERO,
+                        bytes: 0,
+                    };
+                }
                 _ => {}
             }
             self.pins_cluster |= matches!(kind, Kind::CreateAgain | Kind::Recover | Kind::Stranger);

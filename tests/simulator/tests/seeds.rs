@@ -1,1 +1,97 @@
-//! x
+//! Runs the simulator on fixed seeds. A seed takes one to four seconds in this build, so each test takes more than the usual ten.
+#![allow(clippy::expect_used, reason = "a helper of tests")]
+
+use std::process::Command;
+
+/// Runs the simulator, asserts that it succeeds, and returns its output.
+fn simulator(args: &[&str]) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_redoubt-simulator"))
+        .args(args)
+        .output();
+    let output = output.expect("the simulator starts");
+    let (stdout, stderr) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(output.status.success(), "{args:?}:\n{stdout}{stderr}");
+    stdout.into_owned()
+}
+
+fn assert_seeds_pass(first: &str, count: &str, more: &[&str]) {
+    let output = simulator(
+        &[
+            &["search", "--jobs", "1", "--first", first, "--seeds", count],
+            more,
+        ]
+        .concat(),
+    );
+    assert!(
+        output.contains(&format!("\n{count} seeds (0 failed)")),
+        "{output}"
+    );
+}
+
+#[test]
+fn a_seed_gives_the_same_trace_in_two_processes() {
+    let (first, second) = (simulator(&["trace", "2"]), simulator(&["trace", "2"]));
+    assert!(
+        first.contains("FAULT") && first.contains("serving epoch="),
+        "{first}"
+    );
+    assert!(first == second, "the traces differ");
+}
+
+#[test]
+fn the_first_seeds_pass() {
+    assert_seeds_pass("0", "10", &[]);
+}
+
+#[test]
+fn seeds_with_operators_pass() {
+    assert_seeds_pass(
+        "0",
+        "3",
+        &["--focus", "edit-declaration,kill,power-cut,add-member"],
+    );
+}
+
+#[test]
+fn a_failing_seed_is_shrunk_to_the_faults_that_it_needs() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_redoubt-simulator"));
+    let output = command
+        .args(["shrink", "0"])
+        .env("REDOUBT_PLANTED_BUGS", "hold_no_hold")
+        .output();
+    let output = output.expect("the simulator starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        !output.status.success() && text.contains("seed 0 fails with 0 of its"),
+        "{text}"
+    );
+}
+
+/// Searches for every second bug of the list. Each search begins at the recorded seed, and goes on if a change has shifted that seed's timing.
+fn assert_planted_bugs_are_found(skipped: usize) {
+    let lines = include_str!("../planted-bugs.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    let lines = Vec::from_iter(lines.skip(skipped).step_by(2));
+    let output = simulator(
+        &[
+            &["planted", "--recorded", "--jobs", "1", "--seeds", "150"],
+            &lines[..],
+        ]
+        .concat(),
+    );
+    assert_eq!(output.matches("\n| `").count(), lines.len(), "{output}");
+}
+
+#[test]
+fn planted_bugs_of_the_odd_lines_are_found() {
+    assert_planted_bugs_are_found(0);
+}
+
+#[test]
+fn planted_bugs_of_the_even_lines_are_found() {
+    assert_planted_bugs_are_found(1);
+}

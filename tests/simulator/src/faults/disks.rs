@@ -76,6 +76,7 @@ impl Injection {
                 .and_then(|bytes| bytes.iter().rposition(|byte| *byte != 0));
             written.extend(last.map(|last| (path, last)));
         }
+        written.retain(|(path, _)| !self.cluster.rotted.lock().contains(path));
         if written.is_empty() {
             return;
         }
@@ -88,6 +89,7 @@ impl Injection {
         ));
         self.cluster.damaged.set(Some(node));
         files.flip_bit(&path, byte as u64, self.random.below(8) as u8);
+        self.cluster.rotted.lock().push(path);
         // A start reads the files, and so finds the damage.
         if self.random.one_in(2) {
             node.kill();

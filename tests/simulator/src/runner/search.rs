@@ -157,7 +157,9 @@ pub(super) fn run(args: &Args) -> bool {
         println!("the run fails, because no seed reaches one of the paths above");
     }
     if totals.failed > 0 {
-        println!("`make simulate SEED=N` repeats a seed, shrinks its faults and prints its trace");
+        println!(
+            "`make simulate SEED=N`, with the same FOCUS, repeats a seed, shrinks its faults and prints its trace"
+        );
     }
     totals.failed == 0 && !has_unreached_path
 }

@@ -3,6 +3,7 @@
 //! [`verify`] decides what may be delivered. [`stall_check`] decides when to leave a node that seems healthy. The task in [`reader`] does the
 //! I/O.
 
+mod problems;
 mod reader;
 mod stall_check;
 mod verify;

@@ -55,6 +55,12 @@ fn seeds_with_operators_pass() {
     );
 }
 
+/// In this seed two of three members are removed, and a replay needs bytes that the last member has trimmed.
+#[test]
+fn a_tail_gives_up_on_former_members() {
+    simulator(&["trace", "927", "--faults", "9,10,11,18,28,29,31"]);
+}
+
 #[test]
 fn a_failing_seed_is_shrunk_to_the_faults_that_it_needs() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redoubt-simulator"));

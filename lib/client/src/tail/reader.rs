@@ -1,6 +1,7 @@
 //! Runs a tail: opens a stream to a node and verifies every message. The tail switches to another node when the current node can't be
 //! trusted or does not respond.
 
+use super::problems::{NodeProblem, Problems};
 use super::stall_check::{StallAction, StallCheck};
 use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
 use crate::client::{Client, NodeResponse};
@@ -66,18 +67,6 @@ impl From<InvalidField> for StreamEnd {
     }
 }
 
-/// The reason why a node can't serve the current position.
-#[derive(Clone, Debug)]
-enum NodeProblem {
-    Damaged(String),
-    /// The node belongs to another cluster, or lacks the journal.
-    Foreign,
-    /// The node has trimmed the current position from its log, which now begins at this offset.
-    Trimmed(Offset),
-    /// The node did not respond. This may be temporary.
-    Silent,
-}
-
 /// The task that reads and verifies one tail.
 pub(super) struct TailTask {
     client: Client,
@@ -89,9 +78,7 @@ pub(super) struct TailTask {
     /// be a good leader for the client's other requests.
     health: Health,
     search: NodeSearch,
-    problems: Vec<Option<NodeProblem>>,
-    /// The position at which the problems in `problems` were found.
-    problems_at: Offset,
+    problems: Problems,
     /// Whether the current stream has delivered a useful message.
     was_useful: bool,
     /// Whether a warning was logged and no stream has been useful since.
@@ -115,8 +102,7 @@ impl TailTask {
             prefetch_space: space,
             health: Health::new(nodes, first),
             search: client.inner.nodes.new_search(SearchTarget::Any),
-            problems: vec![None; nodes],
-            problems_at: from,
+            problems: Problems::new(nodes, from),
             was_useful: false,
             warned: false,
             client,
@@ -199,7 +185,7 @@ impl TailTask {
         self.leave_node(node, &why);
         self.record_problem(node, NodeProblem::Damaged(why));
         let mut all = Vec::new();
-        for (node, problem) in self.problems.iter().enumerate() {
+        for (node, problem) in self.problems.of_nodes.iter().enumerate() {
             let Some(NodeProblem::Damaged(why)) = problem else {
                 return None;
             };
@@ -209,12 +195,8 @@ impl TailTask {
     }
 
     fn record_problem(&mut self, node: usize, problem: NodeProblem) {
-        let position = self.verifier.position();
-        if self.problems_at != position {
-            self.problems.fill(None);
-            self.problems_at = position;
-        }
-        self.problems[node] = Some(problem);
+        let (position, now) = (self.verifier.position(), self.client.inner.env.now());
+        self.problems.record(node, problem, position, now);
     }
 
     async fn on_refused(&mut self, node: usize, refused: Refusal) -> Option<TailError> {
@@ -250,28 +232,8 @@ impl TailTask {
     }
 
     fn on_silent(&mut self, node: usize) -> Option<TailError> {
-        let known = self.problems_at == self.verifier.position() && self.problems[node].is_some();
-        if !known {
-            self.record_problem(node, NodeProblem::Silent);
-        }
-        self.trimmed_error()
-    }
-
-    /// Returns an error if the position was trimmed and no node can serve it. Each node trims independently, so the tail first tries every
-    /// node. If only a minority of the nodes is silent, the tail does not wait for them.
-    fn trimmed_error(&self) -> Option<TailError> {
-        let (mut earliest, mut silent) = (None::<Offset>, 0);
-        for problem in &self.problems {
-            match problem.as_ref()? {
-                NodeProblem::Trimmed(first_offset) => {
-                    earliest = Some(earliest.map_or(*first_offset, |e| e.min(*first_offset)))
-                }
-                NodeProblem::Silent => silent += 1,
-                NodeProblem::Damaged(_) | NodeProblem::Foreign => {}
-            }
-        }
-        let beginning = earliest.filter(|_| silent * 2 < self.problems.len())?;
-        Some(TailError::BeforeBeginning { beginning })
+        self.record_problem(node, NodeProblem::Silent);
+        self.problems.trimmed_error(self.client.inner.env.now())
     }
 
     /// Handles a refusal which says that the position is out of range, but does not say which range the node holds.
@@ -284,8 +246,14 @@ impl TailTask {
             }
             Ok(NodeResponse::Done(d)) if position < d.beginning => {
                 self.leave_node(node, why);
-                self.record_problem(node, NodeProblem::Trimmed(d.beginning));
-                return self.trimmed_error();
+                self.record_problem(
+                    node,
+                    NodeProblem::Trimmed {
+                        beginning: d.beginning,
+                        is_confirmed: d.confirmed,
+                    },
+                );
+                return self.problems.trimmed_error(self.client.inner.env.now());
             }
             // The node has the position by now, or gave no clear response.
             Ok(_) | Err(_) => self.leave_node(node, why),

@@ -26,13 +26,13 @@
 //!
 //! 1. the identity, with the new cluster id;
 //! 2. the vote, for this node in the new term;
-//! 3. the membership of this node alone, after the log's last record, and the release of the last writer's lease.
+//! 3. after the log's last record, the release of the last writer's lease, and then the membership of this node alone.
 //!
 //! That writer may go on serving the old cluster. Without the release, the new cells would send their clients to it (H26).
 //!
 //! After an interruption, the node's members are still the old nodes, which refuse its new cluster id. The node elects no leader, and the
-//! same command repeats all steps. Its log is still the old cluster's, so it can be compared with other directories ([`furthest`]). If step
-//! 3 came before step 1, the node would lead the *old* cluster, beside the leader that the lost nodes elect.
+//! same command repeats all steps. Its log can still be compared with other directories ([`furthest`]), and counts as the furthest if only the
+//! release was written. If step 3 came before step 1, the node would lead the *old* cluster, beside the leader that the lost nodes elect.
 
 mod choose;
 #[cfg(test)]
@@ -257,7 +257,8 @@ impl Survivor {
         run_storage_operation(|done| storage.save_vote(vote, done))?;
 
         let membership = single_node_membership(&self.name, me, address)?;
-        let payloads = std::iter::once(EntryPayload::Membership(membership)).chain(release);
+        // The membership comes last, because it marks the recovery as finished.
+        let payloads = release.into_iter().chain([EntryPayload::Membership(membership)]);
         let records = (self.end.index + 1..).zip(payloads).map(|(index, payload)| {
             let log_id = log_id(term, index);
             entry_to_disk(&Entry { log_id, payload })

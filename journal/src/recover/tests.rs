@@ -215,7 +215,11 @@ fn a_recovery_interrupted_at_any_call_finishes_when_repeated() {
             assert_journal(&done);
             assert!(done.is_alone() && done.cluster != OLD);
             assert_eq!(done.address(), Some("new:1"));
-            assert!(done.end.term > TERM_GAP && done.end.index > END.index);
+            assert!(done.end.term > TERM_GAP && done.end.index == END.index + 2);
+            assert!(
+                release_of_last_writer(&env, Path::new(DIR)).unwrap().is_none(),
+                "call {nth}"
+            );
         }
     }
     assert!(

@@ -123,6 +123,9 @@ pub(crate) struct NodeSearch {
     /// nodes can reach but this client cannot.
     configured: usize,
     tried: Vec<bool>,
+    /// The nodes that were backing off when their turn came. They wait for the next round. Otherwise a node that answers and then fails
+    /// would get its next turn before the nodes after it get their first.
+    skipped: Vec<usize>,
     rounds: u32,
 }
 
@@ -133,6 +136,7 @@ impl NodeSearch {
             target,
             configured: nodes,
             tried: vec![false; nodes],
+            skipped: Vec::new(),
             rounds: 0,
         }
     }
@@ -152,14 +156,19 @@ impl NodeSearch {
         let configured = self.configured;
         let in_turn = (0..configured).map(|i| (health.preferred + i) % configured);
         for node in in_turn.chain(configured..self.tried.len()) {
-            if !self.tried[node] && !health.is_backing_off(node, now) {
+            if self.tried[node] || self.skipped.contains(&node) {
+                continue;
+            }
+            if !health.is_backing_off(node, now) {
                 self.tried[node] = true;
                 return SearchStep::Node(node);
             }
+            self.skipped.push(node);
         }
         let pause = doubled(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX, self.rounds);
         self.rounds += 1;
         self.tried.fill(false);
+        self.skipped.clear();
         SearchStep::Pause(pause)
     }
 }
@@ -193,6 +202,17 @@ mod tests {
         let mut search = NodeSearch::new(Any, 3);
         assert_eq!(round(&mut search, &health, at(0)), [2, 0, 1]);
         assert_eq!(round(&mut search, &health, at(0)), [2, 0, 1]);
+    }
+
+    #[test]
+    fn a_node_whose_backoff_ends_within_a_round_does_not_go_before_the_others() {
+        let mut health = Health::new(3, 0);
+        health.record_failure(0, at(0));
+        let mut search = NodeSearch::new(Any, 3);
+        assert_eq!(search.next(&health, at(0)), SearchStep::Node(1));
+        // Node 1 takes two seconds to time out.
+        assert_eq!(round(&mut search, &health, at(2000)), [2]);
+        assert_eq!(round(&mut search, &health, at(2020)), [0, 1, 2]);
     }
 
     #[test]

@@ -55,9 +55,9 @@ fn seeds_with_operators_pass() {
     );
 }
 
-/// In this seed two of three members are removed, and a replay needs bytes that the last member has trimmed.
+/// In this seed two of three members are removed. One of them still answers a replay's tail, and the other is silent.
 #[test]
-fn a_tail_gives_up_on_former_members() {
+fn a_tail_reaches_the_last_member() {
     simulator(&["trace", "927", "--faults", "9,10,11,18,28,29,31"]);
 }
 

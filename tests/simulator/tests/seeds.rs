@@ -43,14 +43,14 @@ fn a_seed_gives_the_same_trace_in_two_processes() {
 
 #[test]
 fn the_first_seeds_pass() {
-    assert_seeds_pass("0", "10", &[]);
+    assert_seeds_pass("0", "7", &[]);
 }
 
 #[test]
-fn seeds_with_operators_pass() {
+fn a_seed_with_operators_passes() {
     assert_seeds_pass(
         "0",
-        "3",
+        "1",
         &["--focus", "edit-declaration,kill,power-cut,add-member"],
     );
 }

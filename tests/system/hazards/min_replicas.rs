@@ -47,8 +47,9 @@ async fn h12_a_master_that_requires_replicas_accepts_writes_while_capture_is_up(
     let mut client = cluster.client_with_key(SOON).await;
     let mut master = cluster.connect("master-1").await;
     for n in 0..2 {
-        // Stay idle for longer than the master's maximum lag. There is nothing to commit meanwhile.
-        tokio::time::sleep(Duration::from_secs(MAX_LAG + 1)).await;
+        // Stay idle for longer than the master's maximum lag. There is nothing to commit meanwhile. The master counts whole seconds, and
+        // the last acknowledgement comes after the reply, so one more second is not enough.
+        tokio::time::sleep(Duration::from_secs(MAX_LAG + 2)).await;
         let (_, lag) = last_ack(&mut master).await;
         assert!(lag <= MAX_LAG, "it was last heard {lag} s ago");
         client.send(&[b"SET", b"idle", n.to_string().as_bytes()]).await;

@@ -64,8 +64,24 @@ pub trait File: Send + Sync {
     /// When the system call fails.
     fn taken(&self) -> io::Result<u64>;
 
-    /// Hints that the operating system may drop these durable bytes from memory, because they are unlikely to be read soon.
+    /// Hints that the operating system may drop these durable bytes from memory, because they are unlikely to be read soon. A `len` of 0
+    /// means the rest of the file.
     fn forget(&self, pos: u64, len: u64);
+
+    /// Makes the writes of an earlier process durable, and makes later reads come from the disk.
+    ///
+    /// If a sync of that process has failed, Linux has kept the unwritten pages in memory and marked them as clean. No later sync writes
+    /// them, so they must not be read as durable data.
+    ///
+    /// # Errors
+    /// When the sync fails.
+    fn sync_and_forget(&self) -> io::Result<()> {
+        self.sync_data()?;
+        if !crate::planted::on("unwritten_pages_are_read") {
+            self.forget(0, 0);
+        }
+        Ok(())
+    }
 }
 
 /// How to open a file.

@@ -4,16 +4,49 @@
 //! [`Env`](crate::Env). Only builds with the feature `simulation` can install a simulator. In other builds [`simulator`] is the constant
 //! `None`, so the compiler removes every check.
 
-use redoubt_types::{BootTime, WallTime};
+use redoubt_types::{BaseName, BootTime, ClusterId, Epoch, NodeId, Offset, WallTime};
 use std::any::Any;
 use std::io;
 use std::process::Command;
 use std::time::Duration;
 
-/// A value of which each simulated process has its own.
+/// A value that belongs to one simulated process, as a thread-local value belongs to one thread.
 pub type ProcessLocal = &'static (dyn Any + Sync);
 
-/// The machine of the simulated process that is running.
+/// An event in a node that a simulator checks. A `copy` is one node's copy of one journal, and `log_end` is the index after its last entry.
+#[derive(Debug)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "each variant explains its fields")]
+pub enum Fact {
+    /// The node has applied the entry that grants `epoch` to `cell`.
+    Granted {
+        journal: ClusterId,
+        epoch: Epoch,
+        cell: String,
+    },
+    /// The node has synced a vote.
+    Voted { copy: (ClusterId, NodeId), term: u64 },
+    /// The node has synced entries.
+    Synced { copy: (ClusterId, NodeId), log_end: u64 },
+    /// The node begins to remove the end of its log.
+    Truncates { copy: (ClusterId, NodeId), log_end: u64 },
+    /// The node has read its vote and its log from the disk.
+    Opened {
+        copy: (ClusterId, NodeId),
+        term: u64,
+        log_end: u64,
+    },
+    /// The node has found damage in a log.
+    FoundDamage,
+    /// The node begins to repair a log.
+    Repairs { copy: (ClusterId, NodeId) },
+    /// The node has applied the entry that commits this base.
+    BaseCommitted(BaseName),
+    /// The node begins to remove the stream before `to`.
+    Trims { to: Offset },
+}
+
+/// Provides clocks, threads and child processes to the simulated process that is running.
 pub trait Simulator: Sync {
     /// Reads the process's boot-time clock.
     fn boot_time(&self) -> BootTime;
@@ -42,6 +75,8 @@ pub trait Simulator: Sync {
     fn kill(&self, pid: u32);
     /// Counts one use of a rare path. See [`reached`].
     fn count(&self, path: &'static str);
+    /// Checks a fact. See [`observe`].
+    fn observe(&self, _fact: Fact) {}
 }
 
 #[cfg(feature = "simulation")]
@@ -79,7 +114,15 @@ pub fn reached(path: &'static str) {
     }
 }
 
-/// Returns `value`, which is a static. Each simulated process gets its own value from `make` instead.
+/// Reports a fact to the simulator. Without a simulator, `fact` is not called.
+#[inline(always)]
+pub fn observe(fact: impl FnOnce() -> Fact) {
+    if let Some(simulator) = simulator() {
+        simulator.observe(fact());
+    }
+}
+
+/// Returns the static `value`. Under a simulator, returns the running process's own value instead, which `make` creates at the first call.
 #[inline(always)]
 pub fn per_process<T: Any + Sync>(value: &'static T, make: fn() -> T) -> &'static T {
     let Some(simulator) = simulator() else {

@@ -118,7 +118,7 @@ impl Config {
         Some((host.to_owned(), port.parse().ok()?))
     }
 
-    /// Returns the path that the setting `name` gives relative to `dir`.
+    /// Returns the path in the setting `name`, resolved against the setting `dir`.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         Path::new(self.text("dir")).join(self.text(name))
     }

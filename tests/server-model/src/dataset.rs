@@ -45,7 +45,7 @@ impl Dataset {
         Ok((dataset, summary.stream_db.map_or(0, |db| db.get())))
     }
 
-    /// Applies a replication stream as a replica does. `db` is the selected database before and after the call.
+    /// Applies a replication stream as a replica does. `db` holds the selected database, and each `SELECT` updates it.
     ///
     /// # Errors
     /// When the stream ends inside a command or a transaction, or one of its commands fails.

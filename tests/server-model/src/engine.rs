@@ -1,8 +1,8 @@
 //! The pure core of the server. It receives bytes and the time, and produces bytes and [`Action`]s. It must not know sockets, files or
 //! clocks.
 //!
-//! The submodules follow the functions of Redis 7.0, and name them where that helps a comparison. Like Redis, the engine measures all
-//! timeouts with the wall clock. Only a script's duration uses the monotonic clock.
+//! The submodules follow the functions of Redis 7.0. Comments name those functions where the name helps a comparison. Like Redis, the
+//! engine measures all timeouts with the wall clock. Only a script's duration uses the monotonic clock.
 
 mod client;
 mod dispatch;
@@ -69,12 +69,12 @@ pub(crate) struct Engine {
     /// The shell sets the time before each call.
     pub(crate) now: Now,
     pub(crate) actions: Vec<Action>,
-    /// The clients for which [`Engine::flow`] may have changed.
+    /// The clients that the shell must poll again, because their [`Engine::flow`] or their output may have changed.
     pub(crate) woken: BTreeSet<ClientId>,
 
     clients: BTreeMap<ClientId, Client>,
     last_client: ClientId,
-    /// The clients that wait for a key or for the end of a pause, in the order in which they began to wait.
+    /// The clients that wait for a key, for the end of a pause or for a `SAVE`, in the order in which they began to wait.
     waiting: Vec<ClientId>,
     /// The clients that have stopped waiting, and may have more commands.
     resumed: VecDeque<ClientId>,
@@ -84,7 +84,7 @@ pub(crate) struct Engine {
 
     history: History,
     replicas: BTreeMap<ClientId, Replica>,
-    /// It is `None` on a master.
+    /// The replica's relation to its master, or `None` on a master.
     upstream: Option<Upstream>,
 
     run_id: ReplId,
@@ -94,6 +94,9 @@ pub(crate) struct Engine {
     expires_actively: bool,
     is_stopped: bool,
     stats: Stats,
+    /// The number of full syncs that this replica has loaded.
+    pub(crate) full_syncs: u64,
+    pub(crate) was_promoted: bool,
 }
 
 /// The counters of `INFO stats`.
@@ -132,6 +135,8 @@ impl Engine {
             expires_actively: true,
             is_stopped: false,
             stats: Stats::default(),
+            full_syncs: 0,
+            was_promoted: false,
             config,
         }
     }
@@ -176,6 +181,10 @@ impl Engine {
         self.upstream.is_none()
     }
 
+    pub(crate) fn replid(&self) -> ReplId {
+        self.history.replid
+    }
+
     pub(crate) fn offset(&self) -> u64 {
         self.history.offset
     }
@@ -208,7 +217,7 @@ impl Engine {
         }
     }
 
-    /// Returns the view of a command that the client `id` has sent.
+    /// Returns the view of the keys for a command that the client `id` has sent.
     fn keyspace(&mut self, id: ClientId) -> Keyspace<'_> {
         let expiry = match self.master_client() == Some(id) {
             true => Expiry::Ignore,
@@ -227,7 +236,7 @@ impl Engine {
         }
     }
 
-    /// Returns the dataset as an RDB. It names its place in the stream only if the server has one (`rdbPopulateSaveInfo`).
+    /// Returns the dataset as an RDB. The RDB records a position in the stream only if the server has a position (`rdbPopulateSaveInfo`).
     fn rdb(&self) -> Vec<u8> {
         let db = match (&self.upstream, self.master_client()) {
             (None, _) => self

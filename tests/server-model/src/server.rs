@@ -1,4 +1,4 @@
-//! The shell around the engine. It runs the listeners, connections and timers in one task, so dropping that task is a crash.
+//! The shell around the engine. It runs the listeners, connections and timers in one task, so dropping that task simulates a crash.
 
 mod connection;
 mod disk;
@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redoubt_env::net::{BoxFuture, Conn, Listener, UNIX};
 use redoubt_env::{Env, Timer};
-use redoubt_types::BootTime;
+use redoubt_types::{BootTime, ReplId};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
@@ -47,7 +47,8 @@ impl Server {
     /// Loads the RDB file if there is one, and serves until the future is dropped or a client sends `SHUTDOWN`. Call it only once.
     ///
     /// # Errors
-    /// When the server can't listen or load its file. With `--propagation-error-behavior`, also when a command of its master fails.
+    /// When the server can't listen or load its file. Also when a command of its master fails, unless `--propagation-error-behavior` is
+    /// `ignore`.
     pub fn run(&self) -> BoxFuture<'static, io::Result<()>> {
         let server = self.clone();
         Box::pin(async move {
@@ -73,6 +74,21 @@ impl Server {
     /// Whether the server is a master.
     pub fn is_master(&self) -> bool {
         self.lock().engine.is_master()
+    }
+
+    /// Whether the server was ever promoted.
+    pub fn was_promoted(&self) -> bool {
+        self.lock().engine.was_promoted
+    }
+
+    /// Returns the number of full syncs that the server has loaded.
+    pub fn full_syncs(&self) -> u64 {
+        self.lock().engine.full_syncs
+    }
+
+    /// Returns `master_replid`.
+    pub fn replid(&self) -> ReplId {
+        self.lock().engine.replid()
     }
 
     /// Returns `master_repl_offset`.

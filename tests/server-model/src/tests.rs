@@ -208,7 +208,7 @@ impl Connection {
         self.reply()
     }
 
-    /// Runs commands that semicolons separate.
+    /// Runs the commands in `script`, which are separated by semicolons.
     fn run(&mut self, script: &str) -> Transcript {
         let lines = script.split(';').map(str::trim);
         lines

@@ -256,5 +256,9 @@ impl File for SimFile {
         Ok(sim.disk.inode(self.inode).space() - BLOCK_BYTES)
     }
 
-    fn forget(&self, _pos: u64, _len: u64) {}
+    fn forget(&self, pos: u64, len: u64) {
+        if let Ok(mut sim) = self.lock_if_valid() {
+            sim.disk.inode(self.inode).forget(pos, len);
+        }
+    }
 }

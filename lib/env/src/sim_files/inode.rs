@@ -17,6 +17,8 @@ pub(super) struct Inode {
     settled_changes: u64,
     /// The number of preallocated bytes.
     preallocated: u64,
+    /// Whether a sync has failed. `current` may then differ from `durable` although `unsynced` is empty.
+    has_failed_sync: bool,
     /// The number of open handles.
     pub(super) handles: u32,
 }
@@ -104,6 +106,15 @@ impl Inode {
         let changes = std::mem::take(&mut self.unsynced);
         self.settled_changes += changes.len() as u64;
         self.keep_random_changes(&changes, random);
+        self.has_failed_sync = true;
+    }
+
+    /// Drops the cached pages of a synced file, if the range is the whole file. Later reads then lack the bytes that a failed sync has lost.
+    pub(super) fn forget(&mut self, pos: u64, len: u64) {
+        let is_whole = pos == 0 && (len == 0 || len >= self.current.len() as u64);
+        if is_whole && self.unsynced.is_empty() && std::mem::take(&mut self.has_failed_sync) {
+            self.current = self.durable.clone();
+        }
     }
 
     pub(super) fn power_cut(&mut self, random: &mut Random) {

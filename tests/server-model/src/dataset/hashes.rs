@@ -1,4 +1,4 @@
-//! Implements the commands on hashes. `HGETALL` sorts the fields, and Redis promises no order.
+//! Implements the commands on hashes. The model's `HGETALL` sorts the fields, although Redis promises no order.
 
 use super::{Keyspace, Value};
 use crate::wire::{Outcome, Reply, wrong_arity};

@@ -14,7 +14,7 @@ pub(crate) enum Expiry {
     Delete,
     /// A replica or a paused master treats the key as missing, but keeps it.
     Hide,
-    /// The commands of a master's stream see the key.
+    /// A replica treats the key as present while it applies its master's stream.
     Ignore,
 }
 
@@ -99,7 +99,7 @@ impl Keyspace<'_> {
         self.changes.effects.push((self.db, args.to_vec()));
     }
 
-    /// Records that the command `args` has changed its first key, and goes to the stream unchanged.
+    /// Records that the command `args` has changed its first key. Adds the command to the stream as it is.
     pub(super) fn changed(&mut self, args: &[Bytes]) {
         self.touch(&args[1]);
         self.propagate(args);

@@ -29,7 +29,7 @@ pub(crate) enum Flow {
 
 #[derive(Debug, Default)]
 pub(super) struct Client {
-    /// It is never `Stalled`.
+    /// This field is never `Stalled`. [`Engine::flow`] derives that state.
     pub(super) flow: Flow,
     pub(super) address: String,
     pub(super) local_address: String,

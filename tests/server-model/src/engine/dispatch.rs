@@ -1,6 +1,6 @@
 //! Decides whether a command is refused, delayed, queued or executed, in the order of Redis' `processCommand`.
 //!
-//! A *unit* is one command, transaction or script. Its effects enter the replication stream together, when it ends.
+//! A *unit* is one command, transaction or script. A unit's effects enter the replication stream together, when the unit ends.
 
 use super::table::{self, Command, Handler, flag};
 use super::waiting::Wait;

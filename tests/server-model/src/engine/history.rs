@@ -4,7 +4,7 @@ use bytes::Bytes;
 use redoubt_types::ReplId;
 use std::collections::VecDeque;
 
-/// Redis frees its backlog in blocks of this size, so it keeps at least this much.
+/// Redis frees its backlog in blocks of this size, so the backlog keeps at least this many bytes.
 const BACKLOG_BYTES_MIN: u64 = 16 * 1024;
 
 #[derive(Debug)]
@@ -82,7 +82,8 @@ impl History {
         }
     }
 
-    /// Returns the bytes that a replica lacks if it holds the stream of `replid` up to `held`. Returns `None` if it needs a full sync.
+    /// Returns the missing bytes for a replica that holds the stream of `replid` up to `held`. Returns `None` if the replica needs a full
+    /// sync.
     pub(super) fn after(&self, replid: ReplId, held: u64) -> Option<Vec<u8>> {
         let is_previous = self
             .previous

@@ -29,12 +29,12 @@ pub(super) struct Replica {
 
 #[derive(Debug)]
 enum Phase {
-    /// It waits for `repl-diskless-sync-delay`.
+    /// The replica waits until `repl-diskless-sync-delay` has passed.
     AwaitsRdb,
-    /// It was sent an RDB with an end mark. The stream is held back until its first ACK.
+    /// The master has sent an RDB with an end mark, and holds the stream back until the replica's first ACK.
     AwaitsAck(BytesMut),
     Streams,
-    /// It wanted only the RDB. The connection closes when the RDB has been sent.
+    /// The replica asked only for the RDB. The connection closes when the RDB has been sent.
     Leaves,
 }
 

@@ -14,7 +14,7 @@ use redoubt_types::Offset;
 pub(super) struct Upstream {
     pub(super) host: String,
     pub(super) port: u16,
-    /// Redis' *cached master*. If it is set, the replica asks to continue its own history, with this database selected.
+    /// Redis' *cached master*. If this field is set, the replica asks to continue its own history, with this database selected.
     pub(super) resumable_in_db: Option<u32>,
     /// The bytes of the stream that have arrived, but don't complete a command or a transaction yet.
     pub(super) unapplied: BytesMut,
@@ -75,7 +75,8 @@ impl Engine {
         {
             return Ok(Reply::Status("OK Already connected to specified master"));
         }
-        // A former master offers its own history. Its replicas stay connected until that history changes (`replicationSetMaster`).
+        // A former master asks to continue its own history. Its replicas stay connected until that history changes
+        // (`replicationSetMaster`).
         let resumable_in_db = if self.is_master() {
             Some(0)
         } else {
@@ -87,8 +88,9 @@ impl Engine {
         Ok(OK)
     }
 
-    /// Follows `replicationUnsetMaster`. A transaction that has arrived only in part is dropped with the link.
+    /// Makes this replica a master (`replicationUnsetMaster`). A transaction that has arrived only in part is dropped with the link.
     fn promote(&mut self) {
+        self.was_promoted = true;
         self.leave_master();
         let replid = self.new_id();
         self.history.continue_as(replid);
@@ -151,7 +153,7 @@ impl Engine {
         }
     }
 
-    /// `bytes` are already in the link's input.
+    /// Continues the handshake, or records `bytes` as unapplied. The caller has already added `bytes` to the link's input.
     pub(super) fn receive_from_master(&mut self, link: ClientId, bytes: &[u8]) {
         if self.master_client().is_none() {
             self.continue_handshake(link);

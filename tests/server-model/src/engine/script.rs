@@ -37,7 +37,7 @@ pub(super) struct Script {
     client: ClientId,
     /// Keys don't expire during a script: it sees the time of its start.
     started_ms: i64,
-    /// When the server begins to answer other clients. It is `None` from then on.
+    /// The time at which the server begins to answer other clients. The field is `None` after that time.
     stalls_until: Option<BootTime>,
     ends_at: BootTime,
     is_killed: bool,

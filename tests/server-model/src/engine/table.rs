@@ -40,7 +40,7 @@ pub(crate) enum Handler {
 pub(crate) struct Command {
     /// A subcommand's name has the form `client|list`.
     pub(crate) name: &'static str,
-    /// The number of arguments with the name. A negative number gives a minimum.
+    /// The number of arguments, including the command's name. A negative number gives a minimum.
     arity: i64,
     pub(super) flags: u32,
     /// The position of the last key. A negative number counts from the end, and 0 means no key. The first key is always argument 1.

@@ -27,7 +27,8 @@ impl Transaction {
 
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// The watched keys. The value says whether the key had already expired at `WATCH`. Deleting such a key is no change.
+    /// The watched keys. The value says whether the key had already expired at `WATCH`. The deletion of such a key does not count as a
+    /// change.
     keys: BTreeMap<(u32, Bytes), bool>,
     has_changed: bool,
 }

@@ -59,7 +59,7 @@ impl<'a> Input<'a> {
         Some((i64::from_le_bytes(bytes) >> (64 - 8 * width)).to_string().into())
     }
 
-    /// Reads one more byte, and puts `high` above its bits.
+    /// Reads one byte, and returns the 16-bit number that has `high` as its high byte and the new byte as its low byte.
     fn with_low_byte(&mut self, high: u8) -> Option<usize> {
         Some(usize::from(high) << 8 | usize::from(self.byte()?))
     }

@@ -6,8 +6,8 @@ use crate::Dataset;
 /// A time in the year 2100.
 const LATE: &str = "4102444800000";
 
-/// Runs `scenario` on a server with one replica, and appends the stream to the transcript. Also checks that the stream leads from the
-/// server's first RDB to its last.
+/// Runs `scenario` on a server with one replica, and appends the stream to the transcript. Also checks that applying the stream to the
+/// server's first RDB gives the data of its last RDB.
 pub(super) fn with_stream(kind: Kind, args: &str, scenario: impl Fn(&Subject) -> Transcript) -> Transcript {
     let server = Subject::start(kind, &format!("--repl-diskless-sync no {args}"));
     let mut replica = server.connect();
@@ -84,7 +84,7 @@ fn random_commands_agree() {
                     state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                     (state >> 33) as usize % count
                 };
-                // Keys that are set with a past time now expire only when a command touches them.
+                // Turn active expiry off. A key whose expiry time has passed is then deleted only when a command touches the key.
                 let mut transcript = clients[0].run("DEBUG SET-ACTIVE-EXPIRE 0");
                 let templates: Vec<&str> = TEMPLATES.split("; ").collect();
                 for _ in 0..2500 {

@@ -121,7 +121,7 @@ fn models_and_real_servers_sync_with_lengths() {
     compare_pairs("--repl-diskless-sync no");
 }
 
-/// Plays a master up to the replica's `PSYNC`.
+/// Acts as a master until the replica sends `PSYNC`.
 fn accept_replica(listener: &TcpListener, replica: &Subject, log: &mut Log) -> Connection {
     let mut link = Connection::over(listener.accept().unwrap().0);
     loop {

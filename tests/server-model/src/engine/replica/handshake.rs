@@ -167,6 +167,7 @@ impl Engine {
             self.actions.push(Action::Save { rdb, client: None });
         }
         self.client(link).db = summary.stream_db.map_or(0, |db| db.get());
+        self.full_syncs += 1;
         self.history.restart_as(sync.replid);
         self.history.offset = sync.offset;
         self.history.keep_backlog();

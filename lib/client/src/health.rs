@@ -26,8 +26,10 @@ pub(crate) struct Health {
     nodes: Vec<NodeHealth>,
     /// The presumed leader. A failure of that node clears this field, so the hint is always newer than the node's last failure.
     leader: Option<usize>,
-    /// The node that responded last.
+    /// The configured node at which a search begins. It is the node that responded last, unless a failure has moved it on since.
     preferred: usize,
+    /// The number of configured nodes.
+    configured: usize,
 }
 
 fn doubled(min: Duration, max: Duration, times: u32) -> Duration {
@@ -41,6 +43,7 @@ impl Health {
             nodes: vec![NodeHealth::default(); nodes],
             leader: None,
             preferred: first,
+            configured: nodes,
         }
     }
 
@@ -55,7 +58,7 @@ impl Health {
             reached: true,
             ..NodeHealth::default()
         };
-        self.preferred = node;
+        self.preferred = node % self.configured;
     }
 
     /// Whether the node has ever responded.
@@ -70,6 +73,11 @@ impl Health {
         let until = now.plus(doubled(NODE_BACKOFF_MIN, NODE_BACKOFF_MAX, n.failures));
         n.failures = n.failures.saturating_add(1);
         n.backoff_until = Some(until);
+        // A silent node can use up a request's whole deadline. The next search must not begin at that node again, or at the node that has
+        // named it as the leader. Otherwise rare requests would never reach another node.
+        if self.preferred == node || self.leader == Some(node) {
+            self.preferred = (self.preferred + 1) % self.configured;
+        }
         self.record_not_leader(node);
         until
     }
@@ -207,12 +215,35 @@ mod tests {
     #[test]
     fn a_node_whose_backoff_ends_within_a_round_does_not_go_before_the_others() {
         let mut health = Health::new(3, 0);
+        health.record_response(2);
         health.record_failure(0, at(0));
         let mut search = NodeSearch::new(Any, 3);
+        assert_eq!(search.next(&health, at(0)), SearchStep::Node(2));
         assert_eq!(search.next(&health, at(0)), SearchStep::Node(1));
         // Node 1 takes two seconds to time out.
-        assert_eq!(round(&mut search, &health, at(2000)), [2]);
-        assert_eq!(round(&mut search, &health, at(2020)), [0, 1, 2]);
+        assert_eq!(round(&mut search, &health, at(2000)), [0; 0]);
+        assert_eq!(round(&mut search, &health, at(2020)), [2, 0, 1]);
+    }
+
+    #[test]
+    fn searches_that_have_time_for_only_one_node_ask_each_node_in_turn() {
+        let mut health = Health::new(3, 1);
+        let first_nodes = [0, 5000, 10_000, 15_000].map(|millis| {
+            let node = first_round(Leader, 3, &health, at(millis))[0];
+            health.record_failure(node, at(millis + 2000));
+            node
+        });
+        assert_eq!(first_nodes, [1, 2, 0, 1]);
+    }
+
+    #[test]
+    fn a_node_that_names_a_silent_leader_does_not_stay_first() {
+        let mut health = Health::new(3, 0);
+        health.add_node();
+        health.record_response(0);
+        health.set_leader(3);
+        health.record_failure(3, at(0));
+        assert_eq!(first_round(Leader, 3, &health, at(5000)), [1, 2, 0, 3]);
     }
 
     #[test]
@@ -227,7 +258,7 @@ mod tests {
             assert_eq!(first_round(Any, 2, &health, now), [1]);
             now = until;
             let asked = first_round(Any, 2, &health, now);
-            assert_eq!(asked, [0, 1], "probed when the mask ends");
+            assert_eq!(asked, [1, 0], "the node is asked again after its backoff");
         }
         assert_eq!(backoffs, [50, 100, 200, 400, 800, 1600, 2000, 2000]);
         health.record_response(0);
@@ -254,7 +285,7 @@ mod tests {
         let mut health = Health::new(3, 0);
         health.set_leader(2);
         health.record_failure(2, at(0));
-        assert_eq!(first_round(Leader, 3, &health, at(1)), [0, 1]);
+        assert_eq!(first_round(Leader, 3, &health, at(1)), [1, 0]);
         health.set_leader(2);
         assert_eq!(
             NodeSearch::new(Leader, 3).next(&health, at(1)),

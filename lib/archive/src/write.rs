@@ -22,9 +22,9 @@ use crate::store::{Archive, ArchiveError, JournalArchive, PutPolicy};
 use crate::verify::verify;
 use crate::write::batch::{FinishedSpan, GatherError, SpanBuilder};
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use next::NextSpan;
-use redoubt_client::{Client, ClientError, ReplicaReport, TailError, TailEvent, Tailer};
+use redoubt_client::{Client, ClientError, Description, ReplicaReport, TailError, TailEvent, Tailer};
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -263,7 +263,9 @@ impl ArchiveWriter {
             // A gap in the archive is permanent, so wait before leaving one. A node that is briefly unreachable may still have the bytes
             // that the other nodes have trimmed.
             let since = *self.trimmed_since.get_or_insert(self.env.now());
-            if self.env.now().since(since) < GAP_WAIT_MAX && !self.all_nodes_respond().await {
+            if self.env.now().since(since) < GAP_WAIT_MAX
+                && self.describe_nodes().await.len() < self.config.endpoints.len()
+            {
                 return Err(WriteError::Trimmed);
             }
             // Choose again, because a node that missed the first request may have come back since then, and may have the bytes.
@@ -282,15 +284,20 @@ impl ArchiveWriter {
     }
 
     async fn choose(&self) -> Result<NextSpan, WriteError> {
-        let (bases, beginning) = self.client.bases().await?;
+        let (listed, nodes) = join(self.client.bases(), self.describe_nodes()).await;
+        let (bases, lowest_beginning) = listed?;
         let last = self.state.borrow().last.clone();
+        let end = last.as_ref().map_or(Offset::ZERO, |last| last.end.at);
+        let logs = nodes.iter().map(|node| node.beginning..node.position.tail);
+        let beginning = next::usable_beginning(logs, end).unwrap_or(lowest_beginning);
         NextSpan::choose(last.as_ref(), beginning, &bases).ok_or(WriteError::NoBase(beginning))
     }
 
-    async fn all_nodes_respond(&self) -> bool {
+    /// Returns the descriptions of the nodes that respond.
+    async fn describe_nodes(&self) -> Vec<Description> {
         let endpoints = self.config.endpoints.iter();
         let responses = join_all(endpoints.map(|endpoint| self.client.describe_node(endpoint, false))).await;
-        responses.iter().all(Result::is_ok)
+        responses.into_iter().flatten().collect()
     }
 
     /// Writes consecutive objects until another writer wins a race.
@@ -392,8 +399,8 @@ impl ArchiveWriter {
         let mut due = None;
         loop {
             let event = match due {
-                Some(due) if builder.ends_at_boundary() => {
-                    let remaining = BootTime::since(due, self.env.now());
+                Some(due_at) if builder.ends_at_boundary() => {
+                    let remaining = BootTime::since(due_at, self.env.now());
                     if remaining.is_zero() || builder.bytes() >= bytes_max {
                         if !pieces.is_empty() {
                             let piece = builder.take_piece();
@@ -402,6 +409,11 @@ impl ArchiveWriter {
                         return Ok(Some((builder.finish(), pieces)));
                     }
                     match self.env.timeout(remaining, tail.next()).await {
+                        // Archive the gathered bytes before the gap. The tail returns its error again for the next span.
+                        Ok(Err(TailError::BeforeBeginning { .. })) => {
+                            due = Some(self.env.now());
+                            continue;
+                        }
                         Ok(event) => event?,
                         Err(_due) => continue,
                     }

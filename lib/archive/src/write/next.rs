@@ -2,7 +2,20 @@
 
 use crate::span::{Gap, Place, Span};
 use redoubt_client::Session;
+use redoubt_env::planted;
 use redoubt_types::{Base, Offset, WallTime};
+use std::ops::Range;
+
+/// Returns the lowest beginning of those `logs` that have bytes after `archive_end`. The other logs can't continue the archive. For example,
+/// the log of a former member begins early, but never grows.
+pub(super) fn usable_beginning(
+    logs: impl Iterator<Item = Range<Offset>>,
+    archive_end: Offset,
+) -> Option<Offset> {
+    logs.filter(|log| log.end > archive_end || planted::on("archive_waits_for_a_former_member"))
+        .map(|log| log.start)
+        .min()
+}
 
 /// Describes the archive's next object, as far as it is known before any entries are added to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +92,18 @@ mod tests {
         assert_eq!(next.gaps, []);
         let first = NextSpan::choose(None, Offset::ZERO, &[base(50)]).unwrap();
         assert_eq!((first.name, first.start), (Offset::ZERO, Place::BEGINNING));
+    }
+
+    #[test]
+    fn a_former_member_counts_only_until_its_bytes_are_archived() {
+        let logs = || {
+            [0..150, 500..900]
+                .into_iter()
+                .map(|log| Offset::new(log.start)..Offset::new(log.end))
+        };
+        let beginnings =
+            [100, 150, 900].map(|end| usable_beginning(logs(), Offset::new(end)).map(Offset::get));
+        assert_eq!(beginnings, [Some(0), Some(500), None]);
     }
 
     #[test]

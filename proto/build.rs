@@ -24,6 +24,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .codec_path("crate::PreallocatingCodec")
         .compile_fds(descriptors)?;
+    // tonic takes one codec for all services. Give the services between nodes their own.
+    let path = out.join("redoubt.v1.rs");
+    let choose_codec = |module: &str| match module.starts_with("raft_") || module.starts_with("groups_") {
+        true => module.replace("PreallocatingCodec", "checksum::ChecksumCodec"),
+        false => module.to_owned(),
+    };
+    let code = std::fs::read_to_string(&path)?;
+    std::fs::write(
+        path,
+        String::from_iter(code.split_inclusive("pub mod ").map(choose_codec)),
+    )?;
     println!("cargo:rerun-if-changed=redoubt");
     Ok(())
 }

@@ -26,6 +26,7 @@ pub const ADOPTED: &str = "adopted";
 /// regardless of its certificate.
 pub const ADMIN_USER_AGENT: &str = "redoubt-admin";
 
+pub mod checksum;
 mod codec;
 mod convert;
 

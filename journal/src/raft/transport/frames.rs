@@ -26,7 +26,8 @@ use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use redoubt_env::net::Conn;
-use redoubt_env::{Env, Timer};
+use redoubt_env::{Env, Timer, planted};
+use redoubt_proto::checksum;
 use redoubt_types::BootTime;
 use redoubt_types::limits::{GRPC_MESSAGE_BYTES_MAX, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT};
 use std::io;
@@ -42,7 +43,7 @@ use tonic::Status;
 /// The first bytes that both sides send. They are longer than HTTP/2's preface, so an HTTP/2 server refuses them at once.
 pub(crate) const GREETING: &[u8] = b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n";
 
-/// The body is a protobuf message.
+/// The body is a protobuf message with its [`checksum`].
 const MESSAGE: u8 = 1;
 /// A frame without a body, which shows that the sender is alive.
 const KEEPALIVE: u8 = 2;
@@ -189,8 +190,8 @@ async fn write<M: Message>(
         };
         let why = match message {
             Some(Ok(message)) => {
-                begin_frame(&mut frame, MESSAGE, message.encoded_len());
-                message.encode(&mut frame)?;
+                begin_frame(&mut frame, MESSAGE, checksum::FIELD_BYTES + message.encoded_len());
+                checksum::encode(&message, &mut frame);
                 send(output, &frame).await?;
                 continue;
             }
@@ -248,7 +249,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     async fn message<M: Message + Default>(&mut self) -> io::Result<Option<M>> {
         loop {
             match self.frame().await? {
-                (MESSAGE, body) => return Ok(Some(M::decode(body)?)),
+                (MESSAGE, body) if planted::on("h07_frames_are_not_verified") => {
+                    return Ok(Some(M::decode(body)?));
+                }
+                (MESSAGE, body) => {
+                    let message = checksum::decode(body).map(Some);
+                    return message.map_err(|status| io::Error::other(status.message()));
+                }
                 (KEEPALIVE, _) => {}
                 (END, why) if why.is_empty() => return Ok(None),
                 (END, why) => return Err(io::Error::other(String::from_utf8_lossy(&why))),

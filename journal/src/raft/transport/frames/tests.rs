@@ -63,11 +63,15 @@ proptest! {
 }
 
 #[tokio::test]
-async fn the_bytes_are_those_of_the_first_version() {
+async fn frames_keep_their_format_and_those_of_the_first_version_are_read() {
     assert_eq!(GREETING, b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n");
     let bytes = encode_frames(vec![Ok("hi".into())]).await;
-    assert_eq!(bytes, b"\x01\0\0\0\x04\x0a\x02hi\x03\0\0\0\0");
-    let with_keepalive = [b"\x02\0\0\0\0", &bytes[..]].concat();
+    assert_eq!(
+        bytes,
+        b"\x01\0\0\0\x0a\xfd\x7f\x45\xd3\x37\xd4\x0a\x02hi\x03\0\0\0\0"
+    );
+    let without_checksum = b"\x01\0\0\0\x04\x0a\x02hi\x03\0\0\0\0";
+    let with_keepalive = [&b"\x02\0\0\0\0"[..], without_checksum].concat();
     assert_eq!(read_all(&with_keepalive).await, [Ok("hi".into())]);
 }
 
@@ -138,4 +142,30 @@ async fn a_leader_gives_up_on_a_silent_follower_but_not_on_a_slow_one() {
         "{unanswered:?}"
     );
     assert_eq!(slow, [Ok("a".into())]);
+}
+
+#[tokio::test]
+async fn h07_no_flipped_bit_in_a_body_changes_its_message() {
+    let message = Blob::from("an entry");
+    let frames = encode_frames(vec![Ok(message.clone())]).await;
+    for bit in 8 * HEADER_BYTES..8 * (frames.len() - HEADER_BYTES) {
+        let mut corrupt = frames.clone();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        let read = read_all(&corrupt).await;
+        assert!(
+            read.iter().flatten().all(|found| *found == message),
+            "bit {bit}: {read:?}"
+        );
+    }
+}
+
+#[test]
+fn earlier_versions_and_this_version_read_the_messages_of_each_other() {
+    let (message, mut checked) = (Blob::from("an entry"), Vec::new());
+    checksum::encode(&message, &mut checked);
+    assert_eq!(Blob::decode(&checked[..]).unwrap(), message);
+    assert_eq!(
+        checksum::decode::<Blob>(message.encode_to_vec().into()).unwrap(),
+        message
+    );
 }

@@ -95,6 +95,11 @@ impl Slots {
     pub(crate) fn load(files: &dyn Files, path: &Path, magic: [u8; 8]) -> Result<(Self, Vec<u8>), OpenError> {
         let io = |verb| OpenError::io(verb, path);
         let file = files.open(path, Mode::Write).map_err(io("open"))?;
+        // A process that was killed during a save may have left the newest value in one slot, and only in the page cache. Sync that slot
+        // before writing the other slot. Otherwise both slots would have unsynced writes, and a power cut could destroy both.
+        if !redoubt_env::planted::on("h05_vote_copied_before_it_is_durable") {
+            file.sync_and_forget().map_err(io("sync"))?;
+        }
         let read = read(&*file, path, magic)?;
         let slots = Slots {
             path: path.to_owned(),
@@ -104,11 +109,6 @@ impl Slots {
             first_to_write: read.stale.unwrap_or(0),
             payload: read.payload,
         };
-        // A process that was killed during a save may have left the newest value in one slot, and only in the page cache. Sync that slot
-        // before writing the other slot. Otherwise both slots would have unsynced writes, and a power cut could destroy both.
-        if read.stale.is_none() || !redoubt_env::planted::on("h05_vote_copied_before_it_is_durable") {
-            slots.file.sync_data().map_err(io("sync"))?;
-        }
         if let Some(stale) = read.stale {
             let block = encode(&magic, read.sequence, &slots.payload);
             slots.write(stale, &block).map_err(from_failure)?;
@@ -121,6 +121,8 @@ impl Slots {
     /// undo the value. A caller that acts on the value MUST use [`Slots::load`].
     pub(crate) fn peek(files: &dyn Files, path: &Path, magic: [u8; 8]) -> Result<(Vec<u8>, bool), OpenError> {
         let file = editlog::open(files, path, Mode::Read)?;
+        // After a failed sync, the cache may hold a value that `load` would not find.
+        file.forget(0, 0);
         let read = read(&*file, path, magic)?;
         Ok((read.payload, read.damaged))
     }

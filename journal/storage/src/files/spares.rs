@@ -145,6 +145,16 @@ fn number_of(prefix: &str, name: &str) -> Option<u32> {
     name.strip_prefix(prefix)?.parse().ok()
 }
 
+/// Removes one spare of the closed log in `dir`, to free its space. Returns `false` if no spare is left.
+pub(crate) fn remove_one(files: &dyn Files, dir: &Path) -> Result<bool, Failure> {
+    let names = files.list(dir).map_err(Failure::new("list", dir))?;
+    let is_spare = |name: &&String| number_of(PREFIX, name).or(number_of(USED_PREFIX, name)).is_some();
+    match names.iter().filter(is_spare).max() {
+        Some(name) => editlog::remove(files, &dir.join(name)).map(|()| true),
+        None => Ok(false),
+    }
+}
+
 impl Space {
     /// Takes over the existing spares in `dir`.
     pub(crate) fn open(env: &Env, dir: &Path, options: &Options) -> io::Result<Space> {

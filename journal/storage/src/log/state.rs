@@ -75,9 +75,9 @@ impl LogState {
     /// Returns one pair for each file that has live records (records that are neither truncated nor trimmed), in log order. The pair is the
     /// number of the file's first editlog, and the file's first log index. A file holds several editlogs if they were merged.
     ///
-    /// A patch holds records that a repair fetched. In `places`, a patch may come directly before a file's first place. This function can't
-    /// know whether the patch's records belong to that file. If they do, the file begins at an earlier log index than its first place
-    /// shows. So the result omits such a file.
+    /// The first log index of a file comes from the file's first entry in `places`. The entry just before that one may point into a patch,
+    /// which holds records that a repair fetched. This function can't know whether the patch's records belong to the file. If they do, the
+    /// file begins at an earlier log index than its first entry shows. So the result omits such a file.
     pub(crate) fn file_starts(&self) -> Vec<(u32, u64)> {
         // The first log index of each editlog that appears in `places`.
         let mut first_indexes = BTreeMap::new();

@@ -187,7 +187,7 @@ pub struct Failure {
 
 impl Failure {
     /// Whether the only problem is a full disk. This is never true for a failed sync, even if its error says that the disk is full.
-    pub(crate) fn is_out_of_space(&self) -> bool {
+    pub fn is_out_of_space(&self) -> bool {
         is_out_of_space(self.kind) && self.verb != SYNC
     }
 

@@ -126,12 +126,13 @@ impl Scan {
         files.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
         for s in editlogs.iter().rev().take(2).filter(|s| !s.is_lost) {
             s.file(files)?
-                .sync_data()
+                .sync_and_forget()
                 .map_err(OpenError::io("sync", &s.location.path))?;
         }
         let mut index = LogIndex {
-            // Accept any first record in the first file. The log before that file is unknown, and a later truncation may have removed the
-            // record.
+            // Let the first editlog begin with a record of any index and term, because the log before that editlog is unknown. The last
+            // trimmed record can't be used to check this first record either. A later truncation may have removed the first record from
+            // the log, and then the two records may belong to different histories.
             ids: LogIds {
                 end: editlogs.first().map_or(0, |s| s.header.next_index),
                 ..LogIds::default()

@@ -1,8 +1,9 @@
 //! Implements the file system of the named journals.
 //!
-//! A journal keeps its writable files for as long as it runs. So each writable file is wrapped in a handle that can close and reopen the
-//! file. A file that is opened for reading is not wrapped, because the caller closes it soon. A caller MUST NOT open a file for writing
-//! while another thread renames or removes that file.
+//! A journal keeps its writable files for as long as it runs, but an idle journal should use no file descriptors. So each writable file is
+//! wrapped in a handle that closes the file while the file is unused, and reopens the file on demand. A file that is opened for reading is
+//! not wrapped, because the caller closes it soon. A caller MUST NOT open a file for writing while another thread renames or removes that
+//! file.
 
 use super::handles::Handles;
 use crate::mutex::lock;

@@ -225,6 +225,25 @@ fn an_editlog_that_was_patched_before_it_was_sealed_is_read_without_its_summary(
 }
 
 #[test]
+fn h04_a_patch_takes_the_space_of_a_spare_on_a_full_disk() {
+    let mut node = Node::new(1);
+    let want = long_log(&node);
+    node.metadata = Arc::default();
+    let (editlog, offset, _) = record_positions(&node)[4];
+    flip_bit_in_editlog(&node, editlog, offset + 70);
+    node.files.set_capacity(Some(node.files.used_space()));
+    assert!(try_heal(&node, &want).unwrap_err().is_out_of_space());
+    assert_eq!(node.paths("patch-").len(), 0);
+
+    let spare = Path::new(DIR).join("spare-0000000007");
+    node.files.put(&spare, &[0; 16 * 1024]);
+    node.files.set_capacity(Some(node.files.used_space()));
+    assert_eq!(try_heal(&node, &want).unwrap(), 1);
+    node.files.set_capacity(None);
+    assert_same(&read_all(&node.start()).unwrap(), &want, "healed");
+}
+
+#[test]
 fn a_patch_that_rots_is_replaced() {
     let (node, want) = patched_node();
     for (number, byte) in (1..).zip([30, 4096 + 20, 4096 + 200]) {

@@ -57,10 +57,6 @@ pub(super) struct Simulation {
     pub(super) refused: usize,
 }
 
-fn has_failed_sync(faults: &[(Call, Fault)]) -> bool {
-    faults.iter().any(|(call, _)| *call == Call::Sync)
-}
-
 pub(super) type Check<T = ()> = Result<T, String>;
 
 impl Simulation {
@@ -214,10 +210,7 @@ impl Simulation {
         }
         check!(!faults.is_empty() || self.full, "it failed for no reason");
         self.check_refuses_operations()?;
-        // A failed sync leaves pages that read as written but are not on disk (docs/internals/disk-format.md, "What remains"). Cut the
-        // power in that case. Otherwise the next process could read data that a later power cut loses.
-        let kill = self.kill_when_failed && !has_failed_sync(&faults);
-        self.restart_disk(kill)?;
+        self.restart_disk(self.kill_when_failed)?;
         self.crash()
     }
 
@@ -324,7 +317,7 @@ impl Simulation {
             }
             let kill = match off {
                 true => std::mem::take(&mut self.kill_when_off),
-                false => self.kill_when_failed && !has_failed_sync(&faults),
+                false => self.kill_when_failed,
             };
             self.restart_disk(kill)?;
         };

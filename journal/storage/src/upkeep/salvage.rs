@@ -1,15 +1,17 @@
 //! Reads the intact records of a directory that is too corrupt to open, and fills the gaps in its log. A gap is a range of unreadable
 //! records.
 //!
-//! Only [`Salvage::close_gap`] changes the directory, and it only adds a file. The caller supplies the records for a gap, and must prove
+//! Only [`Salvage::close_gap`] changes the directory, and it changes no editlog. The caller supplies the records for a gap, and must prove
 //! that they are the missing records. This module checks only that their indexes match the gap.
 
+use crate::files::editlog;
 use crate::files::index::LogIds;
 use crate::files::log_end::END;
 use crate::files::log_start::BEGINNING;
 use crate::files::merged;
 use crate::files::metadata::Metadata;
 use crate::files::patch::{self, Gap};
+use crate::files::spares;
 use crate::files::vote_and_identity::{IDENTITY, VOTE};
 use crate::log::reader::Reader;
 use crate::log::state::LogState;
@@ -159,7 +161,7 @@ impl Salvage {
     }
 
     /// Durably fills `gap` with `records`. The records become part of the log at the node's next start. They MUST be exactly the records
-    /// that the gap needs, from [`Gap::first_wanted`] up to [`Gap::end_wanted`].
+    /// that the gap needs, from [`Gap::first_wanted`] up to [`Gap::end_wanted`]. On a full disk, it removes spare files until they fit.
     ///
     /// # Errors
     /// When a write fails. The gap then stays open.
@@ -176,14 +178,17 @@ impl Salvage {
             records.len()
         );
         let number = self.patch_number + 1;
-        patch::write(
-            &**self.env.files(),
-            &self.dir,
-            (number, self.env.random_nonzero()),
-            self.identity.node,
-            gap,
-            records,
-        )?;
+        let (files, name) = (&**self.env.files(), (number, self.env.random_nonzero()));
+        while let Err(failure) = patch::write(files, &self.dir, name, self.identity.node, gap, records) {
+            let needs_space =
+                failure.is_out_of_space() && !redoubt_env::planted::on("repair_needs_free_space");
+            if !needs_space || !spares::remove_one(files, &self.dir)? {
+                // The node's other journals may need the space of the incomplete patch.
+                let path = editlog::path_of(&self.dir, number | editlog::PATCH_BIT);
+                drop(editlog::remove(files, &path.with_extension("new")));
+                return Err(failure);
+            }
+        }
         self.patch_number = number;
         Ok(())
     }

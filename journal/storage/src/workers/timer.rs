@@ -10,7 +10,8 @@ use std::io;
 use std::sync::{Mutex, Weak};
 use std::time::Duration;
 
-/// Returns the timer of this process, and the signal that an earlier alarm was set.
+/// Returns the timer of this process, and a condition variable. The condition variable wakes the timer thread when a new alarm is due
+/// before the thread's planned wake-up time.
 fn timer() -> &'static (Mutex<Timer>, Condvar) {
     const fn new() -> (Mutex<Timer>, Condvar) {
         let timer = Timer {

@@ -17,6 +17,7 @@ pub(crate) mod members;
 pub(crate) mod open;
 pub(crate) mod proposal;
 mod read_index;
+mod snapshots;
 pub(crate) mod state_machine;
 pub(crate) mod transport;
 pub(crate) mod types;

@@ -31,8 +31,11 @@
 //! That writer may go on serving the old cluster. Without the release, the new cells would send their clients to it (H26).
 //!
 //! After an interruption, the node's members are still the old nodes, which refuse its new cluster id. The node elects no leader, and the
-//! same command repeats all steps. Its log can still be compared with other directories ([`furthest`]), and counts as the furthest if only the
-//! release was written. If step 3 came before step 1, the node would lead the *old* cluster, beside the leader that the lost nodes elect.
+//! same command repeats all steps. Until step 3 writes a record, [`furthest`] can still compare the node's log with the logs of the old
+//! cluster. If step 3 wrote the release but not the membership, the node's log already ends in the new term. [`furthest`] then treats that
+//! log as a log of another cluster, and refuses the comparison.
+//!
+//! If step 3 came before step 1, the node would lead the *old* cluster, beside the leader that the lost nodes elect.
 
 mod choose;
 #[cfg(test)]

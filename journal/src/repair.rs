@@ -47,23 +47,28 @@ use super::raft::types::{
     Membership, Peer, entry_from_disk, entry_from_wire, entry_to_disk, entry_to_wire, log_id_from_disk,
     log_id_to_wire,
 };
+use crate::base::BaseStore;
 use crate::storage::{
     ClusterMembershipSeed, EDITLOG_BYTES_MAX, FILLER_LEADER, Gap, LogId, LogRecord, Metadata,
     PAYLOAD_BYTES_MAX, RecordKind, Salvage,
 };
 use crate::workers;
 use futures_util::future::join_all;
-use redoubt_env::Env;
+use redoubt_env::simulation::{self, Fact};
+use redoubt_env::{Env, planted};
 use redoubt_proto::v1;
 use redoubt_types::ClusterId;
 use redoubt_types::limits::{RAFT_BATCH_BYTES_MAX, RPC_DEADLINE};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tonic::Response;
 
 /// The pause between attempts to fill the remaining gaps.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// The longer pause after an attempt that found the disk full. Each attempt fetches the records again.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 /// The number of attempts between two log messages.
 const LOG_EVERY_ATTEMPTS: u32 = 100;
 /// The node asks all known nodes for the list of members at this interval, counted in repair attempts.
@@ -127,6 +132,7 @@ pub struct Repair {
     configured_peers: Vec<String>,
     others: Arc<Mutex<KnownPeers>>,
     salvage: Arc<Mutex<Salvage>>,
+    dir: PathBuf,
 }
 
 impl Repair {
@@ -160,6 +166,7 @@ impl Repair {
             configured_peers: config.peers.clone(),
             others: Arc::new(Mutex::new(others)),
             salvage: Arc::new(Mutex::new(salvage)),
+            dir: config.dir.clone(),
         }))
     }
 
@@ -210,8 +217,10 @@ impl Repair {
     /// dropped.
     ///
     /// # Errors
-    /// When a patch can't be written.
+    /// When a patch can't be written. A full disk is no error: the repair waits for space.
     pub async fn run(&self) -> Result<Vec<Gap>, NodeError> {
+        let copy = (self.caller.cluster, self.caller.me);
+        simulation::observe(|| Fact::Repairs { copy });
         let gaps = lock(&self.salvage).gaps().to_vec();
         let mut attempts: u32 = 0;
         loop {
@@ -220,20 +229,8 @@ impl Repair {
             }
             let mut closed = Vec::new();
             for gap in gaps.iter().filter(|gap| !gap.waits()) {
-                match self.fetch_gap(gap).await {
-                    Ok((adjusted_gap, records, peer)) => {
-                        let (salvage, count) = (self.salvage.clone(), records.len());
-                        workers::run(&self.env, move || {
-                            lock(&salvage).close_gap(&adjusted_gap, &records)
-                        })
-                        .await
-                        .map_err(|error| NodeError::Storage(error.to_string()))?
-                        .map_err(|failure| NodeError::Storage(failure.to_string()))?;
-                        let first = adjusted_gap.first_wanted();
-                        redoubt_env::simulation::reached("a node repairs its log");
-                        tracing::info!(first, records = count, peer, "repaired what rotted on this disk");
-                        closed.push(*gap);
-                    }
+                match self.fill_gap(gap).await? {
+                    Ok(()) => closed.push(*gap),
                     Err(why) if attempts.is_multiple_of(LOG_EVERY_ATTEMPTS) => {
                         tracing::warn!(first = gap.first_wanted(), "can't be repaired yet: {why}");
                     }
@@ -247,6 +244,31 @@ impl Repair {
             attempts = attempts.wrapping_add(1);
             self.env.sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Fetches the records of `gap`, and writes its patch. The inner error says why a later attempt is needed.
+    async fn fill_gap(&self, gap: &Gap) -> Result<Result<(), String>, NodeError> {
+        let (adjusted_gap, records, peer) = match self.fetch_gap(gap).await {
+            Ok(fetched) => fetched,
+            Err(why) => return Ok(Err(why)),
+        };
+        let (salvage, count) = (self.salvage.clone(), records.len());
+        let close = move || lock(&salvage).close_gap(&adjusted_gap, &records);
+        let closed = workers::run(&self.env, close).await;
+        match closed.map_err(|error| NodeError::Storage(error.to_string()))? {
+            Ok(()) => {}
+            Err(failure) if failure.is_out_of_space() && !planted::on("repair_needs_free_space") => {
+                let (env, dir) = (self.env.clone(), self.dir.clone());
+                let _may_free_nothing = workers::run(&self.env, move || BaseStore::clear(&env, &dir)).await;
+                self.env.sleep(FULL_DISK_PAUSE).await;
+                return Ok(Err("the disk has no space for the missing records".to_owned()));
+            }
+            Err(failure) => return Err(NodeError::Storage(failure.to_string())),
+        }
+        let first = adjusted_gap.first_wanted();
+        simulation::reached("a node repairs its log");
+        tracing::info!(first, records = count, peer, "repaired what rotted on this disk");
+        Ok(Ok(()))
     }
 
     /// Fetches the records of `gap`. Returns the gap as adjusted to the peer's log, the records, and the peer's name.
@@ -271,6 +293,10 @@ impl Repair {
                 Ok(()) => return Ok((fetch.gap, fetch.records, peer.name)),
                 Err(e) => why.push(format!("{} ({}): {e}", peer.name, peer.address)),
             }
+        }
+        if why.iter().any(|why| why.ends_with(TRIMMED)) {
+            simulation::reached("a repair needs trimmed records");
+            why.push("if no node has them any more, replace this node (docs/run/members.md)".to_owned());
         }
         Err(why.join("; "))
     }
@@ -324,6 +350,9 @@ impl Repair {
         }
     }
 }
+
+/// A peer's refusal to send records from before the beginning of its log.
+pub(crate) const TRIMMED: &str = "it has trimmed these records";
 
 /// The reason why a gap can't be filled yet.
 const OTHER_GAP_FIRST: &str = "another gap must be closed first";
@@ -404,7 +433,7 @@ impl GapFetch {
         // If the preceding record matches, all earlier records match too.
         let before = response.before.map(|id| (id.term, id.index));
         let own_id = self.last().map(|id| (id.term, id.index));
-        if own_id.is_some() && before != own_id && !redoubt_env::planted::on("h07_repair_from_any_history") {
+        if own_id.is_some() && before != own_id && !planted::on("h07_repair_from_any_history") {
             let peer_id = response.before.or(response.last);
             return self
                 .step_back(peer_id.map(|id| (id.term, id.index)), id_at)
@@ -435,8 +464,7 @@ impl GapFetch {
         }
         let (first, end) = (self.gap.first_wanted(), self.end());
         let of_one_term = |term: u64| self.records.iter().all(|r| r.id.term == term);
-        let by_term =
-            self.gap.term().is_some_and(of_one_term) || redoubt_env::planted::on("h07_repair_with_anything");
+        let by_term = self.gap.term().is_some_and(of_one_term) || planted::on("h07_repair_with_anything");
         self.proven = if by_term {
             self.records.len()
         } else {

@@ -287,8 +287,8 @@ impl Cursor {
 
 /// Returns the position from which to repeat `read`, if a trim has removed the log index that the reader was waiting at.
 ///
-/// The reader need not have missed a byte. For example, its last entry is record 68, and only lease renewals follow. A trim up to record 90
-/// then removes record 69, although the journal still begins at the reader's offset.
+/// Such a trim does not always remove bytes that the reader still needs. For example, the reader's last entry is record 68, and only lease
+/// renewals follow. A trim up to record 90 then removes record 69, although the journal still begins at the reader's offset.
 fn seek_after_trim(seek: Seek, at: Offset, read: &Result<bool, TailError>) -> Option<Seek> {
     let Err(TailError::Damaged { source, .. }) = read else {
         return None;

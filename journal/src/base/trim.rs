@@ -19,6 +19,7 @@ use crate::raft::consensus::Consensus;
 use crate::raft::index_pages::Pages;
 use crate::space::disk_state::Conditions;
 use crate::storage::Storage;
+use redoubt_env::simulation::{self, Fact};
 use redoubt_env::{Env, planted};
 use redoubt_types::{Base, BaseName, Offset};
 use std::sync::Arc;
@@ -155,8 +156,17 @@ impl Trimmer {
                 continue;
             };
             let at = checkpoint.admission_state.tail;
-            self.consensus.machine.prepare_snapshot(checkpoint);
+            simulation::observe(|| Fact::Trims { to: at });
             let raft = self.consensus.raft().map_err(|e| e.to_string())?;
+            if !self.consensus.machine.prepare_snapshot(checkpoint) {
+                // Raft has postponed an earlier trim. It does not resume that trim by itself if this node has stopped leading since. Raft
+                // limits the index to its snapshot.
+                return raft
+                    .trigger()
+                    .purge_log(u64::MAX)
+                    .await
+                    .map_err(|e| e.to_string());
+            }
             raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
             tracing::info!(
                 from = at.get(),

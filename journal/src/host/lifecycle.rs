@@ -5,6 +5,7 @@ use crate::raft::{CopyConfig, JournalCopy, NodeError};
 use crate::repair::Repair;
 use crate::storage::{DiskTally, Gap, OpenError};
 use crate::workers;
+use redoubt_env::simulation::{self, Fact};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -116,6 +117,7 @@ impl<'a> Lifecycle<'a> {
     /// stopped first.
     async fn repair(&mut self, rot: OpenError) -> Result<Option<Vec<Gap>>, NodeError> {
         tracing::error!("{rot}");
+        simulation::observe(|| Fact::FoundDamage);
         let Some(repair) = self.run_blocking(Repair::open_copy).await? else {
             return Err(rot.into());
         };

@@ -339,7 +339,12 @@ impl JournalCopy {
         };
         let start_guard = StartGuard(&self.start_interrupted);
         let machine = &self.consensus.machine;
-        let store = LogStore::new(self.storage.clone(), &self.recovered, machine.clone());
+        let store = LogStore::new(
+            seed.cluster,
+            self.storage.clone(),
+            &self.recovered,
+            machine.clone(),
+        );
         let config = Arc::new(raft_config(&seed.cluster.to_string(), self.is_named).map_err(|e| fatal(&e))?);
         let raft = Raft::new(me.get(), config, network, store, machine.clone())
             .await

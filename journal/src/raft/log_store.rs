@@ -9,7 +9,9 @@ use super::types::{
 use crate::storage::{Recovered, Storage};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use redoubt_env::simulation::{self, Fact};
 use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
+use redoubt_types::{ClusterId, NodeId};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -19,6 +21,8 @@ use tokio::sync::oneshot;
 /// The log as openraft sees it; clones share it.
 #[derive(Clone)]
 pub(crate) struct LogStore {
+    /// Names this log in the facts for the simulator.
+    copy: (ClusterId, NodeId),
     storage: Storage,
     vote: Arc<Mutex<Option<Vote>>>,
     committed: Option<LogId>,
@@ -26,10 +30,22 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    pub(crate) fn new(storage: Storage, recovered: &Recovered, machine: StateMachine) -> Self {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        storage: Storage,
+        recovered: &Recovered,
+        machine: StateMachine,
+    ) -> Self {
+        let copy = (cluster, recovered.identity.node);
+        simulation::observe(|| Fact::Opened {
+            copy,
+            term: recovered.vote.map_or(0, |vote| vote.term),
+            log_end: storage.last_log_id().map_or(0, |id| id.index + 1),
+        });
         let vote = recovered.vote.map(|v| new_vote(v.term, v.node, v.committed));
         let committed = recovered.committed.as_ref().map(log_id_from_disk);
         LogStore {
+            copy,
             storage,
             vote: Arc::new(Mutex::new(vote)),
             committed,
@@ -116,6 +132,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let on_disk = vote_to_disk(vote);
         Self::wait_for_completion(|done| self.storage.save_vote(on_disk, done)).await?;
         *self.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
+        let (copy, term) = (self.copy, on_disk.term);
+        simulation::observe(|| Fact::Voted { copy, term });
         Ok(())
     }
 
@@ -137,15 +155,23 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let records = entries.into_iter().map(|e| entry_to_disk(&e)).collect();
-        self.storage
-            .append(records, Box::new(move |result| callback.io_completed(result)));
+        let records = Vec::from_iter(entries.into_iter().map(|e| entry_to_disk(&e)));
+        let (copy, log_end) = (self.copy, records.last().map(|record| record.id.index + 1));
+        let on_synced = move |result: io::Result<()>| {
+            if let (Ok(()), Some(log_end)) = (&result, log_end) {
+                simulation::observe(|| Fact::Synced { copy, log_end });
+            }
+            callback.io_completed(result);
+        };
+        self.storage.append(records, Box::new(on_synced));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        redoubt_env::simulation::reached("a log is truncated");
+        simulation::reached("a log is truncated");
         let last_kept = last_log_id.map(|id| id.index);
+        let (copy, log_end) = (self.copy, last_kept.map_or(0, |index| index + 1));
+        simulation::observe(|| Fact::Truncates { copy, log_end });
         Self::wait_for_completion(|done| self.storage.truncate_after(last_kept, done)).await
     }
 

@@ -85,8 +85,8 @@ pub(crate) struct MemberChanges {
 }
 
 impl MemberChanges {
-    /// Takes one step towards changing the set of voters to `voters`. The request must be addressed to this copy, and this copy must be the
-    /// leader.
+    /// Takes one step towards changing the set of voters to `voters`. The request's `envelope` must name this journal's cluster id and this
+    /// node's id, and this node must be the journal's leader.
     pub(crate) async fn align(
         &self,
         envelope: Option<&v1::RaftEnvelope>,

@@ -1,6 +1,7 @@
 //! Implements the state machine that openraft drives: admission, the offset index, and the leader's lease clock.
 
 use super::checkpoint::{Checkpoint, CheckpointEvery};
+use super::snapshots::Snapshots;
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
 use crate::admission::{Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper};
 use crate::host::catalog::{Catalog, CatalogChange};
@@ -10,6 +11,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend};
 use redoubt_env::Env;
+use redoubt_env::simulation::{self, Fact};
 use redoubt_types::{Epoch, Offset};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -218,7 +220,7 @@ pub(crate) struct StateMachine {
     progress: watch::Sender<Progress>,
     pub(crate) writer: watch::Sender<WriterSummary>,
     pub(crate) catalog: watch::Sender<Arc<Catalog>>,
-    snapshots: Arc<Mutex<Snapshots>>,
+    snapshots: Arc<Mutex<Snapshots<Arc<Checkpoint>>>>,
     /// Stores the checkpoints.
     storage: Storage,
     env: Env,
@@ -235,12 +237,7 @@ impl StateMachine {
         state.beginning = beginning
             .as_ref()
             .map_or(Offset::ZERO, |b| b.admission_state.tail);
-        let begins = beginning.map(Arc::new);
-        let snapshots = Snapshots {
-            current: begins.clone(),
-            at_log_start: begins,
-            next: None,
-        };
+        let snapshots = Snapshots::new(beginning.map(|start| (start.applied.index, Arc::new(start))));
         let machine = StateMachine {
             snapshots: Arc::new(Mutex::new(snapshots)),
             state: Arc::new(Mutex::new(state)),
@@ -267,7 +264,11 @@ impl StateMachine {
     pub(crate) fn apply_entry(&self, entry: &Entry) -> io::Result<AdmissionOutcome> {
         let (outcome, checkpoint) = {
             let mut state = self.state();
-            (state.apply(entry, &self.env)?, state.checkpoint())
+            let outcome = state.apply(entry, &self.env)?;
+            if simulation::is_active() {
+                report_facts(&state.admission, &outcome);
+            }
+            (outcome, state.checkpoint())
         };
         if let Some(checkpoint) = checkpoint {
             checkpoint.save(&self.storage);
@@ -333,18 +334,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMetaOf<TypeConfig>,
         snapshot: Arc<Checkpoint>,
     ) -> Result<(), io::Error> {
-        redoubt_env::simulation::reached("a node gets a snapshot");
+        simulation::reached("a node gets a snapshot");
         // Make the snapshot durable before replacing the state. Any response based on the new state must still hold after a crash.
         start_log_after(&self.storage, &snapshot).await?;
         let every = self.state().checkpoint_every;
         let mut state = JournalState::from_checkpoint(Some(Checkpoint::clone(&snapshot)), every, &self.env);
         state.beginning = snapshot.admission_state.tail;
         *self.state() = state;
-        {
-            let mut snapshots = self.snapshots();
-            snapshots.current = Some(snapshot.clone());
-            snapshots.at_log_start = Some(snapshot);
-        }
+        self.snapshots().start_log_after(snapshot.applied.index, snapshot);
         self.publish();
         Ok(())
     }
@@ -352,19 +349,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, Arc<Checkpoint>>>, io::Error> {
-        Ok(self.snapshots().current.clone().map(snapshot_of))
+        Ok(self.snapshots().current().map(snapshot_of))
     }
-}
-
-/// The states that serve as Raft snapshots. A snapshot is the state at the log's beginning, and is small. A node that lacks the trimmed
-/// entries needs only this state and the base, which it fetches separately.
-#[derive(Debug, Default)]
-struct Snapshots {
-    at_log_start: Option<Arc<Checkpoint>>,
-    /// The same as `at_log_start`, or a newer snapshot at which the log will soon begin.
-    current: Option<Arc<Checkpoint>>,
-    /// The state that the next snapshot will hold.
-    next: Option<Arc<Checkpoint>>,
 }
 
 pub(crate) fn snapshot_of(checkpoint: Arc<Checkpoint>) -> SnapshotOf<TypeConfig, Arc<Checkpoint>> {
@@ -388,18 +374,20 @@ async fn start_log_after(storage: &Storage, checkpoint: &Checkpoint) -> io::Resu
 }
 
 impl StateMachine {
-    fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
+    fn snapshots(&self) -> MutexGuard<'_, Snapshots<Arc<Checkpoint>>> {
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The state at the log's beginning, if the log was trimmed.
     pub(crate) fn beginning(&self) -> Option<Arc<Checkpoint>> {
-        self.snapshots().at_log_start.clone()
+        self.snapshots().at_log_start()
     }
 
-    /// Makes `checkpoint` the next snapshot, so that the log can be trimmed up to it.
-    pub(crate) fn prepare_snapshot(&self, checkpoint: Checkpoint) {
-        self.snapshots().next = Some(Arc::new(checkpoint));
+    /// Makes `checkpoint` the next snapshot, so that the log can be trimmed up to it. Returns `false` if an earlier call has already
+    /// begun a trim that reaches as far.
+    pub(crate) fn prepare_snapshot(&self, checkpoint: Checkpoint) -> bool {
+        self.snapshots()
+            .prepare(checkpoint.applied.index, Arc::new(checkpoint))
     }
 
     /// Trims the log up to and including the entry `upto`. A snapshot at that entry must already have been built.
@@ -410,16 +398,19 @@ impl StateMachine {
         if self.storage.trimmed().is_some_and(|id| id.index >= upto.index) {
             return Ok(());
         }
-        redoubt_env::simulation::reached("a log is trimmed");
-        let current = self.snapshots().current.clone().filter(|c| c.applied == upto);
-        let Some(checkpoint) = current else {
+        simulation::reached("a log is trimmed");
+        let built = self
+            .snapshots()
+            .built_at(upto.index)
+            .filter(|c| c.applied == upto);
+        let Some(checkpoint) = built else {
             return Err(io::Error::other(format!(
                 "the log was to be trimmed up to {upto}, of which there is no snapshot"
             )));
         };
         start_log_after(&self.storage, &checkpoint).await?;
         self.state().beginning = checkpoint.admission_state.tail;
-        self.snapshots().at_log_start = Some(checkpoint);
+        self.snapshots().start_log_after(upto.index, checkpoint);
         Ok(())
     }
 }
@@ -431,16 +422,27 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Arc<Checkpoint>;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Arc<Checkpoint>>, io::Error> {
-        let mut snapshots = self.0.snapshots();
-        if let Some(next) = snapshots.next.take() {
-            snapshots.current = Some(next);
-        }
-        let current = snapshots.current.clone();
-        drop(snapshots);
-        let current = current.ok_or_else(|| {
+        let current = self.0.snapshots().build().ok_or_else(|| {
             io::Error::other("a snapshot was asked for, but the log begins with its first entry")
         })?;
         Ok(snapshot_of(current))
+    }
+}
+
+/// Tells the simulator about a grant or a base that the last entry has committed.
+fn report_facts(admission: &Admission, outcome: &AdmissionOutcome) {
+    match (
+        outcome,
+        admission.cluster().zip(admission.writer()),
+        admission.base(),
+    ) {
+        (AdmissionOutcome::Granted(_), Some((journal, writer)), _) => simulation::observe(|| Fact::Granted {
+            journal,
+            epoch: writer.epoch,
+            cell: writer.called().to_owned(),
+        }),
+        (AdmissionOutcome::Done, _, Some(base)) => simulation::observe(|| Fact::BaseCommitted(base.name)),
+        _ => {}
     }
 }
 

@@ -44,7 +44,7 @@ impl PartialBase {
             token: Arc::new(()),
         };
         // The writes of a killed process may not have reached the disk.
-        part.file.sync_data()?;
+        part.file.sync_and_forget()?;
         let present_bytes = part.file.len()?.min(base.bytes);
         let mut chunk = vec![0; BASE_CHUNK_BYTES];
         while part.stored_bytes() + BASE_CHUNK_BYTES as u64 <= present_bytes {

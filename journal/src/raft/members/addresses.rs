@@ -462,8 +462,8 @@ impl AddressKeeper {
                 "{} is of cluster {cluster}, not of {}",
                 caller.name, envelope.cluster_id
             );
-            // If the request names this node's id, the caller's cluster still lists this node as a member. This node may have left that
-            // cluster when it was recovered into a new cluster (`recover.rs`).
+            // If the request names this node's id, the caller's cluster still lists this node as a member. The caller may belong to this
+            // node's old cluster: `redoubt recover` gives a node a new cluster id, but keeps the node's id (`recover.rs`).
             if envelope.to_node == caller.me.get() {
                 why += ". If that one was given up (redoubt recover), none of its nodes may run on its old directory";
             }

@@ -44,7 +44,7 @@ use server::Server;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -72,6 +72,8 @@ pub struct Cell {
     server_observation: watch::Sender<ServerObservation>,
     /// The epoch that must end because a handover to another cell was requested.
     hand_over: watch::Sender<Option<Epoch>>,
+    /// Whether a handover has paused the server's writes since the last session began.
+    has_paused_writes: AtomicBool,
     serving: watch::Sender<Option<Arc<Session>>>,
     /// How many sessions have begun.
     sessions: Arc<AtomicU64>,
@@ -122,6 +124,7 @@ impl Cell {
             standby_reason: watch::Sender::default(),
             server_observation: watch::Sender::default(),
             hand_over: watch::Sender::default(),
+            has_paused_writes: AtomicBool::new(false),
             serving,
             sessions,
             performer,
@@ -366,8 +369,9 @@ impl Cell {
         self.sessions.fetch_add(1, Ordering::Relaxed);
         self.serving.send_replace(Some(Arc::clone(&session)));
         tracing::info!(epoch = %grant.epoch, %replid, %run_id, tail = %position.tail, "serving");
-        if self.hand_over.send_replace(None).is_some() {
-            // A handover was requested, but no other cell took over. The server's writes may still be paused for it, so resume them.
+        self.hand_over.send_replace(None);
+        if self.has_paused_writes.swap(false, Ordering::Relaxed) {
+            // The pause may still last. The server times it by its wall clock, which may have been set back.
             let resumed = pause_writes::resume_writes(&session, &self.env);
             drop(self.env.timeout(PROVE_DEADLINE, resumed).await);
         }
@@ -385,6 +389,7 @@ impl Cell {
                 .timeout(HAND_OVER_CLIENTS_MAX, leaving.client_count.wait_until_empty())
                 .await;
             tracing::debug!(all = left.is_ok(), "clients have left");
+            self.has_paused_writes.store(true, Ordering::Relaxed);
             if let Err(error) = pause_writes::pause_writes(&leaving, &env).await {
                 tracing::info!(%error, "the server may need a full sync after the handover, should it write by itself meanwhile");
             }

@@ -1,4 +1,6 @@
-//! Ends the session early when the server has stopped and a standby can take over.
+//! Notices a silent server, and ends the session early when the server has stopped and a standby can take over.
+//!
+//! A hung server sends no reply that needs a barrier. So this module requests a barrier, whose time limit then ends the session.
 //!
 //! A server that does not reply may be running a long command, and a failover would only move that command to the next server. So if the
 //! server is merely silent, the session ends only after the release deadline (`--release-deadline-ms`). But a silent server that also uses
@@ -12,8 +14,8 @@ use super::{OWN, prove};
 use crate::session::{EndReason, Session};
 use crate::standby::report::{REPORT_AGE_MAX, ServerObservation};
 use redoubt_client::Client;
-use redoubt_env::Env;
 use redoubt_env::files::read_small;
+use redoubt_env::{Env, planted};
 use redoubt_resp::info::parse_info;
 use redoubt_types::HolderId;
 use redoubt_types::limits::PROVE_DEADLINE;
@@ -42,19 +44,23 @@ pub(crate) struct StoppedServerWatch {
 }
 
 impl StoppedServerWatch {
-    /// Runs until it has ended the session. Returns at once if the proxy can't see the server's process.
+    /// Runs until it has ended the session.
     pub(crate) async fn run(self, session: Arc<Session>) {
         let pid = loop {
             match self.find_process(&session).await {
-                Ok(Some(pid)) => break pid,
-                Ok(None) => {
-                    return tracing::info!(
-                        "the server's process is not visible in /proc, so a stopped server is noticed only after --release-deadline-ms"
-                    );
-                }
-                Err(_) => self.env.sleep(PROVE_DEADLINE).await,
+                Ok(pid) => break pid,
+                Err(_) => session.hold.request_barrier(),
             }
+            self.env.sleep(PROVE_DEADLINE).await;
         };
+        if pid.is_none() {
+            tracing::info!(
+                "the server's process is not visible in /proc, so a stopped server is noticed only after --release-deadline-ms"
+            );
+            if planted::on("silent_server_gets_no_barrier") {
+                return;
+            }
+        }
         let (mut last_reply_at, mut silent_checks, mut cpu_ticks) = (None, 0, None);
         loop {
             self.env.sleep(CHECK_EVERY).await;
@@ -68,8 +74,8 @@ impl StoppedServerWatch {
             if silent_checks < SUSPECT_AFTER {
                 continue;
             }
-            let now = ProcessStat::read(&self.env, pid).filter(|process| !process.is_runnable);
-            let now = now.map(|process| process.cpu_ticks);
+            let process = pid.and_then(|pid| ProcessStat::read(&self.env, pid));
+            let now = process.and_then(|process| (!process.is_runnable).then_some(process.cpu_ticks));
             if silent_checks == SUSPECT_AFTER || now.is_none() || now != cpu_ticks {
                 (silent_checks, cpu_ticks) = (SUSPECT_AFTER, now);
                 session.hold.request_barrier();

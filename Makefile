@@ -180,7 +180,7 @@ simulate: simulator
 	$(SIMULATOR) $(if $(SEED),shrink $(SEED),search --time $(SIMULATE_TIME)) $(if $(FOCUS),--focus $(FOCUS))
 
 simulate-planted: simulator
-	grep -v '^#' tests/simulator/planted-bugs.txt | xargs -d '\n' $(SIMULATOR) planted
+	grep '^[a-z]' tests/simulator/planted-bugs.txt | xargs -d '\n' $(SIMULATOR) planted
 
 # The output ends with a table of the compared commands.
 compare: servers release

@@ -1,9 +1,10 @@
 //! Checks the cluster after its faults have ended. [`history`] checks the four guarantees, [`copies`] checks every copy of the data, and
-//! [`bounds`] checks disk use and memory.
+//! [`bounds`] checks disk use, memory and full syncs. [`durable`] and [`facts`] check while the faults go on.
 
 mod bounds;
 mod copies;
 pub(crate) mod durable;
+pub(crate) mod facts;
 pub(crate) mod history;
 mod instance;
 pub(crate) mod record;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 /// How soon after the last fault every journal must acknowledge a write. The longest wait is TCP keepalive's 25 s.
 const SERVICE_BOUND: Duration = Duration::from_secs(40);
-/// How soon every other property must hold.
+/// How long each of the other checks waits for its property to hold.
 const SETTLE_BOUND: Duration = Duration::from_secs(90);
 
 /// Waits for `done`, and fails with `message` if that takes longer than [`SETTLE_BOUND`].

@@ -96,7 +96,7 @@ pub(crate) struct Cell {
     pub(crate) model: &'static Shared<Option<Server>>,
     /// The journal that the replay reads. It is the cell's own journal, unless the administrator has mistyped its name.
     pub(crate) replayed: &'static Shared<&'static Journal>,
-    /// The number of strangers that want the proxy's address. The clients avoid the address meanwhile.
+    /// The number of stock servers that a fault has started at the proxy's address. The clients avoid the address meanwhile.
     pub(crate) strangers: Shared<u32>,
 }
 
@@ -111,7 +111,7 @@ pub(crate) struct Journal {
     pub(crate) roles: Shared<(Option<String>, String)>,
     pub(crate) history: Shared<History>,
     pub(crate) record: Shared<Record>,
-    /// It is `None` unless operators manage the cells.
+    /// The operators' instance, or `None` if no operators manage the cells.
     pub(crate) instance: Shared<Option<&'static Instance>>,
 }
 
@@ -161,8 +161,12 @@ pub(crate) struct Cluster {
     pub(crate) admin: tokio::sync::Mutex<()>,
     /// The node whose disk may be damaged. The guarantees hold only while a majority keeps its data.
     pub(crate) damaged: Shared<Option<Node>>,
-    /// The files that have rotted. None rots twice, because a node that loses both copies of its vote must be replaced.
+    /// The paths of the files that have rotted. No file rots twice, because a node that loses both copies of its vote must be replaced.
     pub(crate) rotted: Shared<Vec<PathBuf>>,
+    /// Whether a fault has begun that may end a session.
+    pub(crate) is_disturbed: Shared<bool>,
+    /// Whether a fault has begun that may give a server another history.
+    pub(crate) may_need_full_syncs: Shared<bool>,
     hosts: Shared<u8>,
 }
 
@@ -170,6 +174,8 @@ impl Cluster {
     pub(crate) fn new(env: Env, setup: Setup) -> &'static Cluster {
         leak(Cluster {
             env,
+            is_disturbed: Shared::new(setup.operators > 0),
+            may_need_full_syncs: Shared::new(setup.operators > 0),
             setup,
             stage: watch::Sender::new(Stage::Faults),
             burst_end: watch::Sender::default(),
@@ -184,7 +190,7 @@ impl Cluster {
         })
     }
 
-    /// Returns an address that no host has had. Its last number is also the number in the host's name.
+    /// Returns an address that no host has had. A new host has the address's last number in its name.
     pub(crate) fn new_ip(&self) -> Ipv4Addr {
         *self.hosts.lock() += 1;
         Ipv4Addr::new(10, 0, 0, self.hosts.get())

@@ -7,18 +7,20 @@ mod disks;
 mod hosts;
 mod links;
 mod people;
+mod servers;
 
+use crate::check::facts;
 use crate::cluster::service::Service;
 use crate::cluster::{Cell, Cluster, Journal, Node, Stage};
 use crate::machine::host::Host;
 use crate::machine::random::Random;
 use crate::machine::scheduler::delay;
-use crate::machine::{self, clock, process, trace};
+use crate::machine::{self, clock, process, steps};
 use crate::plan::{Fault, Kind, Place, Program};
 use std::time::Duration;
 
-/// How long a fault waits for its program to log.
-const LINES_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a fault waits for its program's steps.
+const STEPS_TIMEOUT: Duration = Duration::from_secs(4);
 /// The counter of the faults that were not left out.
 pub(crate) const INJECTED: &str = "a fault is injected";
 
@@ -80,18 +82,21 @@ pub(crate) async fn inject(cluster: &'static Cluster, fault: Fault) {
     let journal = cluster.journal(fault.journal);
     let target = Target::find(journal, fault.place);
     let (service, mut random) = (target.service(fault.program), Random(fault.seed));
-    if let Some(pid) = service.pid().filter(|_| fault.after_lines > 0) {
-        let _is_silent = cluster
-            .env
-            .timeout(LINES_TIMEOUT, trace::wait_for_lines(pid, fault.after_lines))
-            .await;
+    if let Some(pid) = service.pid().filter(|_| fault.after_steps > 0) {
+        let step = if matches!(target, Target::Node(_)) {
+            fault.node_step
+        } else {
+            steps::Step::LogLine
+        };
+        let stepped = steps::wait_for(pid, step, fault.after_steps);
+        let _is_idle = cluster.env.timeout(STEPS_TIMEOUT, stepped).await;
     }
-    // All clients send requests now, so that the fault hits writes on their way.
+    // All clients send requests now, so that the fault hits writes that are in progress.
     let commit_time = (4 * cluster.setup.latency + cluster.setup.sync_time).as_micros() as u64;
     let lead = Duration::from_micros(random.within(0..=3 * commit_time));
     cluster.burst_end.send_replace(clock::now() + 2 * lead);
     process::run_all_soon();
-    delay(if fault.after_lines > 0 {
+    delay(if fault.after_steps > 0 {
         random.micros(1..=commit_time)
     } else {
         lead
@@ -126,6 +131,10 @@ impl Injection {
             Kind::ClockJump => self.jump_clock().await,
             Kind::Isolate => self.isolate().await,
             Kind::CutFromNodes => self.cut_from_nodes().await,
+            Kind::Partition => self.partition().await,
+            Kind::Corrupt => self.corrupt_values().await,
+            Kind::KillLink => self.kill_capture_link().await,
+            Kind::Demote => self.demote_server().await,
             Kind::CutLink => self.cut_link().await,
             Kind::Delay => self.delay_links().await,
             Kind::Reset => self.reset_connections(),
@@ -147,8 +156,26 @@ impl Injection {
         }
     }
 
+    /// Whether the writer's session must survive this fault.
+    fn is_harmless(&self) -> bool {
+        use Kind::*;
+        let serving = facts::newest_grant(self.journal.id).map(|(_, cell)| cell);
+        let hits_standby =
+            matches!((self.target, serving), (Target::Cell(cell), Some(serving)) if cell.name != serving);
+        match self.fault.kind {
+            Compact | ClockDrift | KillLink => true,
+            Kill | Stop | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | CutLink | Reset => {
+                hits_standby
+            }
+            _ => false,
+        }
+    }
+
     /// Logs and counts the fault.
     fn begin(&self, description: &str) {
+        *self.cluster.is_disturbed.lock() |= !self.is_harmless();
+        *self.cluster.may_need_full_syncs.lock() |=
+            matches!(self.fault.kind, Kind::Demote | Kind::WrongJournal);
         machine::count(INJECTED);
         tracing::info!("FAULT {}: {description}", self.fault.number);
     }

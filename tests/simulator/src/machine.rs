@@ -14,9 +14,10 @@ pub(crate) mod process;
 pub(crate) mod random;
 pub(crate) mod scheduler;
 mod socket;
+pub(crate) mod steps;
 mod system_calls;
 mod thread;
 pub(crate) mod trace;
 
-pub(crate) use hooks::{ChildProgram, count, counts, install};
+pub(crate) use hooks::{ChildProgram, count, counts, install, observe_facts};
 pub(crate) use system_calls::exit;

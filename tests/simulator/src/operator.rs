@@ -35,7 +35,7 @@ const DECLARATION_FILE: &str = "/etc/declaration.toml";
 pub(crate) struct Instance {
     pub(crate) declaration: Shared<Declaration>,
     pub(crate) agents: Vec<&'static Agent>,
-    /// The first is the operator that took the lease last, as far as the director knows.
+    /// The list begins with the operator that most recently took the lease, as far as the director knows.
     operators: Shared<Vec<&'static Service>>,
     pub(crate) tasks: Shared<Tasks>,
 }
@@ -62,7 +62,8 @@ impl Journal {
 }
 
 impl Cluster {
-    /// Starts the setup's operators, if it has any, and leaves the cells of `journal` to them. No program of these cells may have started.
+    /// Starts the setup's operators, if it has any, and leaves the cells of `journal` to them. Call this before any program of these cells
+    /// starts.
     pub(crate) fn add_operators(&'static self, journal: &'static Journal) {
         if self.setup.operators == 0 {
             return;

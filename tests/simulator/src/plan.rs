@@ -1,8 +1,15 @@
 //! Derives a simulation's configuration and faults from its seed. This module is pure.
 
+mod focus;
 mod operator;
+mod script;
+
+pub(crate) use focus::Focus;
 
 use crate::machine::random::Random;
+use crate::machine::steps::Step;
+use clap::ValueEnum;
+use focus::Aim;
 use redoubt_journal::base::Retention;
 use std::time::Duration;
 
@@ -43,7 +50,7 @@ pub(crate) struct Setup {
     pub(crate) has_scripts: bool,
     /// How long faults are injected.
     pub(crate) duration: Duration,
-    /// The number of operators. If there is one, the operators manage the cells of the named journal.
+    /// The number of operators. If the number is not 0, the operators manage the cells of the named journal.
     pub(crate) operators: usize,
 }
 
@@ -87,38 +94,15 @@ impl Setup {
             operators: 0,
         }
     }
-
-    /// Changes the configuration so that faults of these kinds are not left out, and have work to do.
-    fn allowing(mut self, kinds: &[Kind]) -> Setup {
-        for kind in kinds {
-            match kind {
-                Kind::WrongJournal | Kind::CreateAgain => self.cells.resize(2, 2),
-                Kind::Recover => self.cells.truncate(1),
-                Kind::DiskError | Kind::Rot | Kind::WipeDisk => self.nodes = self.nodes.max(3),
-                Kind::HandOver => self.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells)),
-                // Most editlogs then begin inside a transaction, and each base allows a trim.
-                Kind::Compact => {
-                    (self.editlog_bytes, self.merge_bytes, self.value_bytes_max) = (256 * KIB, 0, 768 * KIB);
-                    self.retention = Retention {
-                        age: Duration::ZERO,
-                        bytes: 0,
-                    };
-                }
-                _ => {}
-            }
-            self.pins_cluster |= matches!(kind, Kind::CreateAgain | Kind::Recover | Kind::Stranger);
-        }
-        self
-    }
 }
 
-/// A host. It is looked up when the fault begins, and numbers wrap around.
+/// Selects a host. The director looks the host up when the fault is due. A number beyond the last host wraps around.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Leader,
     Node(usize),
     ServingCell,
-    /// A cell that does not serve, if there is one.
+    /// A cell that does not serve. If the journal has only one cell, that cell is selected.
     Standby(usize),
     /// Number 0 is the operator that took the lease last.
     Operator(usize),
@@ -140,7 +124,7 @@ pub(crate) enum Direction {
 }
 
 /// The kinds of fault. `faults.rs` says what each does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
     Kill,
     Stop,
@@ -152,7 +136,9 @@ pub(crate) enum Kind {
     ClockJump,
     Isolate,
     CutFromNodes,
+    Partition,
     CutLink,
+    Corrupt,
     Delay,
     Reset,
     NewAddress,
@@ -162,6 +148,8 @@ pub(crate) enum Kind {
     DiskError,
     Rot,
     WipeDisk,
+    KillLink,
+    Demote,
     WrongJournal,
     HandOver,
     Compact,
@@ -172,8 +160,18 @@ pub(crate) enum Kind {
     EditDeclaration,
 }
 
-/// Each kind, and how often it is chosen.
-const WEIGHTS: [(Kind, usize); 27] = [
+impl Kind {
+    fn hits_only_nodes(self) -> bool {
+        use Kind::*;
+        matches!(
+            self,
+            DiskError | FullDisk | NewAddress | RemoveMember | Rot | SlowDisk | WipeDisk | Recover
+        )
+    }
+}
+
+/// The relative frequency of each kind. `EditDeclaration` is missing, because `plan/operator.rs` adds those faults.
+const WEIGHTS: [(Kind, usize); 31] = [
     (Kind::Kill, 8),
     (Kind::Stop, 2),
     (Kind::Pause, 5),
@@ -184,7 +182,11 @@ const WEIGHTS: [(Kind, usize); 27] = [
     (Kind::ClockJump, 1),
     (Kind::Isolate, 4),
     (Kind::CutFromNodes, 5),
+    (Kind::Partition, 4),
     (Kind::CutLink, 3),
+    (Kind::Corrupt, 1),
+    (Kind::KillLink, 1),
+    (Kind::Demote, 1),
     (Kind::Delay, 3),
     (Kind::Reset, 3),
     (Kind::NewAddress, 1),
@@ -207,12 +209,14 @@ const WEIGHTS: [(Kind, usize); 27] = [
 pub(crate) struct Fault {
     pub(crate) number: usize,
     pub(crate) kind: Kind,
-    /// The time since the clients began.
+    /// The time at which the fault is due, counted from the start of the clients.
     pub(crate) at: Duration,
-    /// From that time on, the fault waits until its program has logged this many lines. It then hits one of the program's steps.
-    pub(crate) after_lines: u64,
+    /// From the time `at` on, the fault waits until its program has taken this many steps.
+    pub(crate) after_steps: u64,
+    /// The kind of step that counts if the program is a node. For other programs, log lines count.
+    pub(crate) node_step: Step,
     pub(crate) lasts: Duration,
-    /// Whether the fault ends only once every journal serves again. The cluster must do without the host that it hits.
+    /// Whether the fault ends only once every journal serves again. The cluster must then serve without the host that the fault hits.
     pub(crate) outlasts_healing: bool,
     pub(crate) journal: usize,
     pub(crate) place: Place,
@@ -258,16 +262,18 @@ fn draw_faults(random: &mut Random, setup: &Setup, focus: &[Kind]) -> Vec<Fault>
             true => setup.duration.min(at + random.millis(1..=3000)),
             false => Duration::from_millis(random.within(0..=setup.duration.as_millis() as u64)),
         };
-        use Kind::{DiskError, FullDisk, NewAddress, RemoveMember, Rot, SlowDisk, WipeDisk};
-        let only_nodes = matches!(
-            kind,
-            DiskError | FullDisk | NewAddress | RemoveMember | Rot | SlowDisk | WipeDisk | Kind::Recover
-        );
+        let place = match kind {
+            Kind::KillLink | Kind::Demote => {
+                random.pick(&[Place::ServingCell, Place::ServingCell, Place::Standby(number)])
+            }
+            _ => draw_place(random, kind.hits_only_nodes()),
+        };
         Fault {
             number,
             kind,
             at,
-            after_lines: if random.one_in(3) {
+            node_step: random.pick(&[Step::LogLine, Step::FileName]),
+            after_steps: if random.one_in(3) {
                 random.scaled(1..=15)
             } else {
                 0
@@ -278,7 +284,7 @@ fn draw_faults(random: &mut Random, setup: &Setup, focus: &[Kind]) -> Vec<Fault>
             },
             outlasts_healing: false,
             journal: random.below(setup.cells.len()),
-            place: draw_place(random, only_nodes),
+            place,
             other: draw_place(random, true),
             program: random.pick(&[Program::Proxy, Program::Proxy, Program::Server, Program::Replay]),
             direction: random.pick(&[Direction::In, Direction::Out, Direction::Both, Direction::Both]),
@@ -309,12 +315,24 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
         }
 }
 
-/// Returns the configuration and the faults of `seed`. If `focus` lists kinds of fault, all faults are of those kinds.
-pub(crate) fn of(seed: u64, focus: &[Kind]) -> (Setup, Vec<Fault>) {
-    let mut random = Random(seed);
-    let setup = operator::add_operators(seed, Setup::draw(&mut random).allowing(focus), focus);
-    let mut faults = draw_faults(&mut random, &setup, focus);
-    operator::add_faults(seed, &setup, focus, &mut faults);
+/// Returns the configuration and the faults of `seed`.
+pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
+    let (mut random, (kinds, mut aims, script)) = (Random(seed), focus::split(focus));
+    let mut setup = Setup::draw(&mut random);
+    focus.iter().for_each(|focus| focus.adapt(&mut setup));
+    if !script.is_empty() {
+        let faults = script::faults(&mut random, &mut setup, &script);
+        return (setup, faults);
+    }
+    let setup = operator::add_operators(seed, setup, &kinds);
+    let mut faults = draw_faults(&mut random, &setup, &kinds);
+    if focus.is_empty() && random.one_in(3) {
+        aims.push(random.pick(Aim::value_variants()));
+    }
+    for fault in faults.iter_mut().filter(|_| !aims.is_empty()) {
+        random.pick(&aims).apply(&mut random, fault);
+    }
+    operator::add_faults(seed, &setup, &kinds, &mut faults);
     let tolerable =
         Vec::from_iter((0..faults.len()).filter(|at| is_tolerable(&faults[*at], &faults, &setup)));
     if !tolerable.is_empty() && random.one_in(2) {

@@ -6,9 +6,9 @@ mod planted;
 mod search;
 mod shrink;
 
-use crate::plan::{self, Fault, Kind, Setup};
+use crate::plan::{self, Fault, Focus, Setup};
 use crate::simulation::{self, Report};
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 use std::io::Read;
 use std::process::{self, ExitCode, Stdio};
 use std::sync::mpsc;
@@ -60,16 +60,16 @@ impl Command {
 #[derive(Clone, clap::Args)]
 pub(crate) struct Run {
     seed: u64,
-    /// Draw all faults from these kinds.
+    /// Narrow the faults, as tests/simulator/README.md describes.
     #[arg(long, value_delimiter = ',')]
-    focus: Vec<Kind>,
+    focus: Vec<Focus>,
     /// Inject only the faults with these numbers.
     #[arg(long, value_delimiter = ',', num_args = 0..)]
     faults: Option<Vec<usize>>,
 }
 
 impl Run {
-    fn new(seed: u64, focus: &[Kind]) -> Self {
+    fn new(seed: u64, focus: &[Focus]) -> Self {
         let (focus, faults) = (focus.to_vec(), None);
         Run { seed, focus, faults }
     }
@@ -87,8 +87,7 @@ impl Run {
     /// Returns the arguments that trace this run.
     fn arguments(&self) -> Vec<String> {
         let mut arguments = vec!["trace".to_owned(), self.seed.to_string()];
-        let kinds = self.focus.iter().filter_map(Kind::to_possible_value);
-        arguments.extend(kinds.map(|kind| format!("--focus={}", kind.get_name())));
+        arguments.extend(self.focus.iter().map(|word| format!("--focus={word}")));
         if let Some(faults) = &self.faults {
             arguments.push("--faults".to_owned());
             arguments.extend(faults.iter().map(usize::to_string));

@@ -25,7 +25,7 @@ pub(crate) struct Report {
     pub(crate) failure: Option<String>,
     pub(crate) simulated: Duration,
     pub(crate) events: u64,
-    /// A digest of the trace, and of the time and size of every segment on the network.
+    /// A digest of the trace, and of the time and size of every data packet that has arrived.
     pub(crate) digest: String,
     pub(crate) counts: BTreeMap<String, u64>,
 }
@@ -52,7 +52,7 @@ pub(crate) fn fail(message: &str) -> ! {
 
 /// Runs a seed with its plan, and ends the process.
 pub(crate) fn run(seed: u64, (setup, faults): (Setup, Vec<Fault>), log: Targets, prints_trace: bool) -> ! {
-    // openraft's histograms share 26 MB of tables. Build them now, or the first node would be charged for them.
+    // openraft's histograms share 26 MB of tables. Build the tables now, or they would count as the first node's memory.
     drop(base2histogram::Histogram::<()>::new());
     machine::install(seed, SCRATCH_SERVER);
     trace::begin(log, prints_trace);
@@ -70,6 +70,7 @@ pub(crate) fn run(seed: u64, (setup, faults): (Setup, Vec<Fault>), log: Targets,
 async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String> {
     tracing::info!("{setup:?}");
     let cluster = Cluster::new(env.clone(), setup);
+    check::facts::watch(cluster);
     check::in_time(&env, "the cluster can't be created", cluster.create()).await;
     let (lasting, ending): (Vec<_>, Vec<_>) = faults.into_iter().partition(|fault| fault.outlasts_healing);
     let inject = |faults: Vec<Fault>| {

@@ -1,4 +1,5 @@
-//! Runs the simulator on fixed seeds. A seed takes one to four seconds in this build, so each test takes more than the usual ten.
+//! Runs the simulator on fixed seeds. A seed takes one to four seconds in this build, so a test that runs many seeds takes more than the
+//! usual ten seconds.
 #![allow(clippy::expect_used, reason = "a helper of tests")]
 
 use std::process::Command;
@@ -55,10 +56,20 @@ fn a_seed_with_operators_passes() {
     );
 }
 
-/// In this seed two of three members are removed. One of them still answers a replay's tail, and the other is silent.
+/// Two removed members go on running. The replays and the archiver must leave them, and read from the remaining members.
 #[test]
-fn a_tail_reaches_the_last_member() {
-    simulator(&["trace", "927", "--faults", "9,10,11,18,28,29,31"]);
+fn readers_leave_former_members() {
+    assert_seeds_pass(
+        "0",
+        "2",
+        &["--focus", "archiver,remove-member@leader,remove-member@leader"],
+    );
+}
+
+/// A handover pauses the master's writes, and no other cell takes over. The master's wall clock is set back during the pause.
+#[test]
+fn a_master_is_not_paused_after_a_failed_handover() {
+    simulator(&["trace", "100291", "--faults", "4,8,10"]);
 }
 
 #[test]
@@ -76,10 +87,12 @@ fn a_failing_seed_is_shrunk_to_the_faults_that_it_needs() {
     );
 }
 
-/// Searches for every second bug of the list. Each search begins at the recorded seed, and goes on if a change has shifted that seed's timing.
+/// Skips `skipped` bugs of the list, and then searches for every second bug. Each search begins at the recorded seed, and tries later seeds
+/// if a change has shifted that seed's timing.
 fn assert_planted_bugs_are_found(skipped: usize) {
     let lines = include_str!("../planted-bugs.txt")
         .lines()
+        .take_while(|line| !line.is_empty())
         .filter(|line| !line.starts_with('#'));
     let lines = Vec::from_iter(lines.skip(skipped).step_by(2));
     let output = simulator(

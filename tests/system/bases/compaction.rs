@@ -94,8 +94,9 @@ fn editlogs_in(name: &str) -> Option<(u32, u32)> {
     first.parse().ok().zip(last.parse().ok())
 }
 
-/// Returns the size of the files below `dir`, and counts each editlog once. A running merge keeps a second copy of its editlogs: first in
-/// a `.new` file, and then in the originals, until it removes them.
+/// Returns the size of the files below `dir`, and counts each editlog once. A merge stores editlogs twice for a while: it copies
+/// them into a `.new` file, renames that file, and only then removes the original files. So the size leaves out the `.new` file before the
+/// rename, and the original files after the rename.
 fn size_of(dir: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else {
         return 0;

@@ -1,6 +1,6 @@
 //! The proxy and all journal nodes die at once. Each acknowledged write survives exactly once, and the master needs no full sync.
 
-use redoubt_tests::{DevCluster, Options, Outcome, TokenWriters, assert_catches, info_field};
+use redoubt_tests::{DevCluster, Options, Outcome, TokenWriters, info_field};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -65,14 +65,6 @@ async fn proxy_and_all_nodes_killed_at_once_lose_nothing_and_cost_no_full_sync()
     assert!(!log.contains("a replica of the replay"), "{log}");
     assert_kept(&cluster, &outcome).await;
     cluster.down().await;
-}
-
-#[test]
-fn catches_a_proxy_that_resumes_nothing() {
-    assert_catches(
-        "proxy_and_all_nodes_killed_at_once_lose_nothing_and_cost_no_full_sync",
-        "resume_nothing",
-    );
 }
 
 #[tokio::test]

@@ -4,8 +4,8 @@ use futures_util::future::join_all;
 use redoubt_client::{AppendError, Grant, Position, WriterError};
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    DevCluster, Options, RawClient, TokenWriters, append_start, assert_catches, eventually, query,
-    read_journal_bytes, wait_equal,
+    DevCluster, Options, RawClient, TokenWriters, append_start, eventually, query, read_journal_bytes,
+    wait_equal,
 };
 use redoubt_types::{HolderId, WallTime};
 use rustix::process::Signal;
@@ -215,12 +215,4 @@ async fn h01_a_race_for_the_epoch_has_a_single_winner() {
     let stolen: bool = query(&mut fresh, ("EXISTS", "stolen")).await;
     assert!(!stolen);
     cluster.down().await;
-}
-
-#[test]
-fn catches_two_leases_at_the_same_time() {
-    assert_catches(
-        "h01_a_race_for_the_epoch_has_a_single_winner",
-        "h01_acquire_ignores_renewals",
-    );
 }

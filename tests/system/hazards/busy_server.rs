@@ -94,14 +94,6 @@ async fn h11_a_busy_script_delays_no_busy_error_and_ends_no_session() {
     }
 }
 
-#[test]
-fn catches_a_busy_server_that_is_taken_for_gone() {
-    assert_catches(
-        "h11_a_busy_script_delays_no_busy_error_and_ends_no_session",
-        "h11_busy_is_gone",
-    );
-}
-
 #[tokio::test]
 async fn h25_a_busy_scripts_message_waits_for_the_scripts_effects() {
     let mut cluster = start_cluster().await;
@@ -230,14 +222,6 @@ async fn h11_a_capture_link_killed_from_outside_goes_on_at_the_next_byte() {
     assert_eq!(info_field(&mut master, "stats", "sync_full").await, "0");
     cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
-}
-
-#[test]
-fn catches_a_cut_that_ends_the_session() {
-    assert_catches(
-        "h11_a_capture_link_killed_from_outside_goes_on_at_the_next_byte",
-        "h11_a_cut_ends_the_session",
-    );
 }
 
 /// Starts an endless script through the proxy, as `redis-cli` would.

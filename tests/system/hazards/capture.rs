@@ -158,11 +158,3 @@ async fn h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync() {
     outcome.assert_kept_by(&mut replica).await;
     cluster.down().await;
 }
-
-#[test]
-fn catches_a_backlog_that_is_too_small() {
-    assert_catches(
-        "h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync",
-        "h13_no_backlog",
-    );
-}

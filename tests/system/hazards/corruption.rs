@@ -2,9 +2,9 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, TokenWriters, assert_catches, assert_contains, assert_equal, contains, eventually,
-    exec, find_on_node, flip_bit, read_journal_bytes, succeeded, try_connect, wait_equal,
-    wait_for_log_with_all, wait_until_confirmed,
+    DevCluster, Options, TokenWriters, assert_contains, assert_equal, contains, eventually, exec,
+    find_on_node, flip_bit, read_journal_bytes, succeeded, try_connect, wait_equal, wait_for_log_with_all,
+    wait_until_confirmed,
 };
 
 use std::path::{Path, PathBuf};
@@ -133,14 +133,6 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
     }
     cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
-}
-
-#[test]
-fn catches_rot_that_is_cut_off_as_if_it_were_torn() {
-    assert_catches(
-        "h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_leader",
-        "h07_rot_is_cut",
-    );
 }
 
 #[tokio::test]

@@ -2,8 +2,7 @@
 //! changes.
 
 use redoubt_tests::{
-    DevCluster, Options, assert_catches, connect, ensure, eventually, exec, info_field, try_connect,
-    try_query,
+    DevCluster, Options, connect, ensure, eventually, exec, info_field, try_connect, try_query,
 };
 use redoubt_types::{Lineage, Offset};
 use std::time::Duration;
@@ -109,12 +108,4 @@ async fn h15_a_replica_follows_two_promotions_without_another_full_sync() {
     );
     cluster.wait_for_replica().await;
     cluster.down().await;
-}
-
-#[test]
-fn catches_a_link_that_outlives_its_replid() {
-    assert_catches(
-        "h15_a_replica_follows_two_promotions_without_another_full_sync",
-        "h15_link_outlives_replid",
-    );
 }

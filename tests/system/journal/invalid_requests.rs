@@ -10,7 +10,6 @@ use redoubt_proto::v1::Reason;
 use redoubt_proto::v1::Reason::{
     Checksum, Fenced, Framing, Invalid, LeaseHeld, Lineage, Mismatch, NotLeader, UnknownJournal, WrongCluster,
 };
-use redoubt_tests::assert_catches;
 use redoubt_types::Chain;
 use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_ACCEPTED;
 
@@ -110,14 +109,6 @@ async fn an_append_with_an_invalid_field_gets_the_matching_refusal() {
         .collect();
     assert_eq!(reasons, [Some(Checksum), Some(Fenced), Some(Checksum)]);
     raw.assert_unaffected().await;
-}
-
-#[test]
-fn catches_an_unchecked_checksum() {
-    assert_catches(
-        "an_append_with_an_invalid_field_gets_the_matching_refusal",
-        "admit_any_checksum",
-    );
 }
 
 #[tokio::test]

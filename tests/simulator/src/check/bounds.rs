@@ -1,4 +1,4 @@
-//! Checks that disk use and memory return to their bounds once the clients have stopped.
+//! Checks that disk use and memory return to their bounds once the clients have stopped, and that no full sync was needless.
 
 use super::{SETTLE_BOUND, eventually};
 use crate::cluster::Cluster;
@@ -6,6 +6,7 @@ use crate::cluster::admin::DEADLINE;
 use crate::faults::CLOCK_JUMPS;
 use crate::machine::{self, memory};
 use crate::plan::Setup;
+use crate::simulation::fail;
 use redoubt_client::Description;
 use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use std::time::Duration;
@@ -15,12 +16,31 @@ const MIB: u64 = 1024 * 1024;
 const MEMORY_BYTES_MAX: u64 = 8 * MIB;
 
 pub(super) async fn check(cluster: &Cluster) {
-    // A longer retention keeps the whole simulation.
+    check_full_syncs(cluster).unwrap_or_else(|message| fail(&message));
+    // With a longer retention, the nodes keep the history of the whole simulation.
     if cluster.setup.retention.age < Duration::from_secs(60) {
         eventually(&cluster.env, SETTLE_BOUND, || check_disks(cluster)).await;
         machine::count("disk use is checked");
     }
     eventually(&cluster.env, SETTLE_BOUND, || async { check_memory(cluster) }).await;
+}
+
+/// Checks that each server's process has needed only its first full sync. Further full syncs are allowed after a trim. They are also
+/// allowed for a former master, if its journal could fail over to another cell.
+fn check_full_syncs(cluster: &Cluster) -> Result<(), String> {
+    if cluster.may_need_full_syncs.get() || machine::counts().contains_key("a log is trimmed") {
+        return Ok(());
+    }
+    for cells in cluster.journals.get().iter().map(|journal| journal.cells.get()) {
+        for (cell, server) in cells.iter().filter_map(|cell| Some((cell, cell.model.get()?))) {
+            if server.full_syncs() > 1 && (cells.len() == 1 || !server.was_promoted()) {
+                let (name, count) = (&cell.server.name, server.full_syncs());
+                return Err(format!("a full sync is needless: {name} has loaded {count}"));
+            }
+        }
+    }
+    machine::count("full syncs are checked");
+    Ok(())
 }
 
 /// Checks that a node which retains no history keeps at most one file before its base.
@@ -40,18 +60,20 @@ pub(super) fn check_trim(setup: &Setup, name: &str, journal: &Description) -> Re
     }
 }
 
-/// Asks for a compaction of every journal, if a node uses more than its bound.
+/// Checks each node's disk use. If a node exceeds the bound, asks for a compaction of every journal and returns an error.
 async fn check_disks(cluster: &Cluster) -> Result<(), String> {
     let (setup, journals) = (&cluster.setup, cluster.journals.get());
-    // The spares and the reserve take six editlogs. A trim keeps the file in which it cuts, and that may be a merged file.
+    // The spare files and the reserve take the space of six editlogs. A trim keeps the file that holds the log's new beginning, and that
+    // file may be a merged file.
     let mut log_bytes = 10 * setup.editlog_bytes + setup.merge_bytes;
-    // The journal's time never goes back. After a writer's clock was ahead, no base ages, and only the size of the history is limited.
+    // The journal's time never goes back. So after a writer's clock was ahead, the bases do not grow older, and only the retention's size
+    // limits the history.
     if machine::counts().contains_key(CLOCK_JUMPS) {
         log_bytes += setup.retention.bytes;
     }
-    // A node keeps two bases. Each holds two values in each of two databases.
+    // A node keeps two bases. Each base holds two large values in each of two databases.
     let base_bytes = 2 * (4 * setup.value_bytes_max + 64 * 1024);
-    // `redoubt recover` does not know the size of the editlogs, and writes zeros ahead as it does for large ones.
+    // `redoubt recover` does not know the size of the editlogs, so it writes as many zeros ahead as large editlogs need.
     let zero_bytes = if journals[0].record.lock().inherited.is_some() {
         2 * MIB
     } else {

@@ -31,6 +31,7 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
     check_history(journal, tail);
     for cell in journal.cells.get() {
         eventually(env, SETTLE_BOUND, || async { check_server(journal, cell, tail) }).await;
+        eventually(env, SETTLE_BOUND, || check_replid(client, cell)).await;
     }
     for node in journal.members.get() {
         eventually(env, SETTLE_BOUND, || check_node(cluster, journal, node, tail)).await;
@@ -47,7 +48,8 @@ fn check_history(journal: &Journal, tail: u64) {
         .dataset_at(tail.max(record.start))
         .unwrap_or_else(|why| fail(&format!("the journal ends inside a transaction: {why}")));
     let contents = |dataset: &Dataset, list: List| dataset.list(list.0, list.key().as_bytes());
-    // If a trim has overtaken the record, the tokens from before a recovery can't be told from foreign tokens.
+    // After a trim, the record may begin later than the recovery. The check then can't distinguish inherited tokens from foreign tokens,
+    // and counts all tokens as inherited.
     let inherited = record
         .inherited
         .map(|offset| record.dataset_at(offset).unwrap_or(last.clone()));
@@ -86,6 +88,16 @@ fn check_server(journal: &Journal, cell: &Cell, tail: u64) -> Result<(), String>
         ));
     }
     compare(journal, &cell.server.name, offset, &server.dataset())
+}
+
+/// Checks that a server has the journal's last replid (H15). With an earlier replid, its next connection would need a full sync.
+async fn check_replid(client: &Client, cell: &Cell) -> Result<(), String> {
+    let described = client.describe(DEADLINE).await;
+    let last = described.ok().map(|journal| journal.lineage.last().replid);
+    match last == cell.model.get().map(|server| server.replid()) {
+        true => Ok(()),
+        false => Err(format!("a server keeps an old replid: {}", cell.name)),
+    }
 }
 
 /// Reads the stream from `from`, and compares it with the record. Returns the offset at which the stream ends.

@@ -1,7 +1,8 @@
 //! Checks the clients' history against the journal's final lists. This module is pure.
 //!
-//! Lists only grow, and every token is pushed once. So a token's final position is the list's version that the write made, and a read
-//! names the version that it saw. The history is linearizable if no request sees an older version than a request that ended before it began.
+//! Lists only grow, and every token is pushed once. So a list's length serves as its version. A token's final position is the version that
+//! its write made, and the token that a read returns identifies the version that the read saw. The history is linearizable if this holds
+//! for all requests A and B on one list: if A ended before B began, then B sees A's version or a later version.
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +37,7 @@ pub(crate) struct Token(u64);
 impl Token {
     pub(super) const PREFIX: &str = "token-";
 
-    /// Returns token 0, which no write has, if `text` is no token.
+    /// Parses a token. If `text` is not a token, returns token 0, which no write uses.
     pub(crate) fn parse(text: &[u8]) -> Token {
         let number = str::from_utf8(text)
             .ok()
@@ -158,7 +159,7 @@ impl History {
         }
     }
 
-    /// Checks the four guarantees. `contents` returns a list as the journal has it in the end. `inherited` returns the number of tokens
+    /// Checks the four guarantees. `contents` returns the final elements of a list in the journal. `inherited` returns the number of tokens
     /// that the list had before this history began.
     pub(crate) fn check(
         &self,

@@ -81,7 +81,7 @@ fn known_tasks(instance: &Instance) -> BTreeSet<u64> {
     tasks
 }
 
-/// Checks that no task lacks its event. The reader of the store's stream has checked that none has two.
+/// Checks that every task has an event. The reader of the store's stream has already checked that no task has two events.
 fn check_events(tasks: &BTreeSet<u64>, entries: &Entries) {
     let number = |key: &String| key.strip_prefix("event/")?.parse::<u64>().ok();
     let events = BTreeSet::from_iter(entries.keys().filter_map(number));

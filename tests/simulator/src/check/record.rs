@@ -9,14 +9,14 @@ use redoubt_server_model::Dataset;
 use redoubt_types::{Base, Offset};
 use std::time::Duration;
 
-/// A journal from some offset on. That offset is 0, unless a trim has overtaken the reader.
+/// A copy of a journal from the offset `start` on. `start` is 0, unless a trim has removed bytes that the reader had not read yet.
 #[derive(Default)]
 pub(crate) struct Record {
     pub(super) start: u64,
     /// The dataset at `start`, and the database that the stream has selected there.
     first: (Dataset, u32),
     stream: Vec<u8>,
-    /// The offset up to which the stream comes from before a recovery.
+    /// The journal's tail at its recovery, if the journal was recovered. The former cluster wrote the stream up to this offset.
     pub(crate) inherited: Option<u64>,
 }
 

@@ -1,5 +1,6 @@
 //! Does an administrator's work through the client library. Each command is repeated until it succeeds.
 
+use super::service::Service;
 use super::{Cluster, Journal, Node, Shared, addresses, leak};
 use crate::check::durable;
 use futures_util::future::join_all;
@@ -182,7 +183,7 @@ impl Cluster {
             .await;
     }
 
-    /// Removes a member. Its process goes on.
+    /// Removes a member. The node's process keeps running.
     pub(crate) async fn remove_member(&self, node: Node) {
         durable::allow_voters(self.members().lock().len() - 1);
         let change = &MemberChange::Remove(node.name.clone());
@@ -197,11 +198,20 @@ impl Cluster {
         self.members().lock().retain(|member| *member != node);
     }
 
-    /// Restarts the programs that know no member's address any more, as the manual demands.
+    /// Restarts each program whose endpoints include no current member's address. The manual demands this restart.
     pub(crate) fn update_endpoints(&self) {
+        self.restart_if_all_have_moved(|service| service.endpoints.get());
+    }
+
+    /// Restarts the nodes whose `--peers` have all moved.
+    pub(crate) fn update_peers(&self) {
+        self.restart_if_all_have_moved(|service| service.peers.get());
+    }
+
+    fn restart_if_all_have_moved(&self, known_addresses: impl Fn(&Service) -> Vec<String>) {
         let members = addresses(self.members());
         for service in self.services.get() {
-            let known = service.endpoints.get();
+            let known = known_addresses(service);
             if !known.is_empty() && !known.iter().any(|address| members.contains(address)) {
                 service.kill();
             }

@@ -88,7 +88,7 @@ struct Client {
 
 /// A request that waits for its replies.
 enum Request {
-    /// The last of `replies` replies holds the positions.
+    /// The write gets `replies` replies. The last reply holds the token's positions.
     Write {
         token: Token,
         replies: usize,

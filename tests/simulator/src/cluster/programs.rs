@@ -22,7 +22,7 @@ use std::time::Duration;
 /// The directory of each program on its own disk.
 pub(crate) const DIR: &str = "/data";
 pub(crate) const DISK_BYTES: u64 = 1 << 30;
-const SERVER_PORT: u16 = 7201;
+pub(crate) const SERVER_PORT: u16 = 7201;
 const REPLAY_PORT: u16 = 7301;
 /// The time after which a script makes the server answer `-BUSY`.
 pub(crate) const BUSY_AFTER_MILLIS: u64 = 500;
@@ -46,7 +46,7 @@ fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Runs `main` until `SIGTERM`, for a program that has nothing to finish.
+/// Runs `main`, and drops it at `SIGTERM`. This suits a program that needs no clean shutdown.
 fn until_stopped(stop: impl Future<Output = ()> + Send + 'static, main: Main) -> Main {
     Box::pin(async {
         tokio::select! {
@@ -62,7 +62,8 @@ impl Launch {
         drop(self.env.files().create_dir(Path::new(DIR)));
     }
 
-    /// Returns the current members, and notes that this process knows only those. An agent's choice takes precedence.
+    /// Returns the endpoints that an agent has chosen for this process. Without an agent, returns the addresses of the current members, and
+    /// records that the process knows only these addresses.
     pub(crate) fn endpoints(&self, journal: &Journal) -> Vec<String> {
         if let Some(arguments) = self.service.arguments.get() {
             return arguments.endpoints;
@@ -96,6 +97,7 @@ impl Cluster {
             .find(|members| members.lock().contains(&node));
         let mut peers = members.map(addresses).unwrap_or_default();
         peers.retain(|peer| *peer != node.address());
+        service.peers.set(peers.clone());
         let config = NodeConfig {
             name: service.name.clone(),
             address: node.address(),

@@ -1,12 +1,12 @@
 //! Runs the clients that only read and listen.
 //!
-//! A reader stays at one cell, and sends its next read without waiting for a reply. So a cell that was paused or cut off always has reads
-//! that began after another cell took over.
+//! A reader stays at one cell, and sends its next read without waiting for a reply. So if that cell is paused or cut off, the reader keeps
+//! sending reads to the cell even after another cell has taken over. These reads test whether the old cell answers with stale data.
 
 use super::clients::{CHANNEL, connect};
 use super::{Cell, Cluster, Journal};
-use crate::check::durable;
 use crate::check::history::{LISTS_PER_DB, List, Token};
+use crate::check::{durable, facts};
 use crate::machine::{clock, random};
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
@@ -58,13 +58,16 @@ impl Reader {
     async fn read(&self, mut connection: Connection) -> Result<(), Error> {
         let list = List(0, random::draw(|random| random.below(LISTS_PER_DB)));
         let (mut unanswered, mut burst_end) = (VecDeque::new(), self.cluster.burst_end.subscribe());
-        let mut pause = self.env.timer(Duration::ZERO);
+        let (mut pause, mut first_reply_at) = (self.env.timer(Duration::ZERO), None);
         while unanswered.len() < UNANSWERED_MAX {
             tokio::select! {
                 biased;
                 reply = connection.reply() => {
                     let (reply, Some(began)) = (reply?, unanswered.pop_front()) else { break };
                     self.journal.note_read(list, &reply, began);
+                    if reply.as_error().is_none() {
+                        facts::check_read(self.journal.id, *first_reply_at.get_or_insert(clock::now()), began);
+                    }
                     if !self.cluster.is_in_burst() || !unanswered.is_empty() {
                         continue;
                     }

@@ -12,7 +12,7 @@ use redoubt_env::net::BoxFuture;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The pause before a program that has exited is started again.
+/// The pause before a program that has exited with an error is started again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// The arguments of one start of a program.
@@ -28,9 +28,11 @@ pub(crate) struct Service {
     pub(crate) name: String,
     pub(crate) host: Host,
     pub(crate) disk: Shared<Disk>,
-    /// The nodes that the running process was told about.
+    /// The nodes that the running process was given in `--endpoints`.
     pub(crate) endpoints: Shared<Vec<String>>,
-    /// The arguments that an agent has chosen. It is `None` unless an agent starts the program.
+    /// The other nodes that a running node was given in `--peers`.
+    pub(crate) peers: Shared<Vec<String>>,
+    /// The arguments that an agent has chosen, or `None` if no agent starts the program.
     pub(crate) arguments: Shared<Option<Arguments>>,
     /// Whether a fault explains an exit with an error.
     pub(crate) may_fail: Shared<bool>,
@@ -53,6 +55,7 @@ impl Cluster {
             host,
             disk: Shared::new(self.new_disk()),
             endpoints: Shared::default(),
+            peers: Shared::default(),
             arguments: Shared::default(),
             may_fail: Shared::default(),
             main: Box::new(main),
@@ -135,7 +138,7 @@ impl Service {
         *self.holds.lock() -= 1;
     }
 
-    /// Kills the program for good.
+    /// Kills the program, and keeps it from starting again until a call of [`Service::release`].
     pub(crate) fn retire(&self) {
         self.hold();
         self.kill();

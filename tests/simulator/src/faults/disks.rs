@@ -3,6 +3,7 @@
 use super::Injection;
 use crate::cluster::programs::{DIR, DISK_BYTES};
 use crate::cluster::{Cluster, Node};
+use crate::machine;
 use redoubt_env::sim_files::{Call, Fault, SimFiles};
 use std::time::Duration;
 
@@ -13,6 +14,28 @@ async fn restart_after_failures(cluster: &Cluster, node: Node, files: SimFiles) 
     }
     cluster.env.sleep(Duration::from_secs(3)).await;
     node.kill();
+}
+
+async fn wipe_and_replace(cluster: &Cluster, node: Node, meanwhile: impl Future<Output = ()>) {
+    node.kill();
+    node.disk.set(cluster.new_disk());
+    meanwhile.await;
+    cluster.replace_member(node).await;
+    cluster.damaged.set(None);
+}
+
+/// Replaces `node` once a repair reports that the records which it needs have been trimmed. The manual demands this replacement.
+async fn replace_if_not_repaired(cluster: &Cluster, node: Node) {
+    let attempts = || machine::counts().get("a repair needs trimmed records").copied();
+    let earlier = attempts();
+    while attempts() == earlier {
+        cluster.env.sleep(Duration::from_secs(2)).await;
+    }
+    let _admin = cluster.admin.lock().await;
+    if node.disk.get().is_damaged() && cluster.members().lock().contains(&node) {
+        tracing::info!("{} is replaced", node.name);
+        wipe_and_replace(cluster, node, async {}).await;
+    }
 }
 
 impl Injection {
@@ -55,6 +78,10 @@ impl Injection {
             .pick(&[Call::Write, Call::Sync, Call::Sync, Call::SyncDir, Call::Read]);
         self.begin(&format!("a {call:?} call of {} fails", node.name));
         self.cluster.damaged.set(Some(node));
+        // Only a failed read counts as damage. After a failed write or sync, the node must still have every synced entry.
+        if call == Call::Read {
+            node.disk.get().mark_damaged();
+        }
         node.may_fail.set(true);
         let files = node.disk.get().files;
         files.fail_nth(call, self.random.scaled(1..=15), Fault::Io);
@@ -63,7 +90,7 @@ impl Injection {
             .spawn(restart_after_failures(self.cluster, node, files));
     }
 
-    /// Flips one bit of a file, before the zeros at its end.
+    /// Flips one bit of a file. Never chooses a bit in the file's trailing zeros.
     pub(super) async fn flip_bit(&mut self) {
         let Some((_admin, node)) = self.expendable_node().await else {
             return;
@@ -81,16 +108,23 @@ impl Injection {
             return;
         }
         let (path, last) = self.random.pick(&written);
-        let byte = self.random.below(last + 1);
+        let mut byte = self.random.below(last + 1);
+        // Much of a small file is padding. So in half of the cases, skip to the next byte that is not zero.
+        if self.random.one_in(2) {
+            let bytes = files.contents(&path).unwrap_or_default();
+            byte += bytes[byte..].iter().position(|byte| *byte != 0).unwrap_or(0);
+        }
         self.begin(&format!(
             "byte {byte} of {} rots on {}",
             path.display(),
             node.name
         ));
         self.cluster.damaged.set(Some(node));
+        node.disk.get().mark_damaged();
         files.flip_bit(&path, byte as u64, self.random.below(8) as u8);
         self.cluster.rotted.lock().push(path);
-        // A start reads the files, and so finds the damage.
+        self.cluster.spawn(replace_if_not_repaired(self.cluster, node));
+        // A node reads its files when it starts, and so finds the damage.
         if self.random.one_in(2) {
             node.kill();
         }
@@ -102,10 +136,6 @@ impl Injection {
             return;
         };
         self.begin(&format!("the disk of {} is wiped", node.name));
-        node.kill();
-        node.disk.set(self.cluster.new_disk());
-        self.last().await;
-        self.cluster.replace_member(node).await;
-        self.cluster.damaged.set(None);
+        wipe_and_replace(self.cluster, node, self.last()).await;
     }
 }

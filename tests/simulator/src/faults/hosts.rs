@@ -44,7 +44,7 @@ impl Injection {
         self.pause_all(Vec::from_iter(self.service.pid())).await;
     }
 
-    /// Pauses a whole machine. Only quorum reads allow its clock to stop meanwhile.
+    /// Pauses a whole host. The host's clock may stop during the pause, but only if the proxies use quorum reads.
     pub(super) async fn pause_host(&mut self) {
         let stops_clock = self.cluster.setup.quorum_reads && self.random.one_in(2);
         let clock = if stops_clock { "stops" } else { "runs" };

@@ -5,7 +5,7 @@ use super::{Injection, Target};
 use crate::cluster::Stage;
 use crate::machine::host::Host;
 use crate::machine::network::{self, Link};
-use crate::plan::{Direction, Program};
+use crate::plan::{Direction, Place, Program};
 
 impl Injection {
     /// Applies `change` to the links between the target and `others`, and applies `undo` when the fault is over.
@@ -15,6 +15,10 @@ impl Injection {
             links.extend((self.fault.direction != Direction::In).then_some((self.host, other)));
             links.extend((self.fault.direction != Direction::Out).then_some((other, self.host)));
         }
+        self.change(links, change, undo).await;
+    }
+
+    async fn change(&self, links: Vec<(Host, Host)>, change: impl Fn(&mut Link), undo: impl Fn(&mut Link)) {
         links
             .iter()
             .for_each(|(from, to)| network::change_link(*from, *to, &change));
@@ -39,6 +43,49 @@ impl Injection {
     pub(super) async fn cut_from_nodes(&self) {
         let nodes = self.journal.members.get();
         self.cut(nodes.iter().map(|node| node.host).collect(), "the nodes")
+            .await;
+    }
+
+    /// Returns the hosts of the nodes and of the journal's cells.
+    fn nodes_and_cells(&self) -> Vec<Host> {
+        let (nodes, cells) = (self.journal.members.get(), self.journal.cells.get());
+        nodes
+            .iter()
+            .map(|node| node.host)
+            .chain(cells.iter().map(|cell| cell.host))
+            .collect()
+    }
+
+    /// Splits the nodes and cells into two sides. In half of the cases, one side holds only the leader and the serving cell.
+    pub(super) async fn partition(&mut self) {
+        let pair = [Place::Leader, Place::ServingCell]
+            .map(|place| Target::find(self.journal, place).service(Program::Proxy).host);
+        let is_random = self.random.one_in(2);
+        let (one, other): (Vec<_>, Vec<_>) =
+            self.nodes_and_cells()
+                .into_iter()
+                .partition(|host| match is_random {
+                    true => self.random.one_in(2),
+                    false => pair.contains(host),
+                });
+        let addresses = Vec::from_iter(one.iter().map(|host| host.ip()));
+        self.begin(&format!("{addresses:?} are cut from the other nodes and cells"));
+        let links = one
+            .iter()
+            .flat_map(|a| other.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
+        self.change(links.collect(), |link| link.cuts += 1, |link| link.cuts -= 1)
+            .await;
+    }
+
+    /// Corrupts values between the target and the other nodes and cells, as a bad network card does.
+    pub(super) async fn corrupt_values(&self) {
+        let (name, direction) = (&self.service.name, self.fault.direction);
+        self.begin(&format!("the host of {name} corrupts values ({direction:?})"));
+        // No checksum protects the requests that one cell forwards to another, or a server's replication stream.
+        let is_cell = |host: &Host| self.journal.cells.get().iter().any(|cell| cell.host == *host);
+        let mut others = self.nodes_and_cells();
+        others.retain(|other| !is_cell(other) || !is_cell(&self.host));
+        self.change_links(others, |link| link.corruptions += 1, |link| link.corruptions -= 1)
             .await;
     }
 
@@ -89,6 +136,7 @@ impl Injection {
         self.host.set_ip(ip);
         self.host.power_on();
         self.cluster.update_endpoints();
+        self.cluster.update_peers();
     }
 
     /// Puts a stock server at the address of a proxy, or another cluster at the address of a node.

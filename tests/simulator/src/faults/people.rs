@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long the copies of a deleted journal may go on after every fault has ended.
+/// How long a journal may still accept writes after its deletion. A write that begins later must not be acknowledged.
 const DELETION_BOUND: Duration = Duration::from_secs(30);
 const MEMBERS_MAX: usize = 6;
 
@@ -74,7 +74,8 @@ impl Injection {
     pub(super) async fn delete_and_create_again(&self) {
         let cluster = self.cluster;
         let _admin = cluster.admin.lock().await;
-        // A cell without a cluster id joins the new journal when it starts again, as it should.
+        // Skip this fault unless the cells are given their journal's cluster id. Without that id, an old cell would join the new journal
+        // after a restart. That behaviour is correct, but this fault needs the old cells to stay with the deleted journal.
         let is_due = cluster.setup.pins_cluster && cluster.former_journals.lock().is_empty();
         let Some(old) = cluster.journals.get().get(1).copied().filter(|_| is_due) else {
             return;
@@ -88,7 +89,8 @@ impl Injection {
         machine::count("a journal is created again");
     }
 
-    /// Makes one node a new cluster with new cells. The other nodes return, and the old cells and their clients go on with them.
+    /// Makes one node a new cluster with new cells. The other nodes restart later as the old cluster, and the old cells and their clients
+    /// keep using that cluster.
     pub(super) async fn recover(&self) {
         let cluster = self.cluster;
         let Some((_admin, node)) = self.as_admin().await else {
@@ -107,7 +109,7 @@ impl Injection {
         process::start(&name, host, &node.disk.get(), |env, _| {
             Box::pin(async move {
                 let survivor = Survivor::of(&env, Path::new(DIR), &mut drop).ok();
-                // The administrator does not accept the loss of the base.
+                // The administrator gives up the recovery if the node lacks the base.
                 let survivor = survivor.filter(|survivor| survivor.lacks_base.is_none());
                 let recover = |it: Survivor| (it.make_new_cluster(&env, Path::new(DIR), &node.address()), it);
                 done.send(survivor.map(recover))
@@ -124,7 +126,7 @@ impl Injection {
                 cluster.journals.set(vec![new]);
                 machine::count("a node is recovered");
             }
-            Some((Err(error), _)) if !error.to_string().contains("No space") => {
+            Some((Err(error), _)) if !format!("{error:?}").contains("No space") => {
                 fail(&format!("a node can't be recovered: {error}"));
             }
             _ => tracing::info!("the recovery is given up"),

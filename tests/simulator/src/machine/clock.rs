@@ -9,7 +9,7 @@ const MILLION: u32 = 1_000_000;
 
 thread_local! {
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    /// The clock of the running process. It is `None` outside a simulation.
+    /// The clock of the running process, or `None` while no simulated process runs.
     static CURRENT: Cell<Option<HostClock>> = const { Cell::new(None) };
     /// How often a clock was read since the true time last changed.
     static READS: Cell<u64> = const { Cell::new(0) };
@@ -21,7 +21,7 @@ pub(crate) fn now() -> Duration {
 }
 
 pub(super) fn advance_to(time: Duration) {
-    // The time must not fall behind a reading, or a host's clock would run backwards.
+    // Each reading adds a nanosecond to the host's clock. The true time must pass all these readings, or that clock would run backwards.
     NOW.set(time.max(NOW.get() + Duration::from_nanos(2 * READS.take())));
 }
 
@@ -41,7 +41,7 @@ pub(super) fn read() -> Option<(Duration, Duration)> {
 /// A host's clock.
 #[derive(Clone, Copy)]
 pub(crate) struct HostClock {
-    /// The true time of the last change, and the boot time then.
+    /// The true time of the clock's last change, and the clock's boot time at that moment.
     changed: (Duration, Duration),
     /// The microseconds that the clock counts in a true second.
     rate: u32,
@@ -69,12 +69,12 @@ impl HostClock {
         }
     }
 
-    /// Must be called before the rate or the number of stops changes.
+    /// Records the current boot time, plus 1 ms, as the start for later readings. Call this before the rate or the number of stops changes.
     pub(super) fn settle(&mut self) {
         self.changed = (now(), self.boot_time() + Duration::from_millis(1));
     }
 
-    /// Returns the true time in which the clock counts `delay`.
+    /// Returns the true time that passes while this clock advances by `delay`. A `delay` counts as one day at most.
     pub(super) fn true_delay(&self, delay: Duration) -> Duration {
         delay.min(Duration::from_secs(86_400)) * MILLION / self.rate + Duration::from_nanos(1)
     }

@@ -1,6 +1,8 @@
-//! Gives [`SimFiles`] a speed. A thread waits during each sync, so other work goes on, and a crash can come in between.
+//! Makes each sync of [`SimFiles`] take time. The calling thread waits meanwhile, so other work goes on, and a crash can interrupt the
+//! sync.
 
 use super::host::Host;
+use super::steps::{self, Step};
 use super::{memory, process, random, thread};
 use redoubt_env::blocking::lock;
 use redoubt_env::files::{DirLock, File, Files, Mode, Volume};
@@ -8,7 +10,7 @@ use redoubt_env::sim_files::SimFiles;
 use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -33,12 +35,14 @@ pub(crate) struct Disk {
     number: u64,
     /// The usual time of a sync, in microseconds.
     sync_micros: Arc<AtomicU64>,
+    is_damaged: Arc<AtomicBool>,
 }
 
 impl Disk {
     pub(crate) fn new(sync_time: Duration) -> Self {
         let number = random::draw(random::Random::next);
-        // The real file system has this planted bug in its own code.
+        // The planted bug `no_fdatasync` skips every sync of a file's data. The bug's code is in the real implementation of `File`, which a
+        // simulated disk does not use. So the simulated disk must imitate the bug.
         let files = match redoubt_env::planted::on("no_fdatasync") {
             true => SimFiles::with_noop_sync(number),
             false => SimFiles::new(number),
@@ -48,7 +52,22 @@ impl Disk {
             files,
             number,
             sync_micros,
+            is_damaged: Arc::default(),
         }
+    }
+
+    /// Notes that a fault changes a file, or makes a read fail.
+    pub(crate) fn mark_damaged(&self) {
+        self.is_damaged.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    /// Whether some directory has a file of this name.
+    pub(crate) fn has_file(&self, name: &str) -> bool {
+        self.files.paths().iter().any(|path| path.ends_with(name))
     }
 
     /// Returns the file system for a process on `host`.
@@ -76,7 +95,8 @@ impl Disk {
     }
 }
 
-/// A disk call of a task takes no time, because a runtime can't be suspended.
+/// Waits for `time` if the caller is a simulated thread. Returns at once if the caller is an async task, because the simulator can't
+/// suspend the runtime that runs the task.
 fn pause(time: Duration) {
     if thread::is_running() {
         thread::wait(None, time);
@@ -85,8 +105,11 @@ fn pause(time: Duration) {
 
 impl Files for Disk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
+        if mode == Mode::CreateNew {
+            steps::note(Step::FileName);
+        }
         let file = self.files.open(path, mode)?;
-        // A killed process may have written any of the bytes without a sync.
+        // A killed process may have written any of the file's bytes without a sync. So all of these bytes count as unsynced.
         let contents = || self.files.contents(path).filter(|_| mode == Mode::Write);
         Ok(Arc::new(DiskFile {
             file,
@@ -105,10 +128,12 @@ impl Files for Disk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        steps::note(Step::FileName);
         self.files.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        steps::note(Step::FileName);
         self.files.remove(path)
     }
 
@@ -187,5 +212,7 @@ impl File for DiskFile {
         self.file.taken()
     }
 
-    fn forget(&self, _pos: u64, _len: u64) {}
+    fn forget(&self, pos: u64, len: u64) {
+        memory::charge_to(None, || self.file.forget(pos, len));
+    }
 }

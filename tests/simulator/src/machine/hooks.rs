@@ -2,11 +2,11 @@
 
 use super::process::{self, Main, Pid};
 use super::scheduler::{Event, schedule};
-use super::{clock, random, thread};
+use super::{clock, memory, random, thread};
 use redoubt_env::Env;
-use redoubt_env::simulation::{self, ProcessLocal, Simulator};
+use redoubt_env::simulation::{self, Fact, ProcessLocal, Simulator};
 use redoubt_types::{BootTime, WallTime};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::process::Command;
@@ -21,9 +21,14 @@ pub(crate) struct ChildProgram {
 
 thread_local! {
     static COUNTS: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
+    static ON_FACT: Cell<fn(Fact)> = const { Cell::new(drop) };
 }
 
-/// Makes this process a simulation. It can't be undone, so a process runs only one seed.
+pub(crate) fn observe_facts(observer: fn(Fact)) {
+    ON_FACT.set(observer);
+}
+
+/// Installs the simulator in this real process. The installation can't be undone, so a process runs only one seed.
 pub(crate) fn install(seed: u64, child_program: ChildProgram) {
     random::draw(|random| *random = random::Random(!seed));
     simulation::install(Box::leak(Box::new(Hooks(child_program))));
@@ -54,7 +59,8 @@ impl Simulator for Hooks {
     }
 
     fn note_timer(&self, delay: Duration) {
-        // Most long timers are deadlines that never pass. The process's next tick fires the others.
+        // Only a short timer gets its own event. Most long timers are deadlines that never expire. If a long timer does expire, the
+        // process's next tick fires it.
         if delay < 4 * process::TICK {
             let pid = process::current();
             let clock = process::with(pid, |process| process.host).clock();
@@ -113,5 +119,9 @@ impl Simulator for Hooks {
 
     fn count(&self, path: &'static str) {
         count(path);
+    }
+
+    fn observe(&self, fact: Fact) {
+        memory::charge_to(None, || ON_FACT.get()(fact));
     }
 }

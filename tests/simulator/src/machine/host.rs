@@ -89,7 +89,7 @@ impl Host {
         self.with(|host| format!("{}-{}", self.0, host.boots))
     }
 
-    /// Ends the host's processes and connections. No peer is told. The caller cuts the power of the host's disks.
+    /// Ends the host's processes and connections. No peer gets a FIN. The caller cuts the power of the host's disks.
     pub(crate) fn power_off(self) {
         socket::drop_all_of(self);
         process::running_on(self).into_iter().for_each(process::kill);

@@ -23,6 +23,8 @@ pub(crate) struct Link {
     /// The number of cuts that have not healed.
     pub(crate) cuts: u32,
     pub(crate) extra_delay: Duration,
+    /// The number of faults that corrupt values on this path.
+    pub(crate) corruptions: u32,
 }
 
 /// The place at which a listener listens.
@@ -68,6 +70,21 @@ fn link(from: Host, to: Host) -> Link {
 /// Whether a packet from one host arrives at the other.
 pub(super) fn is_open(from: Host, to: Host) -> bool {
     from == to || (to.is_on() && link(from, to).cuts == 0)
+}
+
+/// Sometimes changes one byte of `data`, if the path corrupts values. Changes only a byte inside a long run of hexadecimal digits, because
+/// such a run is a client's value.
+pub(super) fn corrupt(from: Host, to: Host, data: &mut [u8]) {
+    const RUN_BYTES: usize = 100;
+    if link(from, to).corruptions == 0 || data.len() <= RUN_BYTES {
+        return;
+    }
+    let (is_hit, start) = random::draw(|random| (random.one_in(4), random.below(data.len() - RUN_BYTES)));
+    let run = &mut data[start..start + RUN_BYTES];
+    if is_hit && run.iter().all(u8::is_ascii_hexdigit) {
+        super::count("a value is corrupted on its way");
+        run[RUN_BYTES / 2] ^= 1;
+    }
 }
 
 /// Returns the time that one packet takes.

@@ -36,7 +36,7 @@ pub(super) struct Process {
     /// A child is killed with its parent.
     pub(super) parent: Option<Pid>,
     pub(super) locals: BTreeMap<usize, ProcessLocal>,
-    /// The runtime is never dropped, so that a killed process runs no destructor. It is `None` once the process has ended.
+    /// The runtime is never dropped, so that a killed process runs no destructor. The field is `None` once the process has ended.
     runtime: Option<(&'static Runtime, Arc<Idle>)>,
     is_scheduled: bool,
     pauses: u32,
@@ -64,6 +64,14 @@ pub(super) fn with<T>(pid: Pid, access: impl FnOnce(&mut Process) -> T) -> T {
 /// Returns the process that is running.
 pub(crate) fn current() -> Pid {
     CURRENT.get().expect("only a process makes this call")
+}
+
+pub(crate) fn current_name() -> String {
+    with(current(), |process| process.name.clone())
+}
+
+pub(crate) fn current_disk() -> Disk {
+    with(current(), |process| process.disk.clone())
 }
 
 /// Calls `run` as the process `pid`, with the clock of its host.
@@ -207,7 +215,7 @@ pub(super) fn handle(pid: Pid, event: Event) {
 }
 
 async fn until_idle(idle: &Idle) {
-    // This makes the runtime fire its due timers.
+    // Yielding makes the runtime fire its due timers.
     tokio::task::yield_now().await;
     idle.is_set.store(false, Ordering::Relaxed);
     poll_fn(|context| {

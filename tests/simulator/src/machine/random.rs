@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// A sequence of random numbers. The sequence is SplitMix64, so that a seed never changes its meaning with a dependency.
+/// A sequence of random numbers. This module implements SplitMix64 itself, so that no update of a dependency changes the numbers of a seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(pub(crate) u64);
 
@@ -33,7 +33,7 @@ impl Random {
         range.start() + self.next() % (range.end() - range.start() + 1)
     }
 
-    /// Returns a number in `range`, which begins above 0. Each power of two is about equally likely.
+    /// Returns a number in `range`, which must begin above 0. Each interval between two neighbouring powers of two is equally likely.
     pub(crate) fn scaled(&mut self, range: RangeInclusive<u64>) -> u64 {
         let power = self.within(range.start().ilog2().into()..=range.end().ilog2().into());
         self.within(*range.start().max(&(1 << power))..=*range.end().min(&((2 << power) - 1)))

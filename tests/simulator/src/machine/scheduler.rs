@@ -17,15 +17,15 @@ pub(super) enum Event {
     Wake(Pid, Waker),
     /// A thread of the process continues, if it is still in the same wait.
     Resume(Pid, thread::Wait),
-    /// The next segment that the socket has sent arrives.
+    /// The next packet that the socket has sent arrives.
     Arrive(socket::Id),
-    /// The socket checks that its peer still exists.
+    /// Keepalive fails the socket, because the peer's host has lost its power.
     Probe(socket::Id),
 }
 
 #[derive(Default)]
 struct Events {
-    /// The key is the event's time and its number. The number orders the events of one time.
+    /// The key is the event's time and its number. The number orders events that have the same time.
     due: BTreeMap<(Duration, u64), Event>,
     count: u64,
 }

@@ -1,7 +1,7 @@
-//! Simulates TCP connections: ordered segments, a window, retransmission during a cut, resets and keepalive.
+//! Simulates TCP connections: ordered packets, a window, retransmission during a cut, resets and keepalive.
 
 use super::host::Host;
-use super::network::{is_open, travel_time};
+use super::network::{corrupt, is_open, travel_time};
 use super::process::{self, Pid};
 use super::scheduler::{Event, schedule};
 use super::{clock, memory, random, trace};
@@ -16,19 +16,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The most bytes that a socket has sent and its peer has not read.
 const WINDOW_BYTES: usize = 256 * 1024;
-const SEGMENT_BYTES_MAX: usize = 64 * 1024;
+const PACKET_BYTES_MAX: usize = 64 * 1024;
 /// The time that a link needs for one byte, at 1 Gbit/s.
 const BYTE_TIME: Duration = Duration::from_nanos(8);
-/// The first and the longest pause before a lost segment is sent again.
+/// The first and the longest pause before a lost packet is sent again.
 const RETRANSMISSION_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(3200));
-/// The time after which keepalive finds that the peer is gone.
+/// The time after which keepalive finds that the peer's host has lost its power.
 const KEEPALIVE: Duration = Duration::from_secs(25);
 
 /// Identifies a socket. The two sockets of a connection differ in the lowest bit.
 #[derive(Clone, Copy)]
 pub(super) struct Id(usize);
 
-enum Segment {
+enum Packet {
     Data(Bytes),
     Fin,
     Reset,
@@ -37,8 +37,8 @@ enum Segment {
 struct State {
     owner: Pid,
     host: Host,
-    /// The segments on their way to the peer, each with its earliest arrival.
-    sent: VecDeque<(Duration, Segment)>,
+    /// The packets on their way to the peer, each with its earliest arrival.
+    sent: VecDeque<(Duration, Packet)>,
     retransmission_pause: Duration,
     /// The bytes that were sent, and that the peer has not read.
     unread_bytes: usize,
@@ -90,8 +90,8 @@ impl State {
         }
     }
 
-    fn send(&mut self, id: Id, to: Host, segment: Segment) {
-        let bytes = if let Segment::Data(data) = &segment {
+    fn send(&mut self, id: Id, to: Host, packet: Packet) {
+        let bytes = if let Packet::Data(data) = &packet {
             data.len()
         } else {
             0
@@ -101,7 +101,7 @@ impl State {
         if self.sent.is_empty() {
             schedule(arrival - clock::now(), Event::Arrive(id));
         }
-        self.sent.push_back((arrival, segment));
+        self.sent.push_back((arrival, packet));
     }
 
     fn wake(&self, waker: Option<Waker>) {
@@ -135,9 +135,9 @@ impl State {
         }
         // A close with unread input resets the connection.
         if !std::mem::take(&mut self.received).is_empty() {
-            self.send(id, peer, Segment::Reset);
+            self.send(id, peer, Packet::Reset);
         } else if !self.has_sent_fin {
-            self.send(id, peer, Segment::Fin);
+            self.send(id, peer, Packet::Fin);
         }
     }
 }
@@ -157,17 +157,17 @@ pub(super) fn on_arrival(id: Id) {
             return;
         }
         own.retransmission_pause = RETRANSMISSION_PAUSES.0;
-        match own.sent.pop_front().map(|(_, segment)| segment) {
+        match own.sent.pop_front().map(|(_, packet)| packet) {
             None => {}
-            Some(Segment::Reset) => peer.fail(ErrorKind::ConnectionReset),
-            Some(Segment::Data(_)) if peer.is_closed || peer.error.is_some() => {
-                peer.send(Id(id.0 ^ 1), own.host, Segment::Reset);
+            Some(Packet::Reset) => peer.fail(ErrorKind::ConnectionReset),
+            Some(Packet::Data(_)) if peer.is_closed || peer.error.is_some() => {
+                peer.send(Id(id.0 ^ 1), own.host, Packet::Reset);
             }
-            Some(Segment::Data(data)) => {
+            Some(Packet::Data(data)) => {
                 trace::note_delivery(id.0, &data);
                 peer.received.push_back(data);
             }
-            Some(Segment::Fin) => peer.has_received_fin = true,
+            Some(Packet::Fin) => peer.has_received_fin = true,
         }
         peer.wake_reader();
         if let Some((arrival, _)) = own.sent.front() {
@@ -188,13 +188,15 @@ pub(super) fn close_all_of(pid: Pid) {
     });
 }
 
-/// Drops the sockets of a host whose power fails. The segments that it has not sent yet are lost.
+/// Drops the sockets of a host whose power fails. Each socket loses either all or none of its packets that have not arrived yet.
 pub(super) fn drop_all_of(host: Host) {
     for_each(|id, own, _| {
         if own.host == host {
+            let had_packets = !own.sent.is_empty();
             own.sent
                 .truncate(random::draw(|random| random.below(2) * own.sent.len()));
-            if !std::mem::replace(&mut own.is_closed, true) {
+            // A socket that was closed before may have lost its FIN.
+            if !std::mem::replace(&mut own.is_closed, true) || had_packets {
                 schedule(KEEPALIVE, Event::Probe(Id(id.0 ^ 1)));
             }
         }
@@ -258,7 +260,7 @@ impl AsyncWrite for Socket {
                 own.writer = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            let mut len = SEGMENT_BYTES_MAX.min(bufs.iter().map(|buf| buf.len()).sum());
+            let mut len = PACKET_BYTES_MAX.min(bufs.iter().map(|buf| buf.len()).sum());
             if len == 0 {
                 return Poll::Ready(Ok(0));
             }
@@ -268,8 +270,9 @@ impl AsyncWrite for Socket {
             for buf in bufs {
                 data.extend_from_slice(&buf[..buf.len().min(len - data.len())]);
             }
+            corrupt(own.host, peer.host, &mut data);
             own.unread_bytes += len;
-            own.send(self.0, peer.host, Segment::Data(data.into()));
+            own.send(self.0, peer.host, Packet::Data(data.into()));
             Poll::Ready(Ok(len))
         })
     }
@@ -285,7 +288,7 @@ impl AsyncWrite for Socket {
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         with(self.0, |own, peer| {
             if !std::mem::replace(&mut own.has_sent_fin, true) && own.error.is_none() {
-                own.send(self.0, peer.host, Segment::Fin);
+                own.send(self.0, peer.host, Packet::Fin);
             }
         });
         Poll::Ready(Ok(()))

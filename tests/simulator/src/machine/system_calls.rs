@@ -1,7 +1,8 @@
 //! Replaces the C library's `clock_gettime` and `getrandom` in this program.
 //!
-//! The dependencies of Redoubt don't use [`redoubt_env::Env`]. tokio and h2 read the clock through the standard library. openraft's election
-//! timeouts, tokio's choices and every `HashMap` take their seeds from `getrandom`. The linker gives them these functions instead.
+//! The dependencies of Redoubt don't use [`redoubt_env::Env`]. tokio and h2 read the clock through the standard library. openraft's
+//! election timeouts, tokio's choices and every `HashMap` take their seeds from `getrandom`. The linker binds all these calls to the
+//! functions below.
 #![allow(
     unsafe_code,
     reason = "the functions have the C library's names and take its pointers"
@@ -27,7 +28,7 @@ unsafe extern "C" fn clock_gettime(id: libc::clockid_t, time: *mut libc::timespe
         tv_sec: reading.as_secs() as libc::time_t,
         tv_nsec: reading.subsec_nanos().into(),
     };
-    // SAFETY: the caller guarantees it.
+    // SAFETY: the caller guarantees that the pointer is valid for this write.
     unsafe { time.write(reading) };
     0
 }
@@ -37,7 +38,7 @@ unsafe extern "C" fn clock_gettime(id: libc::clockid_t, time: *mut libc::timespe
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, _flags: libc::c_uint) -> isize {
     for at in 0..len {
-        // SAFETY: the caller guarantees it.
+        // SAFETY: the caller guarantees that the pointer is valid for this write.
         unsafe { buffer.add(at).write(random::draw(|random| random.next() as u8)) };
     }
     len as isize

@@ -8,14 +8,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often a runtime may wait without returning to the scheduler.
+/// How often tasks may block on a lock before the simulated time advances.
 const RUNTIME_WAITS_MAX: u32 = 100_000;
 
 /// Identifies one wait of one thread.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Wait(u64);
 
-/// The key that ends a wait, and the time after which it ends anyway.
+/// The key that ends a wait, and the time after which the wait ends without that key.
 type Request = (Option<usize>, Duration);
 type Thread = Coroutine<(), Request, ()>;
 /// A thread, and the key that ends its wait.
@@ -71,7 +71,7 @@ fn waits_of(pid: Pid, matches: impl Fn(Option<usize>) -> bool) -> Vec<Wait> {
     })
 }
 
-/// Whether a thread runs, and not a runtime.
+/// Whether the caller is a simulated thread. Returns `false` in a runtime's task.
 pub(super) fn is_running() -> bool {
     YIELDER.get().is_some()
 }

@@ -1,30 +1,20 @@
 //! Collects the log lines of all processes in one trace, and computes a digest of the trace and of the network's traffic.
 
-use super::clock;
-use super::process::{self, Pid};
+use super::steps::{self, Step};
+use super::{clock, process};
 use fnv::FnvHasher;
 use std::cell::RefCell;
 use std::hash::Hasher;
 use std::io::{self, Write};
-use tokio::sync::oneshot;
 use tracing::Span;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// A task that waits until a process has logged some more lines.
-struct Watcher {
-    watched: Pid,
-    lines_left: u64,
-    owner: Pid,
-    done: oneshot::Sender<()>,
-}
-
 #[derive(Default)]
 struct Trace {
     digest: FnvHasher,
     is_printed: bool,
-    watchers: Vec<Watcher>,
 }
 
 thread_local! {
@@ -43,7 +33,7 @@ pub(crate) fn digest() -> u64 {
     TRACE.with_borrow(|trace| trace.digest.finish())
 }
 
-/// Adds the time and the size of a segment to the digest.
+/// Adds the arrival time, the socket and the size of a data packet to the digest.
 pub(super) fn note_delivery(socket: usize, data: &[u8]) {
     TRACE.with_borrow_mut(|Trace { digest, .. }| {
         digest.write_u64(clock::now().as_nanos() as u64);
@@ -52,20 +42,8 @@ pub(super) fn note_delivery(socket: usize, data: &[u8]) {
     });
 }
 
-/// Returns once the process `watched` has logged `lines` more lines. Most important steps of a program log a line.
-pub(crate) async fn wait_for_lines(watched: Pid, lines: u64) {
-    let (done, has_logged) = oneshot::channel();
-    let watcher = Watcher {
-        watched,
-        lines_left: lines,
-        owner: process::current(),
-        done,
-    };
-    TRACE.with_borrow_mut(|trace| trace.watchers.push(watcher));
-    drop(has_logged.await);
-}
-
-/// Leaves the caller's spans while `run` switches to another simulated thread. All of them share the spans of one real thread.
+/// Exits the caller's spans, calls `run`, and enters the spans again. `run` switches to another simulated thread, and all simulated threads
+/// share the spans of one real thread.
 pub(super) fn outside_spans<T>(run: impl FnOnce() -> T) -> T {
     let mut spans = Vec::new();
     while let Some(span) = Some(Span::current()).filter(|span| !span.is_none()) {
@@ -84,25 +62,17 @@ struct LineWriter;
 
 impl Write for LineWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let pid = process::current();
-        let name = process::with(pid, |process| process.name.clone());
+        steps::note(Step::LogLine);
+        let name = process::current_name();
         let (time, text) = (clock::now().as_secs_f64(), String::from_utf8_lossy(line));
         let full_line = format!("{time:10.6} {name:<12} {text}");
         TRACE.with_borrow_mut(|trace| {
             trace.digest.write(full_line.as_bytes());
-            let is_due = |watcher: &mut Watcher| {
-                watcher.lines_left -= u64::from(watcher.watched == pid);
-                watcher.lines_left == 0
-            };
-            for watcher in trace.watchers.extract_if(.., is_due) {
-                let _has_stopped_waiting = watcher.done.send(());
-                process::run_soon(watcher.owner);
+            // The reader of the trace, such as `head`, may have closed the pipe.
+            if trace.is_printed && io::stdout().write_all(full_line.as_bytes()).is_err() {
+                super::exit(1);
             }
-            match trace.is_printed {
-                true => io::stdout().write_all(full_line.as_bytes()),
-                false => Ok(()),
-            }
-        })?;
+        });
         Ok(line.len())
     }
 

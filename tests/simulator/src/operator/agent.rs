@@ -41,7 +41,7 @@ impl Agent {
     async fn run(&'static self, env: Env) -> io::Result<()> {
         let address = format!("{}:{AGENT_PORT}", self.cell.host.ip());
         let (mut listener, mut connections) = (env.net().listen(&address).await?, Vec::new());
-        // A new agent starts the processes that have ended at once.
+        // A new agent immediately restarts the processes that have ended.
         self.container.lock().step();
         self.container.lock().revive();
         loop {
@@ -58,7 +58,8 @@ impl Agent {
             let response = match connection.receive().await? {
                 Request::Observe => Response::Done(Vec::from_iter(self.container.lock().report())),
                 Request::Perform(token, action) => {
-                    // The action becomes durable in the middle of a sync, so a power cut can come before or after it.
+                    // The two delays model a sync. The action becomes durable between them, so a power cut can come before or after that
+                    // moment.
                     scheduler::delay(self.cluster.setup.sync_time).await;
                     let response = self.perform(token, *action);
                     scheduler::delay(self.cluster.setup.sync_time).await;

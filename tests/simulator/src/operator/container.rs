@@ -1,7 +1,7 @@
 //! Makes a cell's programs match the workload that an operator has applied, by the rules of the real agent's supervisor.
 //!
-//! The container keeps a hold on each [`Service`], except while it waits for that program to start. So a program that has ended starts again
-//! only when the container says so.
+//! The container calls [`Service::hold`] on each program, which prevents the program from starting. The container releases a program only
+//! to start it, and holds the program again once it runs. So a program that has ended starts again only when the container says so.
 
 use super::site::Response;
 use crate::cluster::service::Service;
@@ -37,7 +37,7 @@ enum Goal {
 enum ProcessState {
     /// The process is due to start.
     Stopped,
-    /// A fault may delay the start.
+    /// The container has released the program, but a fault may delay its start.
     Starting,
     Running,
     Stopping {
@@ -102,7 +102,7 @@ impl Container {
         Response::Done(Vec::new())
     }
 
-    /// Makes the processes that have ended due to start.
+    /// Schedules a new start for each process that has ended.
     pub(super) fn revive(&mut self) {
         for (_, state) in &mut self.processes {
             if matches!(state, Ended { .. }) {

@@ -1,4 +1,5 @@
-//! Writes the operators' declaration. Each host is a cluster of its own, so the instance's rule names the master's host.
+//! Writes the operators' declaration. The declaration puts each host in a separate cluster of hosts. So when the instance's rule names the
+//! master's cluster, the rule also names the master's host.
 
 use super::agent::AGENT_PORT;
 use crate::cluster::{Cell, PROXY_PORT};
@@ -12,7 +13,7 @@ pub(crate) struct Declaration {
     pub(crate) hosts: Vec<&'static Cell>,
     /// The number of hosts that should run no cell. These are the last hosts. One cell always stays.
     pub(crate) cells_less: usize,
-    /// Each version has another value of a server's setting.
+    /// Each version declares a different value for the servers' `repl-backlog-ttl`.
     pub(crate) version: u64,
     hung_after_seconds: u64,
     failback_after_seconds: u64,

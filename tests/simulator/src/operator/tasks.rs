@@ -14,7 +14,8 @@ use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
-/// The tasks that the director has seen in the store's stream. It misses those that a trim removes before it reads them.
+/// The tasks that the director has seen in the store's stream. The director misses a task if a trim removes the task's entries before the
+/// director reads them.
 #[derive(Default)]
 pub(crate) struct Tasks {
     /// The end of the stream that has been read.

@@ -1,4 +1,5 @@
-//! Adds operators and their faults to some plans. It has its own random numbers, so the other plans don't depend on it.
+//! Adds operators and their faults to some plans. This module draws from its own random sequences, so it does not affect the plans without
+//! operators.
 
 use super::{Fault, Kind, Place, Setup, draw_faults};
 use crate::machine::random::Random;
@@ -32,14 +33,15 @@ impl Setup {
     }
 }
 
-/// Gives one seed of eight operators, and a named journal for them. With a focus, all seeds get operators if the focus needs them, and none
-/// otherwise.
+/// Adds operators, and a named journal for them. Without a focus, one seed in eight gets operators. With a focus, every seed gets operators
+/// if the focus includes `EditDeclaration`, and no seed gets operators otherwise.
 pub(super) fn add_operators(seed: u64, mut setup: Setup, focus: &[Kind]) -> Setup {
     let mut random = Random(seed ^ SETUP_SALT);
     if (random.one_in(8) && focus.is_empty()) || focus.contains(&Kind::EditDeclaration) {
         setup.operators = random.pick(&[1, 2, 2]);
         setup.cells = vec![1, random.pick(&[1, 2, 2, 3, 3])];
-        // An operator takes no cluster id. So the faults that need one are left out: another cluster, a recovery, and a new journal.
+        // An operator takes no cluster id. So the faults that need a cluster id are left out: another cluster at a node's address, a
+        // recovery, and a journal that is created again.
         setup.pins_cluster = false;
     }
     setup

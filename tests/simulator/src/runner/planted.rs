@@ -2,14 +2,13 @@
 
 use super::search::in_parallel;
 use super::{Run, kind_of, report_of};
-use crate::plan::Kind;
-use clap::ValueEnum;
+use crate::plan::Focus;
 use std::num::NonZeroUsize;
 use std::time::Instant;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Lines of planted-bugs.txt: a bug, the seed that has found it, and the kinds of fault to focus on.
+    /// Lines of planted-bugs.txt: a bug, the seed that has found it, and the words of its focus.
     #[arg(required = true)]
     lines: Vec<String>,
     /// Begin at each line's seed, and not at 0.
@@ -24,11 +23,11 @@ pub(crate) struct Args {
 }
 
 /// Returns the first of `seeds` that finds `bug`, and its failure.
-fn find(bug: &str, focus: &[Kind], mut seeds: impl Iterator<Item = u64>) -> Option<(u64, String)> {
+fn find(bug: &str, focus: &[Focus], mut seeds: impl Iterator<Item = u64>) -> Option<(u64, String)> {
     seeds.find_map(|seed| {
         let run = Run::new(seed, focus);
         let mut command = run.command();
-        // `planted::held` needs an empty file.
+        // The second form plants a pause for `planted::held`. An empty file makes the pause apply to every process.
         command.env("REDOUBT_PLANTED_BUGS", format!("{bug},{bug}=/dev/null"));
         let failure = report_of(command).failure?;
         // A seed that also fails without the bug has not found the bug.
@@ -43,20 +42,20 @@ fn find(bug: &str, focus: &[Kind], mut seeds: impl Iterator<Item = u64>) -> Opti
 /// Returns a row of the table, and whether the bug was found.
 fn search(line: &str, args: &Args) -> (String, bool) {
     let words = Vec::from_iter(line.split_whitespace());
-    let [bug, recorded, kinds @ ..] = &words[..] else {
+    let [bug, recorded, words_of_focus @ ..] = &words[..] else {
         return (format!("| {line} | | | | the line names no seed |"), false);
     };
-    let parse = |kind: &&str| Kind::from_str(kind, false).expect("the kind of fault exists");
-    let (focus, began) = (Vec::from_iter(kinds.iter().map(parse)), Instant::now());
+    let parse = |word: &&str| word.parse::<Focus>().expect("the focus is valid");
+    let (focus, began) = (Vec::from_iter(words_of_focus.iter().map(parse)), Instant::now());
     let first = recorded.parse().ok().filter(|_| args.recorded).unwrap_or(0);
     let found = find(bug, &focus, first..first + args.seeds);
     let (seeds, failure) = match &found {
         Some((seed, failure)) => (seed - first + 1, kind_of(failure)),
         None => (args.seeds, "**not found**"),
     };
-    let (kinds, seconds) = (kinds.join(", "), began.elapsed().as_secs_f64());
+    let (words_of_focus, seconds) = (words_of_focus.join(", "), began.elapsed().as_secs_f64());
     (
-        format!("| `{bug}` | {kinds} | {seeds} | {seconds:.0} | {failure} |"),
+        format!("| `{bug}` | {words_of_focus} | {seeds} | {seconds:.0} | {failure} |"),
         found.is_some(),
     )
 }

@@ -2,7 +2,7 @@
 
 use super::Run;
 use crate::faults::INJECTED;
-use crate::plan::Kind;
+use crate::plan::Focus;
 use crate::simulation::{ANSWERED, Report};
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
 
-/// The paths that some seed of a long run must reach. `redoubt_env::simulation::reached` marks those in the programs.
-const RARE_PATHS: [&str; 26] = [
+/// The paths that some seed of a long run must reach. The real programs mark their paths with `redoubt_env::simulation::reached`.
+const RARE_PATHS: [&str; 28] = [
     "a base is compared",
     "a cell hands over",
     "a client gets -BUSY",
@@ -28,6 +28,7 @@ const RARE_PATHS: [&str; 26] = [
     "a node is recovered",
     "a node repairs its log",
     "a trim overtakes a replica's sync",
+    "a value is corrupted on its way",
     "an archive is compared",
     "an instance settles",
     "an operator finds an open task",
@@ -37,6 +38,7 @@ const RARE_PATHS: [&str; 26] = [
     "an operator revives a process",
     "disk use is checked",
     "editlogs are merged",
+    "full syncs are checked",
     ANSWERED,
 ];
 /// A run of this many seeds is a long run.
@@ -54,9 +56,9 @@ pub(crate) struct Args {
     /// Start no seed after this time.
     #[arg(long, default_value = "10m", value_parser = humantime::parse_duration)]
     time: Duration,
-    /// Draw all faults from these kinds.
+    /// Narrow the faults, as tests/simulator/README.md describes.
     #[arg(long, value_delimiter = ',')]
-    focus: Vec<Kind>,
+    focus: Vec<Focus>,
     /// The number of seeds that run at once. [default: the number of cores]
     #[arg(long)]
     jobs: Option<NonZeroUsize>,

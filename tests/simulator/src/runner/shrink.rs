@@ -2,7 +2,7 @@
 
 use super::{Run, kind_of};
 
-/// Removes ever smaller runs of `items` while `still_fails` holds.
+/// Tries to remove runs of neighbouring `items`, first long runs and then shorter runs. Keeps each removal after which `still_fails` holds.
 fn shrink(mut items: Vec<usize>, mut still_fails: impl FnMut(&[usize]) -> bool) -> Vec<usize> {
     let mut run = items.len();
     while run > 0 {

@@ -1,0 +1,148 @@
+//! Checks each [`Fact`] at the moment when a program reports it.
+//!
+//! The clients' history shows a violation only if further faults turn the violation into a lost write or a stale read. These checks need no
+//! further fault.
+
+use super::durable;
+use crate::cluster::Cluster;
+use crate::machine::clock;
+use crate::machine::process::{self, Pid};
+use crate::simulation::fail;
+use redoubt_env::simulation::Fact;
+use redoubt_types::{BaseName, ClusterId, NodeId};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The vote and the entries that one node has synced for one journal.
+#[derive(Default)]
+struct Synced {
+    term: u64,
+    log_end: u64,
+    /// The time of the last sync, and the log's end before that sync.
+    last_sync: (Duration, u64),
+}
+
+#[derive(Default)]
+struct Facts {
+    /// For each journal, the time at which each epoch was granted, and the epoch's cell.
+    grants: BTreeMap<ClusterId, BTreeMap<u64, (Duration, String)>>,
+    synced: BTreeMap<(ClusterId, NodeId), Synced>,
+    /// The journals that each process has opened.
+    opened: BTreeMap<Pid, Vec<ClusterId>>,
+    bases: BTreeSet<BaseName>,
+}
+
+thread_local! {
+    static CLUSTER: Cell<Option<&'static Cluster>> = const { Cell::new(None) };
+    static FACTS: RefCell<Facts> = RefCell::default();
+}
+
+/// Checks the facts of `cluster` from now on.
+pub(crate) fn watch(cluster: &'static Cluster) {
+    CLUSTER.set(Some(cluster));
+    crate::machine::observe_facts(|fact| {
+        let cluster = CLUSTER.get().expect("it was set above");
+        if let Err(message) = FACTS.with_borrow_mut(|facts| facts.check(cluster, fact)) {
+            fail(&format!("{message}, on {}", process::current_name()));
+        }
+    });
+}
+
+/// Returns the time of the newest grant of `journal`, and the cell that received the grant.
+pub(crate) fn newest_grant(journal: ClusterId) -> Option<(Duration, String)> {
+    FACTS.with_borrow(|facts| facts.grants.get(&journal)?.values().next_back().cloned())
+}
+
+/// Checks an answered read that began at `began`. The read's connection got its first reply at `connected`. Fails if an epoch was granted
+/// between these two times.
+///
+/// A connection belongs to one epoch. Once a later epoch is granted, the next writer may acknowledge writes at any moment.
+pub(crate) fn check_read(journal: ClusterId, connected: Duration, began: Duration) {
+    let later_epoch = FACTS.with_borrow(|facts| {
+        let mut grants = facts.grants.get(&journal)?.iter();
+        let found = grants.find(|(_, (at, _))| (connected..began).contains(at));
+        found.map(|(epoch, (at, _))| (*epoch, *at))
+    });
+    if let Some((epoch, at)) = later_epoch {
+        fail(&format!(
+            "a former writer answers a read: it began at {began:.6?}, and epoch {epoch} was granted at {at:.6?}"
+        ));
+    }
+}
+
+impl Facts {
+    fn check(&mut self, cluster: &Cluster, fact: Fact) -> Result<(), String> {
+        let disk = process::current_disk();
+        match fact {
+            Fact::Granted { journal, epoch, cell } => {
+                // After a recovery, the log still names the cluster in which it began.
+                let opened = &self.opened[&process::current()];
+                let journal = if opened.contains(&journal) {
+                    journal
+                } else {
+                    opened[0]
+                };
+                let grants = self.grants.entry(journal).or_default();
+                if grants.range(epoch.get()..).next().is_some() {
+                    return Ok(());
+                }
+                grants.insert(epoch.get(), (clock::now(), cell));
+                if grants.len() > 1 && !cluster.is_disturbed.get() {
+                    return Err(format!(
+                        "a session ends without a cause: epoch {epoch} is granted"
+                    ));
+                }
+                // Wake the clients, so that they send reads to the former writer at once.
+                cluster.burst_end.send_modify(|_| {});
+                process::run_all_soon();
+            }
+            Fact::Voted { copy, term } => self.synced.entry(copy).or_default().term = term,
+            Fact::Synced { copy, log_end } => {
+                let synced = self.synced.entry(copy).or_default();
+                if synced.last_sync.0 != clock::now() {
+                    synced.last_sync = (clock::now(), synced.log_end);
+                }
+                synced.log_end = log_end;
+            }
+            Fact::Truncates { copy, log_end } => {
+                let synced = self.synced.entry(copy).or_default();
+                synced.log_end = synced.log_end.min(log_end);
+                synced.last_sync.1 = synced.last_sync.1.min(log_end);
+            }
+            Fact::Opened { copy, term, log_end } => {
+                self.opened.entry(process::current()).or_default().push(copy.0);
+                let synced = self.synced.entry(copy).or_default();
+                if term < synced.term {
+                    return Err(format!("a vote is lost: term {} became {term}", synced.term));
+                }
+                // Until the node has written again, rot in its last batch looks like a torn write.
+                let least = if disk.is_damaged() {
+                    synced.last_sync.1
+                } else {
+                    synced.log_end
+                };
+                if log_end < least {
+                    return Err(format!(
+                        "a synced entry is lost: the log's end {least} became {log_end}"
+                    ));
+                }
+                (synced.log_end, synced.last_sync.1) = (log_end.min(synced.log_end), least);
+            }
+            Fact::FoundDamage if !disk.is_damaged() => {
+                return Err("a node damages its own log: no fault has damaged the disk".to_owned());
+            }
+            // A repair may leave out entries that were never committed.
+            Fact::Repairs { copy } => return self.check(cluster, Fact::Truncates { copy, log_end: 0 }),
+            Fact::BaseCommitted(base) if self.bases.insert(base) => durable::check_base(base)?,
+            Fact::Trims { to } => {
+                let is_held = |base: &BaseName| disk.has_file(&format!("{}.sums", durable::file_stem(*base)));
+                if !self.bases.iter().any(|base| base.at >= to && is_held(base)) && !disk.is_damaged() {
+                    return Err(format!("a trim has no base: the log begins at {to}"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

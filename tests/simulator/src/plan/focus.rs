@@ -1,0 +1,135 @@
+//! Narrows the plans to some kinds of fault, or to the faults of one program. A rare coincidence of those faults then becomes frequent.
+
+use super::script::ScriptedFault;
+use super::{Fault, KIB, Kind, Place, Program, Setup, draw_place};
+use crate::machine::random::Random;
+use clap::ValueEnum;
+use redoubt_journal::base::Retention;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// One word of `--focus`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Focus {
+    /// Every fault is of one of the kinds in focus.
+    Kind(Kind),
+    /// Every fault hits one of the programs in focus, unless its kind hits only nodes.
+    Aim(Aim),
+    Setting(Setting),
+    /// The plan holds only the scripted faults.
+    Scripted(ScriptedFault),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Aim {
+    Nodes,
+    Proxies,
+    Servers,
+    Replays,
+}
+
+/// A part of the configuration that every seed gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Setting {
+    Archiver,
+    QuorumReads,
+    DedicatedConnections,
+}
+
+pub(super) fn name_of(value: &impl ValueEnum) -> String {
+    value
+        .to_possible_value()
+        .expect("no value is hidden")
+        .get_name()
+        .to_owned()
+}
+
+impl FromStr for Focus {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        (Kind::from_str(text, false).map(Focus::Kind))
+            .or_else(|_| Aim::from_str(text, false).map(Focus::Aim))
+            .or_else(|_| Setting::from_str(text, false).map(Focus::Setting))
+            .or_else(|_| text.parse().map(Focus::Scripted))
+    }
+}
+
+impl fmt::Display for Focus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&match self {
+            Focus::Kind(kind) => name_of(kind),
+            Focus::Aim(aim) => name_of(aim),
+            Focus::Setting(setting) => name_of(setting),
+            Focus::Scripted(fault) => fault.to_string(),
+        })
+    }
+}
+
+impl Focus {
+    /// Changes the configuration so that the faults in focus are not left out, and have an effect.
+    pub(super) fn adapt(self, setup: &mut Setup) {
+        use Kind::*;
+        if matches!(self, Focus::Kind(DiskError | Rot | WipeDisk | Partition)) {
+            setup.nodes = setup.nodes.max(3);
+        }
+        if matches!(
+            self,
+            Focus::Kind(HandOver | Partition) | Focus::Aim(Aim::Proxies | Aim::Servers | Aim::Replays)
+        ) {
+            setup.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells));
+        }
+        setup.pins_cluster |= matches!(self, Focus::Kind(CreateAgain | Recover | Stranger));
+        match self {
+            Focus::Kind(WrongJournal | CreateAgain) => setup.cells.resize(2, 2),
+            Focus::Kind(Recover) => setup.cells.truncate(1),
+            Focus::Scripted(fault) => Focus::Kind(fault.kind).adapt(setup),
+            Focus::Setting(Setting::Archiver) => setup.has_archiver = true,
+            Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,
+            Focus::Setting(Setting::DedicatedConnections) => setup.shared_upstream = false,
+            Focus::Kind(Corrupt) => setup.value_bytes_max = setup.value_bytes_max.max(100 * KIB),
+            // Most editlogs then begin inside a transaction, and each base allows a trim.
+            Focus::Kind(Compact) => {
+                (setup.editlog_bytes, setup.merge_bytes, setup.value_bytes_max) = (256 * KIB, 0, 768 * KIB);
+                setup.retention = Retention {
+                    age: Duration::ZERO,
+                    bytes: 0,
+                };
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the kinds, the aims and the script in `focus`.
+pub(super) fn split(focus: &[Focus]) -> (Vec<Kind>, Vec<Aim>, Vec<ScriptedFault>) {
+    let (mut kinds, mut aims, mut script) = (Vec::new(), Vec::new(), Vec::new());
+    for word in focus {
+        match *word {
+            Focus::Kind(kind) => kinds.push(kind),
+            Focus::Aim(aim) => aims.push(aim),
+            Focus::Scripted(fault) => script.push(fault),
+            Focus::Setting(_) => {}
+        }
+    }
+    (kinds, aims, script)
+}
+
+impl Aim {
+    /// Makes this program the target of `fault`.
+    pub(super) fn apply(self, random: &mut Random, fault: &mut Fault) {
+        let cells = [
+            Place::ServingCell,
+            Place::ServingCell,
+            Place::Standby(fault.number),
+        ];
+        (fault.place, fault.program) = match self {
+            _ if fault.kind.hits_only_nodes() => return,
+            Aim::Nodes => (draw_place(random, true), fault.program),
+            Aim::Proxies => (random.pick(&cells), Program::Proxy),
+            Aim::Servers => (random.pick(&cells), Program::Server),
+            Aim::Replays => (random.pick(&cells), Program::Replay),
+        };
+    }
+}

@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-/// Appends `bytes` to `out`, quoted as Redis' `sdscatrepr` does: `"\\`, `"\""`, `\n`, `\r`, `\t`, `\a`, `\b`, and
-/// `\x1f` for every other byte that is not printable ASCII.
+/// Appends `bytes` to `out` in double quotes, as Redis' `sdscatrepr` does. Seven bytes have their own escapes: `\\`, `\"`, `\n`, `\r`,
+/// `\t`, `\a` and `\b`. Every other byte that is not printable ASCII is written as `\x` and two hex digits, such as `\x1f`.
 pub(crate) fn quote(bytes: &[u8], out: &mut String) {
     out.push('"');
     for &byte in bytes {

@@ -151,7 +151,8 @@ async fn h29_a_replica_is_online_only_once_it_has_caught_up() {
     let state = || journal.reports()[0].state.clone();
     acknowledge(early).await;
     assert_eq!(state(), "sync");
-    // The journal grows again, and the replica takes seconds to reach the earlier end, `tail`. So the replica is still behind.
+    // The replica's goal is the offset `tail`. A replica that needs more than 2 seconds to reach its goal gets the journal's current end as
+    // its next goal. Here the replica is that slow, and the journal has grown to `later`. So the replica is not yet online at `tail`.
     let later = journal.append(&[&["INCR", "count"]]);
     tokio::time::sleep(Duration::from_secs(2)).await;
     acknowledge(tail).await;

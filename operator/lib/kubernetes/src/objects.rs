@@ -85,8 +85,8 @@ impl WorkloadPart {
                 let mut service =
                     json!({ "type": config.service_type, "selector": selector, "ports": ports });
                 if !spec.is_plain() && spec.workload.containers == 1 {
-                    // Send clients to the only cell even while it is not ready, because this cluster has no other cell for them. While the
-                    // cell's own server is loading, the cell forwards clients to the serving cell.
+                    // This site has only one cell, so send clients to that cell even while the cell is not ready. While the cell's own
+                    // server is loading, the cell forwards clients to the serving cell on another site.
                     service["publishNotReadyAddresses"] = true.into();
                 }
                 service

@@ -43,9 +43,9 @@ pub(super) struct Polls<A> {
 
 impl<A: Send + Sync + 'static> Polls<A> {
     /// Starts polling. Until a voter first responds, it counts as abstaining rather than as silent. The difference is that a silent voter
-    /// may have helped to appoint a master on another host, while an abstaining voter can't have. So a virtual IP stays on its host when
-    /// the polls start anew. That happens when the keeper (the task that manages the addresses) restarts, or when the set of voters
-    /// changes.
+    /// may have helped to appoint a master on another host, while an abstaining voter can't have. A host drops its virtual IP if a majority
+    /// of the voters is silent, but keeps the IP if they abstain. So the host keeps the IP while new polls wait for their first responses.
+    /// New polls start when the keeper (the task that manages the addresses) restarts, or when the set of voters changes.
     pub(super) fn start(env: &Env, voters: &Voters, probe: &impl Probe<Response = A>) -> Self {
         let abstention = |voter: &String| VoterResponse {
             voter: voter.clone(),

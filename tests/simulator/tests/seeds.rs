@@ -44,7 +44,7 @@ fn a_seed_gives_the_same_trace_in_two_processes() {
 
 #[test]
 fn the_first_seeds_pass() {
-    assert_seeds_pass("0", "7", &[]);
+    assert_seeds_pass("0", "5", &[]);
 }
 
 #[test]

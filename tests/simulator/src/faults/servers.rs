@@ -2,7 +2,7 @@
 
 use super::{Injection, Target};
 use crate::cluster::programs::SERVER_PORT;
-use redoubt_resp_client::{Connection, Error};
+use redoubt_resp_client::Connection;
 use std::time::Duration;
 
 impl Injection {
@@ -12,7 +12,7 @@ impl Injection {
         let send = async {
             let mut connection = Connection::new(env.net().connect(&address).await?, 4096);
             connection.send(commands).await?;
-            Ok::<_, Error>(connection.reply().await?)
+            connection.reply().await
         };
         let _may_fail = env.timeout(Duration::from_secs(1), send).await;
     }

@@ -298,3 +298,7 @@ impl crate::hold::DirtyKeys {
         self.index_transaction(bytes, end, command_table)
     }
 }
+
+// This type had these auto traits before it held a client of the journal.
+impl std::panic::UnwindSafe for crate::standby::serving_cell::WriterLocation {}
+impl std::panic::RefUnwindSafe for crate::standby::serving_cell::WriterLocation {}

@@ -155,9 +155,10 @@ async fn a_kill_affects_only_the_client_whose_connection_it_names() {
     let mut first = client_after(&lab, "AUTH a pw\r\n").await;
     let mut second = client_after(&lab, "AUTH a pw\r\n").await;
     join(&lab, &mut admin, &mut first).await;
-    join(&lab, &mut admin, &mut second).await;
     let kill = |lines: Vec<String>| format!("CLIENT KILL ID {}", &lines[0].split(' ').next().unwrap()[3..]);
+    // Find the connection before `second` gets the same name. The proxy opens connections ahead, so their order is not the clients' order.
     let own = kill(listed(&mut admin, &["name=joined"]).await);
+    join(&lab, &mut admin, &mut second).await;
     let shared = kill(listed(&mut admin, &["name=redoubt-shared", "user=a"]).await);
     run(&mut admin, &own).await;
     first.expect_end().await;

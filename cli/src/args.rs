@@ -6,6 +6,7 @@ mod health;
 mod journal;
 mod member;
 mod recover;
+mod settings;
 mod ui;
 
 pub(crate) use certs::Certs;
@@ -14,6 +15,7 @@ pub(crate) use health::Health;
 pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;
 pub(crate) use recover::Recover;
+pub(crate) use settings::{SettingKind, SettingsCommand};
 pub(crate) use ui::Ui;
 
 use crate::duration;
@@ -199,6 +201,11 @@ pub(crate) enum Command {
     Journal {
         #[command(subcommand)]
         command: JournalCommand,
+    },
+    /// Manage the users (ACL SETUSER) and parameters (CONFIG SET) that the journal keeps for its servers.
+    Settings {
+        #[command(subcommand)]
+        command: SettingsCommand,
     },
     /// List or change the members of the cluster.
     Member {

@@ -30,6 +30,7 @@ mod rebuild;
 mod recover;
 mod redis;
 mod restore;
+mod settings;
 mod small_files;
 mod status;
 mod tail;
@@ -186,6 +187,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             bootstrap::run(&client(env, journal), timeout).await
         }
         Command::Journal { command } => journal::run(env, command).await,
+        Command::Settings { command } => settings::run(env, command).await,
         Command::Member { command } => member::run(env, command).await,
         Command::Recover(recover_args) => recover::run(env, recover_args).await,
         Command::Compact { journal, timeout } => compact::run(env, &client(env, journal), timeout).await,

@@ -11,6 +11,7 @@ mod events;
 mod index;
 mod lease;
 mod outcome;
+mod settings;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -22,4 +23,5 @@ pub use lease::{LeaseDecision, LeaseKeeper};
 pub use outcome::{
     AdmissionOutcome, AdmissionState, Frame, Granted, Position, Refused, Session, WriterState,
 };
+pub(crate) use settings::SettingsChange;
 pub use state::Admission;

@@ -51,7 +51,7 @@ pub(super) struct Host {
     /// The memory budget that all readers share.
     pub(super) budget: Budget,
     pub(super) audit: AuditLog,
-    peers: Peers,
+    pub(super) peers: Peers,
     opening: Semaphore,
     named: Mutex<NamedCopies>,
 }

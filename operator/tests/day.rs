@@ -31,6 +31,7 @@ async fn a_day_of_changes_loses_no_write() {
     };
     let load = Load::start(OLD_PASSWORD);
     rotate_the_password(&deployment, &load).await;
+    create_a_user().await;
     upgrade_the_server(&deployment, &load).await;
     if let Some(watchers) = &watchers {
         assert_eq!(
@@ -71,6 +72,20 @@ async fn rotate_the_password(deployment: &Deployment<'_>, load: &Load) {
     load.set_password(NEW_PASSWORD);
 }
 
+async fn create_a_user() {
+    let mut orders = eventually("a login", WAIT_TIMEOUT, || connect(VIP, NEW_PASSWORD)).await;
+    exec(
+        &mut orders,
+        ("ACL", "SETUSER", "reports", "on", ">figures", "~*", "+@read"),
+    )
+    .await;
+}
+
+async fn assert_the_user_exists() {
+    let mut orders = eventually("a login", WAIT_TIMEOUT, || connect(VIP, NEW_PASSWORD)).await;
+    exec(&mut orders, ("AUTH", "reports", "figures")).await;
+}
+
 /// The roll-out of the upgrade also ends the overlap of the passwords.
 async fn upgrade_the_server(deployment: &Deployment<'_>, load: &Load) {
     for (keys, reason) in [
@@ -90,6 +105,7 @@ async fn upgrade_the_server(deployment: &Deployment<'_>, load: &Load) {
     }
     deployment.change(FINAL_KEYS).await;
     load.progress().await;
+    assert_the_user_exists().await;
     let mut master = eventually("a login", WAIT_TIMEOUT, || connect(VIP, NEW_PASSWORD)).await;
     assert!(
         query::<String>(&mut master, ("INFO", "server"))
@@ -126,6 +142,7 @@ async fn kill_the_masters_host(deployment: &Deployment<'_>, watchers: &Watchers<
     watchers.assert_reported("cell_silent").await;
     assert!(watchers.alarms().iter().any(|alarm| alarm["kind"] == "failover"));
     load.progress().await;
+    assert_the_user_exists().await;
     A1.heal();
     deployment.start_agent(A1).await;
     watchers.assert_cleared("cell_silent").await;
@@ -137,11 +154,6 @@ async fn fill_a_disk(deployment: &Deployment<'_>, watchers: &Watchers<'_>, load:
     let mut file = std::fs::File::create(&filler).unwrap();
     std::io::copy(&mut std::io::repeat(0), &mut file).unwrap_err();
     drop(file);
-    // A node notices a full disk only when it needs more space.
-    let mut orders = eventually("a login", WAIT_TIMEOUT, || connect(VIP, NEW_PASSWORD)).await;
-    for _ in 0..8 {
-        exec(&mut orders, ("SET", "ballast", vec![b'v'; 1 << 20])).await;
-    }
     watchers.assert_reported("disk").await;
     load.progress().await;
     std::fs::remove_file(filler).unwrap();
@@ -213,6 +225,7 @@ async fn restore_a_moment(deployment: &Deployment<'_>) {
     assert!(ask(6400, "-n 2 TTL precious").parse::<u32>().unwrap() > 9000);
     assert_eq!(ask(6400, "-n 2 STRLEN large"), "200000");
     assert_eq!(ask(6400, "FCALL one 0"), "1");
+    assert_eq!(ask(6400, "AUTH reports figures"), "OK");
     assert_eq!(ask(6400, "SET written later"), "OK");
     assert!(ask(26400, "SENTINEL GET-MASTER-ADDR-BY-NAME earlier").ends_with("\n6400"));
 }

@@ -21,7 +21,7 @@ pub mod wait;
 use crate::upstream::DEFAULT_USER;
 use bytes::Bytes;
 use pause::PauseRequest;
-use protected_connections::Peers;
+use protected_connections::{Peers, UserLimit};
 use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
@@ -99,6 +99,10 @@ enum Check {
     ClientTracking,
     /// `ACL` that changes a user, if the proxy relies on that user's connections.
     Acl,
+    /// `ACL SETUSER` with a rule such as `+select|a b`. `ACL LIST` prints it as two rules, and newer servers abort instead.
+    UnlistableRule,
+    /// These subcommands of `ACL`, while the journal could not keep their change.
+    LimitedUsers(UserLimit, &'static [&'static str]),
     /// `CLIENT PAUSE` in a form that different servers interpret in different ways. The proxy implements the other forms.
     ClientPause,
     /// `HPERSIST`, on a server version that loses the field if the command is replayed after the field's expiry time.
@@ -251,6 +255,24 @@ static RULES: &[Rule] = &[
         "SCRIPT DEBUG SYNC",
         "the server would answer nobody else until the debugger ends, use SCRIPT DEBUG YES (redis-cli --ldb)",
     ),
+    rule(
+        "acl",
+        Check::LimitedUsers(UserLimit::NoRights, &["setuser", "deluser"]),
+        "a change of a user",
+        "a failover would lose it, give the proxy's user +acl|list +acl|setuser +acl|deluser on every server",
+    ),
+    rule(
+        "acl",
+        Check::LimitedUsers(UserLimit::Full, &["setuser"]),
+        "ACL SETUSER",
+        "the journal has no space for more users, delete some first",
+    ),
+    rule(
+        "acl",
+        Check::UnlistableRule,
+        "ACL SETUSER with a space or a quote in a command's rule",
+        "the server could not list that user",
+    ),
 ];
 
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
@@ -277,6 +299,7 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
                 CheckOutcome::Unseen if matches!(rule.check, Check::Script | Check::LoadedScript) => {
                     return CommandAction::ForwardUnlessSetRepl(code);
                 }
+                CheckOutcome::Unseen if matches!(rule.check, Check::UnlistableRule) => {}
                 CheckOutcome::Unseen => return CommandAction::Refuse(RefusalCode::UNSEEN),
                 CheckOutcome::Pauses(request) => return CommandAction::Pause(request, code),
             }
@@ -356,6 +379,12 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
         }
         Check::ScriptDebugSync => (head.is(1, "debug") && head.is(2, "sync")).into(),
         Check::Acl => check_users(head, peers),
+        Check::LimitedUsers(limit, words) => {
+            (has_subcommand_in(words) && peers.user_limit() == Some(*limit)).into()
+        }
+        Check::UnlistableRule if !head.is(1, "setuser") => CheckOutcome::Passes,
+        Check::UnlistableRule if !is_whole => CheckOutcome::Unseen,
+        Check::UnlistableRule => head.args.iter().skip(3).any(|rule| is_unlistable(rule)).into(),
         Check::Hpersist => peers.faults().late_hpersist.into(),
         Check::HgetexPersist => match options::has_persist_option(head) {
             Some(false) => CheckOutcome::Passes,
@@ -427,7 +456,13 @@ fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
         });
     }
     PREFIXES.iter().any(begins)
-        || (name.eq_ignore_ascii_case(PASSWORD) && peers.guards(DEFAULT_USER.as_bytes()))
+        || (name.eq_ignore_ascii_case(PASSWORD)
+            && (peers.guards(DEFAULT_USER.as_bytes()) || peers.user_limit() == Some(UserLimit::NoRights)))
+}
+
+fn is_unlistable(rule: &[u8]) -> bool {
+    let splits = |b: &u8| b.is_ascii_whitespace() || b"\"'".contains(b);
+    rule.starts_with(b"+") && rule.contains(&b'|') && rule.iter().any(splits)
 }
 
 /// Checks an `ACL` command that changes all users (`LOAD`), or the users that it names (`SETUSER`, `DELUSER`).

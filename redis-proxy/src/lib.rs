@@ -12,7 +12,8 @@
 //! 7. [`hold`] keeps the reply until the effects are committed.
 //!
 //! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
-//! tracks which cell serves, relays clients to that cell, and serves the Sentinel and stale-reads ports.
+//! tracks which cell serves, relays clients to that cell, and serves the Sentinel and stale-reads ports. `settings` keeps the server's users
+//! and parameters in the journal.
 
 pub mod accept;
 pub mod inspect;
@@ -31,6 +32,7 @@ pub mod adopt;
 pub mod config;
 mod metrics;
 pub mod session;
+mod settings;
 pub mod standby;
 pub mod takeover;
 mod watched;

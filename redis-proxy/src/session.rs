@@ -9,6 +9,7 @@ use crate::forward::backpressure::{Mark as Passed, Pressure};
 use crate::hold::{CleanReads, Hold, ServerCommands};
 use crate::inspect::pause::Pause;
 use crate::inspect::protected_connections::Peers;
+use crate::settings::record::Recorder;
 use crate::upstream::Upstream;
 use redoubt_types::{BootTime, Epoch, ReplId, RunId};
 use std::fmt;
@@ -87,6 +88,8 @@ pub struct Session {
     pub pause: Pause,
     /// The proxy's own connections to the server.
     pub peers: Peers,
+    /// Commits the changes of users and parameters. A cell sets it before the first client.
+    pub(crate) recorder: OnceLock<Arc<Recorder>>,
     /// Counts the session's clients.
     pub(crate) client_count: ClientCount,
     /// When the lease last lapsed.
@@ -146,6 +149,7 @@ impl Session {
             clean: CleanReads::new(hold.committed()),
             hold,
             pause: Pause::default(),
+            recorder: OnceLock::new(),
             client_count: ClientCount::default(),
             lapse: watch::Sender::default(),
             leaving: watch::Sender::new(false),

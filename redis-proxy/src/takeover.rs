@@ -27,6 +27,8 @@ use crate::capture::{Capture, CaptureTerms};
 use crate::config::{Config, Reads};
 use crate::hold::{Hold, ReleasePoint};
 use crate::session::{EndReason, Session};
+use crate::settings::apply::ServingGuard;
+use crate::settings::record::Recorder;
 use crate::standby::report::{Reporter, ServerObservation};
 use crate::standby::serving_cell::{self, WriterLocation};
 use crate::standby::warnings::Audit;
@@ -152,6 +154,7 @@ impl Cell {
             client: self.client.clone(),
             server: Server::new(self.env.clone(), self.upstream.clone(), &self.config.replay),
             audit: Audit::new(self.env.clone(), self.upstream.clone(), &self.config),
+            applier: Arc::clone(&self.performer.applier),
             holder: self.holder,
             name: self.config.name.clone(),
             address: self.reached_at.clone().unwrap_or_default(),
@@ -235,12 +238,16 @@ impl Cell {
         while !*stopped.borrow() {
             let waits_for_lease = matches!(event, Event::LeaseHeld(..));
             let (now, wall) = (self.env.now(), self.env.wall());
+            if let Event::Looked(state) = &event {
+                core.set_settings_refusal(self.performer.applier.refusal(state.server.run_id));
+            }
             let action = core.step(event, Moment { now, wall });
             self.report_action(&action);
             if !core.holds_epoch() {
                 // This cell has restarted its takeover and no longer uses the epoch. Stop renewing the lease, so that other cells need not
                 // keep waiting.
                 self.keeper = None;
+                self.performer.settings = None;
             }
             let mut stops = stopped.clone();
             if !waits_for_lease {
@@ -298,8 +305,14 @@ impl Cell {
     /// Serves one session, from its beginning to its end.
     async fn serve(&mut self, start: SessionStart, stop: impl Future<Output = ()>) -> Event {
         let began = self.env.now();
-        let reason = match (self.keeper.take(), self.performer.take_link()) {
-            (Some(keeper), Some(link)) => self.run_session(start, keeper, link, stop).await,
+        let reason = match (
+            self.keeper.take(),
+            self.performer.take_link(),
+            self.performer.settings.take(),
+        ) {
+            (Some(keeper), Some(link), Some(settings)) => {
+                self.run_session(start, keeper, link, settings, stop).await
+            }
             // Only a bug can lead here. Starting over is harmless, and uses up one epoch.
             _ => EndReason::ServerChanged("there is no lease or no link to serve with".to_owned()),
         };
@@ -318,6 +331,7 @@ impl Cell {
         start: SessionStart,
         keeper: LeaseKeeper,
         link: Link,
+        (serving_guard, recorder): (ServingGuard, Recorder),
         stop: impl Future<Output = ()>,
     ) -> EndReason {
         let (grant, run_id, replid) = (start.grant, start.run_id, start.replid);
@@ -336,6 +350,7 @@ impl Cell {
             session.peers.guard(DEFAULT_USER);
         }
         keeper.bind(&session);
+        let _recording = self.env.spawn(recorder.attach(Arc::clone(&session)));
         let _watches = self.start_watchers(&session, &keeper);
         let start = AppendStart {
             epoch: grant.epoch,
@@ -403,6 +418,7 @@ impl Cell {
         };
         let reason = capture.run(append, pin!(stop)).await;
         self.serving.send_replace(None);
+        serving_guard.end(&session);
         tracing::info!(epoch = %grant.epoch, %reason, "the session ended");
         reason
     }

@@ -13,6 +13,7 @@ mod min_replicas;
 mod nodes;
 mod restart;
 mod retry;
+mod settings;
 mod unguarded_clients;
 mod versions;
 mod wrong_peers;

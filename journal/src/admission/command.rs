@@ -10,7 +10,7 @@ use redoubt_types::{
 use std::time::Duration;
 
 /// Version of the encoding, the second byte of every command.
-const VERSION: u8 = 1;
+pub(super) const VERSION: u8 = 1;
 /// The size of an encoded append without its payload, in bytes.
 pub(super) const APPEND_HEADER_BYTES: usize = 2 + 8 + 40 + 8 + 8 + 4 + 8 + 4;
 /// The maximum length of a display name, in bytes.
@@ -142,7 +142,7 @@ pub enum Command {
 #[error("a log entry can't be read: {0}")]
 pub struct DecodeError(String);
 
-mod kind {
+pub(super) mod kind {
     pub(super) const GENESIS: u8 = 1;
     pub(super) const APPEND: u8 = 2;
     pub(super) const ACQUIRE: u8 = 3;
@@ -153,6 +153,7 @@ mod kind {
     pub(super) const BASE: u8 = 8;
     pub(super) const ADOPT: u8 = 9;
     pub(super) const CATALOG: u8 = 10;
+    pub(crate) const SETTINGS: u8 = 11;
 }
 
 impl Command {

@@ -186,7 +186,7 @@ impl Admission {
     }
 
     /// Returns the writer if `epoch` is the current epoch and has not been released.
-    fn current_writer(&self, epoch: Epoch) -> Result<&WriterState, Refused> {
+    pub(super) fn current_writer(&self, epoch: Epoch) -> Result<&WriterState, Refused> {
         let writer = self.writer.as_ref().ok_or(Refused::NeverGranted(epoch))?;
         if epoch > writer.epoch {
             return Err(Refused::NeverGranted(epoch));

@@ -21,8 +21,8 @@ use crate::host::catalog::Catalog;
 use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
 use redoubt_env::planted;
-use redoubt_proto::v1;
-use redoubt_types::{Chain, ClusterId, Db, Epoch, HolderId, Offset, WallTime};
+use redoubt_proto::{settings, v1};
+use redoubt_types::{Chain, ClusterId, Db, Epoch, HolderId, Offset, Settings, WallTime};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ const VERSION: u8 = 1;
 /// The first byte of a checkpoint that has a catalog (the list of named journals). This byte makes an earlier release refuse the
 /// checkpoint. That release would otherwise forget the named journals.
 const VERSION_WITH_CATALOG: u8 = 2;
+/// The first byte of a checkpoint that has settings, which an earlier release would forget too.
+const VERSION_WITH_SETTINGS: u8 = 3;
 /// The key `checkpoint/INDEX` holds the checkpoint after entry INDEX.
 const BY_INDEX: &str = "checkpoint/";
 /// The key `checkpoint-at/TAIL/INDEX` records that the tail was TAIL at the checkpoint after entry INDEX.
@@ -63,10 +65,12 @@ pub(crate) struct Checkpoint {
     pub(crate) membership: StoredMembership,
     pub(crate) admission_state: AdmissionState,
     pub(crate) catalog: Arc<Catalog>,
+    pub(crate) settings: Arc<Settings>,
 }
 
-fn version_of(message: &v1::Checkpoint) -> u8 {
+fn version_of(message: &v1::Checkpoint, extension: &v1::CheckpointSettings) -> u8 {
     match message.catalog {
+        _ if extension.settings.is_some() => VERSION_WITH_SETTINGS,
         Some(_) => VERSION_WITH_CATALOG,
         None => VERSION,
     }
@@ -198,8 +202,12 @@ impl Checkpoint {
             events: s.events.behind(0).map(event_to_wire).collect(),
             catalog: (!self.catalog.is_unused()).then(|| self.catalog.to_wire()),
         };
-        let mut bytes = vec![version_of(&message)];
+        let extension = v1::CheckpointSettings {
+            settings: (*self.settings != Settings::default()).then(|| settings::to_wire(&self.settings)),
+        };
+        let mut bytes = vec![version_of(&message, &extension)];
         bytes.extend_from_slice(&message.encode_to_vec());
+        bytes.extend_from_slice(&extension.encode_to_vec());
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
@@ -212,9 +220,10 @@ impl Checkpoint {
             return None;
         }
         let (version, message) = bytes.split_first()?;
+        let extension = v1::CheckpointSettings::decode(message).ok()?;
         let m = v1::Checkpoint::decode(message)
             .ok()
-            .filter(|m| version_of(m) == *version)?;
+            .filter(|m| version_of(m, &extension) == *version)?;
         let session = match m.session {
             None => None,
             Some(bytes) => match Command::decode(&bytes).ok()? {
@@ -242,6 +251,7 @@ impl Checkpoint {
                 membership_from_wire(m.membership?).ok()?,
             ),
             catalog: Arc::new(Catalog::from_wire(m.catalog.unwrap_or_default())?),
+            settings: Arc::new(settings::from_wire(extension.settings.unwrap_or_default())),
             admission_state: AdmissionState {
                 cluster: redoubt_proto::cluster_id("cluster_id", &m.cluster_id).ok()?,
                 lineage: redoubt_proto::lineage_from(&m.lineage).ok()?,

@@ -74,7 +74,7 @@ pub struct JournalCopy {
     bases: BaseStore,
     peers: Peers,
     pub(crate) consensus: Arc<Consensus>,
-    proposer: Arc<Proposer>,
+    pub(crate) proposer: Arc<Proposer>,
     pub(crate) reads: QuorumReads,
     pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) transfer: Arc<LeaderTransfer>,

@@ -207,6 +207,7 @@ impl Pages {
                     membership: state.membership,
                     admission_state,
                     catalog: state.catalog,
+                    settings: state.settings,
                 }));
             }
             if next >= to {

@@ -5,7 +5,7 @@ use super::consensus::{Consensus, Raft, not_leader_error};
 use super::election::heartbeat::Heartbeats;
 use super::state_machine::JournalState;
 use super::types::{EncodedCommand, Peer, StoredMembership, TypeConfig};
-use crate::admission::{AdmissionOutcome, Command};
+use crate::admission::{AdmissionOutcome, Command, SettingsChange};
 use crate::space::budget::DiskSpace;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -23,6 +23,13 @@ use tokio::sync::oneshot;
 pub struct PendingProposal(pub(crate) oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 
 impl PendingProposal {
+    async fn submit(raft: &Raft, command: EncodedCommand) -> Result<Self, ProposeError> {
+        let (responder, outcome) = ProgressResponder::complete_only();
+        let enqueued = raft.client_write_ff(command, Some(responder)).await;
+        enqueued.map_err(|fatal| ProposeError::NotReady(fatal.to_string()))?;
+        Ok(PendingProposal(outcome))
+    }
+
     /// Waits for the outcome.
     ///
     /// # Errors
@@ -72,12 +79,28 @@ impl Proposer {
             let bytes = entry.payload.len() as u64;
             self.space.quota.usage().record_append(bytes, self.env.now());
         }
-        let (responder, outcome) = ProgressResponder::complete_only();
-        let enqueued = raft
-            .client_write_ff(EncodedCommand(command.encode()), Some(responder))
-            .await;
-        enqueued.map_err(|fatal| ProposeError::NotReady(fatal.to_string()))?;
-        Ok(PendingProposal(outcome))
+        PendingProposal::submit(&raft, EncodedCommand(command.encode())).await
+    }
+
+    /// Proposes the next revision of the settings, and waits for its outcome.
+    pub(crate) async fn propose_settings(
+        &self,
+        change: &SettingsChange,
+    ) -> Result<AdmissionOutcome, ProposeError> {
+        self.heartbeats.wake().await;
+        let (raft, term) = self.consensus.leading()?;
+        // Clients must not use up the reserve. An admin's change may be needed before any cell can serve, and so may the first revision.
+        match change.epoch.is_some() && change.settings.revision > 1 {
+            true => self.space.admits_data(&raft, term)?,
+            false => self.space.admits_control_entry(&raft)?,
+        }
+        let proposed = PendingProposal::submit(&raft, EncodedCommand(change.encode())).await?;
+        self.await_outcome(proposed).await
+    }
+
+    async fn await_outcome(&self, proposed: PendingProposal) -> Result<AdmissionOutcome, ProposeError> {
+        let outcome = self.env.timeout(RPC_DEADLINE, proposed.verdict()).await;
+        outcome.map_err(|e| ProposeError::NotReady(e.to_string()))?
     }
 
     /// Proposes the command that `decide` derives from the current state, and waits for its outcome.
@@ -97,10 +120,7 @@ impl Proposer {
             Err(refused) => return Ok(Err(refused)),
         };
         let proposed = self.enqueue(&command).await?;
-        let outcome = self.env.timeout(RPC_DEADLINE, proposed.verdict()).await;
-        outcome
-            .map_err(|e| ProposeError::NotReady(e.to_string()))?
-            .map(Ok)
+        self.await_outcome(proposed).await.map(Ok)
     }
 
     /// Changes the membership if it still equals `seen`. With `retain`, removed voters stay as learners.

@@ -3,7 +3,9 @@
 use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::snapshots::Snapshots;
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
-use crate::admission::{Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper};
+use crate::admission::{
+    Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, SettingsChange,
+};
 use crate::host::catalog::{Catalog, CatalogChange};
 use crate::storage::Storage;
 use futures_util::{Stream, TryStreamExt};
@@ -12,7 +14,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend};
 use redoubt_env::Env;
 use redoubt_env::simulation::{self, Fact};
-use redoubt_types::{Epoch, Offset};
+use redoubt_types::{Epoch, Offset, Settings};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
@@ -28,6 +30,8 @@ pub struct JournalState {
     pub lease: LeaseKeeper,
     /// The named journals. Empty except in the journal `default`.
     pub catalog: Arc<Catalog>,
+    /// The users and parameters of the journal's servers.
+    pub(crate) settings: Arc<Settings>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     checkpoint_every: CheckpointEvery,
@@ -47,6 +51,7 @@ impl JournalState {
             index: EntryIndex::default(),
             lease: LeaseKeeper::default(),
             catalog: Arc::default(),
+            settings: Arc::default(),
             applied: None,
             membership: StoredMembership::default(),
             checkpoint_every: every,
@@ -65,6 +70,7 @@ impl JournalState {
             applied: Some(checkpoint.applied),
             membership: checkpoint.membership,
             catalog: checkpoint.catalog,
+            settings: checkpoint.settings,
             last_checkpoint: (next, tail),
             ..beginning
         };
@@ -105,10 +111,12 @@ impl JournalState {
             EntryPayload::Normal(data) => {
                 self.since_checkpoint.bytes += data.0.len() as u64;
                 let start = self.admission.position().pending_end;
-                let command = Command::decode(&data.0).map_err(io::Error::other)?;
-                let outcome = match &command {
-                    Command::Catalog(change) => self.change_catalog(change),
-                    _ => self.admission.apply(&command),
+                let outcome = match SettingsChange::decode(&data.0) {
+                    Some(change) => change.apply(&self.admission, &mut self.settings),
+                    None => match &Command::decode(&data.0).map_err(io::Error::other)? {
+                        Command::Catalog(change) => self.change_catalog(change),
+                        command => self.admission.apply(command),
+                    },
                 };
                 self.update_index(&outcome, start, entry.log_id.index);
                 outcome
@@ -149,6 +157,7 @@ impl JournalState {
             membership: self.membership.clone(),
             admission_state: self.admission.snapshot()?,
             catalog: self.catalog.clone(),
+            settings: self.settings.clone(),
         };
         let (index, tail) = self.last_checkpoint;
         self.index.forget_before(index, tail);

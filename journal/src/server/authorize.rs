@@ -179,8 +179,13 @@ impl Access {
 
     /// Whether the caller has the needed role in `journal`.
     pub(crate) fn covers(&self, journal: &str) -> bool {
+        self.has_role(self.needed, journal)
+    }
+
+    /// Whether the caller has `role` in `journal`. Without TLS, every caller has every role.
+    pub(crate) fn has_role(&self, role: Role, journal: &str) -> bool {
         let caller = self.peer.caller.as_ref();
-        caller.is_none_or(|caller| caller.may_in(self.needed, journal))
+        caller.is_none_or(|caller| caller.may_in(role, journal))
     }
 
     /// Refuses the request unless the caller has the needed role in `journal`. Pass the request's `journal` field, in which an empty name

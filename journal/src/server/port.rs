@@ -17,6 +17,7 @@ use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::groups_server::GroupsServer;
 use redoubt_proto::v1::journal_server::JournalServer;
 use redoubt_proto::v1::raft_server::RaftServer;
+use redoubt_proto::v1::settings_server::SettingsServer;
 use redoubt_security::limits::LOBBY_MAX;
 use redoubt_types::limits::{
     GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX, GRPC_STREAM_WINDOW_BYTES,
@@ -158,6 +159,7 @@ pub(crate) async fn serve(
         .add_service(ClusterServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(raft.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(CatalogServer::new(router.clone()))
+        .add_service(SettingsServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))
         .serve_with_incoming(incoming(&host.env, listener, port_open, to_frames));

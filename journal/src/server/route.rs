@@ -10,6 +10,7 @@ mod journal;
 mod members;
 mod raft;
 mod raft_groups;
+mod settings;
 
 use super::authorize::Access;
 use crate::host::{Host, OpenCopy};

@@ -233,7 +233,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// [`ProposeError::NoRoom`] when no majority has space, and [`ProposeError::OverQuota`] at the disk quota.
-    fn admits_data(&self, raft: &Raft, term: u64) -> Result<(), ProposeError> {
+    pub(crate) fn admits_data(&self, raft: &Raft, term: u64) -> Result<(), ProposeError> {
         self.quota.usage().admits_data()?;
         let me = (self.consensus.identity().node.get(), self.condition());
         let now = self.env.now();
@@ -256,25 +256,29 @@ impl DiskSpace {
         raft: &Raft,
         term: u64,
     ) -> Result<(), ProposeError> {
-        let own_condition = self.condition();
-        let has_space = match command {
+        match command {
             Command::Append(entry) => {
                 self.quota.usage().with_tail(entry.start).admits_data()?;
-                return self.admits_data(raft, term);
+                self.admits_data(raft, term)
             }
             // Both commands free disk space.
             Command::Base(_) | Command::Catalog(CatalogChange::Delete(_)) => {
-                own_condition < Condition::Full || self.storage.has_emergency_space(0)
+                let has_space = self.condition() < Condition::Full || self.storage.has_emergency_space(0);
+                has_space.then_some(()).ok_or(ProposeError::NoRoom)
             }
-            _ if own_condition == Condition::Full => false,
-            _ => {
-                let metrics = raft.metrics();
-                let metrics = metrics.borrow_watched();
-                let configs = metrics.membership_config.membership().get_joint_config();
-                let me = (self.consensus.identity().node.get(), own_condition);
-                self.conditions.disks().accepts_control_entries(me, configs)
-            }
-        };
+            _ => self.admits_control_entry(raft),
+        }
+    }
+
+    /// Checks that there is space for an entry that carries no bytes of the stream.
+    pub(crate) fn admits_control_entry(&self, raft: &Raft) -> Result<(), ProposeError> {
+        let own_condition = self.condition();
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        let me = (self.consensus.identity().node.get(), own_condition);
+        let has_space =
+            own_condition != Condition::Full && self.conditions.disks().accepts_control_entries(me, configs);
         has_space.then_some(()).ok_or(ProposeError::NoRoom)
     }
 }

@@ -8,6 +8,7 @@
 //! This module only handles the objects. It never talks to the journal's nodes.
 
 mod find;
+mod settings;
 
 use crate::format::{self, FormatError, StreamChunk};
 use crate::limits::{HEADER_BYTES, PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, READ_BYTES};
@@ -138,6 +139,7 @@ impl Archive {
             spans: directory.clone().join("stream"),
             pieces: directory.clone().join("pieces"),
             bases: directory.clone().join("bases"),
+            settings: directory.clone().join("settings"),
             probe: directory.join("once"),
         }
     }
@@ -150,6 +152,7 @@ pub struct JournalArchive {
     spans: Path,
     pieces: Path,
     bases: Path,
+    settings: Path,
     /// The object that tests whether the store refuses to create an object twice.
     probe: Path,
 }

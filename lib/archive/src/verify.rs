@@ -59,6 +59,9 @@ pub async fn verify(
     verifier.load_manifests().await?;
     verifier.check_stream().await?;
     verifier.check_rdbs().await?;
+    if let Err(error) = archive.settings().await {
+        verifier.record_damage(error)?;
+    }
     Ok(verifier.found)
 }
 

@@ -11,6 +11,7 @@
 mod bases;
 pub(crate) mod batch;
 mod next;
+mod settings;
 
 use crate::format;
 use crate::limits::{
@@ -113,6 +114,12 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
         archive.clone(),
         config.keep,
         state.subscribe(),
+    ));
+    let _settings = env.spawn(settings::archive_settings(
+        env.clone(),
+        client.clone(),
+        archive.clone(),
+        config.age_max,
     ));
     let _verifying = config
         .verify_every

@@ -15,6 +15,7 @@ mod catalog;
 mod cells;
 mod member;
 mod replays;
+mod settings;
 mod watch;
 mod writer;
 
@@ -46,6 +47,9 @@ pub use error::{AppendError, ClientError, TailError, WriterError};
 pub use member::{MemberChange, Replacing};
 pub use printable::{printable, printable_lines};
 pub use reason::Reason;
+pub use redoubt_proto::settings::{
+    FILE_BYTES_MAX as SETTINGS_FILE_BYTES_MAX, from_file as settings_from_file, to_file as settings_to_file,
+};
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use replays::{ReplayResponse, Upstream, own_network};
 pub use tail::{TailEvent, TailedEntry, Tailer};

@@ -29,6 +29,10 @@ pub fn needed(path: &str) -> Role {
             "AcquireWriter" | "RenewWriter" | "ReleaseWriter" | "RecordSession" | "RecordLineage" | "Append"
             | "ReportCell" | "ReportReplicas" | "OfferFold" | "PutBase" | "CommitBase",
         ) => Role::Writer,
+        // The service itself refuses a reader, in its response. A caller can thus tell this node from an earlier release, which denies
+        // every unknown method.
+        ("redoubt.v1.Settings", "GetSettings") => Role::Reader,
+        ("redoubt.v1.Settings", "PutSettings") => Role::Writer,
         _ => Role::Admin,
     }
 }

@@ -13,6 +13,7 @@ pub mod limits;
 mod lineage;
 mod position;
 mod quota;
+mod settings;
 mod zone;
 
 mod compat;
@@ -24,4 +25,5 @@ pub use ids::{ClusterId, HolderId, JournalName, NodeId, ParseIdError, ReplId, Ru
 pub use lineage::{Lineage, LineageError, LineageStep};
 pub use position::{Db, Epoch, Offset, Txid, WallTime};
 pub use quota::Quota;
+pub use settings::{Setting, SettingName, Settings};
 pub use zone::Zone;

@@ -3,6 +3,7 @@
 mod cells;
 mod plain;
 mod restore;
+mod settings;
 
 pub(crate) use restore::restore_state;
 
@@ -166,8 +167,6 @@ impl TaskContext {
         let declared = version
             .map(|version| version.program(&flags.servers_dir))
             .filter(|program| program.exists());
-        args.extend(["--endpoints".into(), self.context.endpoints().join(",").into()]);
-        args.extend(flags.tls.arguments());
         args.extend([
             "--redis-server".into(),
             declared.unwrap_or_else(|| flags.redis_server.clone()).into(),
@@ -175,6 +174,13 @@ impl TaskContext {
         for module in &flags.redis_module {
             args.extend(["--redis-module".into(), module.into()]);
         }
+        self.run_redoubt(command, args).await
+    }
+
+    /// Runs a subcommand of `redoubt`. `args` lacks the flags for the nodes.
+    async fn run_redoubt(&self, command: Command, mut args: Vec<OsString>) -> Result<(), Failure> {
+        args.extend(["--endpoints".into(), self.context.endpoints().join(",").into()]);
+        args.extend(self.context.flags.tls.arguments());
         let sibling = std::env::current_exe().map(|operator| operator.with_file_name("redoubt"));
         let program = sibling.ok().filter(|path| path.exists());
         let program = program.unwrap_or_else(|| "redoubt".into());
@@ -184,6 +190,17 @@ impl TaskContext {
             .run_program(command, &program, &args)
             .await
             .map(drop)
+    }
+
+    /// Removes a file, which need not exist.
+    async fn remove_file(&self, path: PathBuf) -> Result<(), Failure> {
+        let removed = self
+            .context
+            .on_disk(path, |files, path| match files.remove(path) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+                result => result,
+            });
+        removed.await
     }
 
     fn export_outcome(&self, path: &Path, end: Option<JournalEnd>) -> Result<TaskOutcome, Failure> {

@@ -41,6 +41,15 @@ pub struct OwnConnection {
     pub purpose: Purpose,
 }
 
+/// Why the journal could not keep a change of a user (H32).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UserLimit {
+    /// The proxy's user may not read and write users.
+    NoRights,
+    /// The journal has no space for more users.
+    Full,
+}
+
 /// The proxy's own connections to one server process; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Peers {
@@ -51,6 +60,7 @@ pub struct Peers {
 struct Shared {
     own: BTreeMap<u64, OwnConnection>,
     protected_users: BTreeSet<Vec<u8>>,
+    user_limit: Option<UserLimit>,
     faults: Option<Faults>,
     arities: CommandMap<i64>,
 }
@@ -117,6 +127,14 @@ impl Peers {
     /// Whether the proxy relies on connections of the user `name`. Clients may neither change that user nor kill its connections.
     pub fn guards(&self, name: &[u8]) -> bool {
         self.lock().protected_users.contains(name)
+    }
+
+    pub(crate) fn limit_users(&self, limit: Option<UserLimit>) {
+        self.lock().user_limit = limit;
+    }
+
+    pub(crate) fn user_limit(&self) -> Option<UserLimit> {
+        self.lock().user_limit
     }
 
     /// Records the replication bugs that the server's version has. Returns `true` if nothing was recorded before.

@@ -3,6 +3,7 @@
 use super::StandbyReason;
 use super::serving_cell::WriterLocation;
 use super::warnings::{Audit, Warnings};
+use crate::settings::apply::Applier;
 use crate::takeover::compatibility::fitness_of;
 use crate::takeover::server::Server;
 use crate::takeover::server_state::ServerState;
@@ -10,6 +11,7 @@ use redoubt_client::{CatchUp, Cell, Client, Upstream, Writer, WriterError};
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId, Offset, ReplId, RunId};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -45,6 +47,7 @@ pub(crate) struct Reporter {
     pub(crate) client: Client,
     pub(crate) server: Server,
     pub(crate) audit: Audit,
+    pub(crate) applier: Arc<Applier>,
     pub(crate) holder: HolderId,
     pub(crate) name: String,
     pub(crate) address: String,
@@ -132,9 +135,6 @@ impl Reporter {
             };
             let inspected = self.server.inspect().await;
             let is_due = round % SETTINGS_EVERY == 0;
-            if is_due && inspected.is_ok() {
-                settings = self.server.settings().await;
-            }
             // A loading server refuses some of the audit's commands.
             if let Ok(ServerState { server, .. }) = &inspected
                 && !server.loading
@@ -147,13 +147,22 @@ impl Reporter {
             let (mut observation, server) = match inspected {
                 Ok(server_state) => {
                     let last_writer = self.writer_location.borrow().writer().cloned();
-                    let unfit = if serves {
+                    let mut unfit = if serves {
                         String::new()
                     } else if let Some(why) = stream.run(&self.client, &server_state, is_due).await {
                         why
                     } else {
                         unfit(&server_state, last_writer.as_ref(), &self.standby_reason.borrow())
                     };
+                    // An unfit server may belong to another journal, and must not get this journal's users.
+                    let run_id = server_state.server.run_id;
+                    let is_fit_standby =
+                        !serves && unfit.is_empty() && stream.known == Some(server_state.replication.replid);
+                    if (self.applier.refusal(run_id).is_some() || is_fit_standby)
+                        && let Err(error) = self.applier.follow(run_id, REPORT_EVERY).await
+                    {
+                        unfit = error.to_string();
+                    }
                     let observation = ServerObservation {
                         at: Some(self.env.now()),
                         run_id: Some(server_state.server.run_id),
@@ -174,6 +183,9 @@ impl Reporter {
                     (observation, String::new())
                 }
             };
+            if observation.at.is_some() && (self.applier.take_changed() || is_due) {
+                settings = self.server.settings().await;
+            }
             let before = observations.borrow().clone();
             if !before.is_fed || before.run_id != observation.run_id || before.offset > observation.offset {
                 catch_up = CatchUp::default();

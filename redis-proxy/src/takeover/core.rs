@@ -90,6 +90,8 @@ pub struct Takeover {
     /// Set if the last lease was released because the replay did not feed the server to the tail. The cell asks for no new epoch until the
     /// replay works. Otherwise it would keep winning the lease against cells that can serve (H18).
     feed_failure: Option<FeedFailure>,
+    /// Why the server refuses the journal's users or parameters (H32). The cell asks for no epoch meanwhile.
+    settings_refusal: Option<String>,
     /// The number of failed attempts in a row.
     failures: u32,
 }
@@ -115,6 +117,7 @@ impl Takeover {
             unresumable: None,
             poisoned: None,
             feed_failure: None,
+            settings_refusal: None,
             failures: 0,
         }
     }
@@ -207,6 +210,10 @@ impl Takeover {
     /// Whether the cell holds an epoch in which it serves or is about to serve. The cell's lease must then be renewed.
     pub fn holds_epoch(&self) -> bool {
         self.phase.holds_epoch()
+    }
+
+    pub(super) fn set_settings_refusal(&mut self, refusal: Option<String>) {
+        self.settings_refusal = refusal;
     }
 
     fn inspect_server(&mut self) -> Action {
@@ -309,6 +316,10 @@ impl Takeover {
     }
 
     fn acquire(&mut self, before_grant: Option<LastWriter>) -> Action {
+        if let Some(why) = self.settings_refusal.clone() {
+            // The cell's report already names this reason as long as it lasts.
+            return self.wait(NO_REPLY_PAUSE, why);
+        }
         self.phase = Phase::Acquiring(before_grant);
         Action::Acquire
     }

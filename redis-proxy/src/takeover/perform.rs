@@ -8,11 +8,14 @@ use super::server_state::LastWriter;
 use crate::capture::link::{AttachError, Link, Target};
 use crate::capture::overlap::{self, OverlapError};
 use crate::config::Config;
+use crate::settings::apply::{Applier, ApplyError, ServingGuard};
+use crate::settings::record::Recorder;
 use crate::upstream::Upstream;
-use redoubt_client::{Client, ClientError, WriterError};
+use redoubt_client::{Client, ClientError, Session as SessionRecord, WriterError};
 use redoubt_env::{Env, planted};
 use redoubt_types::{HolderId, Offset, RunId};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long one operation on the journal is retried. This is longer than a Raft election takes, so that the takeover does not restart when
@@ -42,6 +45,9 @@ pub(super) struct Performer {
     /// The number of failed attempts in a row to save a dataset.
     aside_failures: u32,
     link: Option<Link>,
+    pub(super) applier: Arc<Applier>,
+    /// Set once the server has the journal's users and parameters, until the session begins or the epoch is given up.
+    pub(super) settings: Option<(ServingGuard, Recorder)>,
 }
 
 impl Performer {
@@ -54,6 +60,8 @@ impl Performer {
         (listening_port, reached_at): (u16, Option<String>),
     ) -> Self {
         Performer {
+            applier: Arc::new(Applier::new(env.clone(), client.clone(), upstream.clone())),
+            settings: None,
             client,
             holder,
             name: config.name.clone(),
@@ -98,13 +106,16 @@ impl Performer {
                     .client
                     .acquire_at(self.holder, cell, self.lease, JOURNAL_DEADLINE);
                 match acquired.await {
-                    Ok(grant) => Event::Granted(Box::new(grant)),
+                    Ok(grant) => {
+                        if grant.session.is_none() {
+                            self.applier.note_new_journal();
+                        }
+                        Event::Granted(Box::new(grant))
+                    }
                     Err(e) => journal_error_event(e),
                 }
             }
-            Action::RecordSession(session) => {
-                journal_result_event(self.client.record_session(&session, JOURNAL_DEADLINE).await)
-            }
+            Action::RecordSession(session) => self.apply_settings_and_record(&session).await,
             Action::Promote(promotion) => match self.server.promote(&promotion).await {
                 Ok(Ok(state)) => Event::Promoted(Box::new(state)),
                 Ok(Err(why)) => Event::NotPromoted(why),
@@ -136,6 +147,31 @@ impl Performer {
             }
             Action::Serve(_) => Event::Failed("serving is not done here".to_owned()),
         }
+    }
+
+    /// Every way to serve records a session, and a replica does so before its promotion. So this step also gives the server its users and
+    /// parameters (H32).
+    async fn apply_settings_and_record(&mut self, session: &SessionRecord) -> Event {
+        self.settings = None;
+        // Both parts share one deadline, because an adopted server's capture link must still be there after the record (H22).
+        let until = self.env.now().plus(JOURNAL_DEADLINE);
+        match self.applier.prepare_to_serve(session.epoch, session.run_id).await {
+            Ok(prepared) => self.settings = Some(prepared),
+            Err(ApplyError::Journal(error)) => return journal_error_event(error),
+            Err(error) => {
+                // If the release fails, the lease lapses.
+                let _ = self
+                    .client
+                    .release(session.epoch, self.holder, super::RELEASE_LEASE_DEADLINE)
+                    .await;
+                return Event::Refused(error.to_string());
+            }
+        }
+        journal_result_event(
+            self.client
+                .record_session(session, until.since(self.env.now()))
+                .await,
+        )
     }
 
     /// Saves the server's dataset if the server is a master with writes that the journal lacks. This must happen before the demotion, which

@@ -108,7 +108,9 @@ impl Server {
             };
             let names: Vec<String> = users.iter().map(|user| name(user)).collect();
             // The checksum shows whether two servers have the same permissions, without revealing them.
-            let acl_checksum = crc32fast::hash(&users.join(&b'\n'));
+            // Redis 7.0 lists the default rule `sanitize-payload` only for a user that was reset, as the journal's users are on a standby.
+            let rules = String::from_utf8_lossy(&users.join(&b'\n')).replace(" sanitize-payload", "");
+            let acl_checksum = crc32fast::hash(rules.as_bytes());
             settings.push(format!("users={} ({acl_checksum:08x})", names.join(",")));
         }
         settings

@@ -188,7 +188,7 @@ impl BarrierTask<'_> {
         Ok(())
     }
 
-    /// Sends one barrier. Opens a connection first if there is none.
+    /// Commits changed users and parameters, and then sends one barrier (H32). Opens a connection first if there is none.
     async fn send_barrier(&mut self) -> BarrierResult {
         let mut control = match self.link.take() {
             Some(control) => control,
@@ -202,6 +202,13 @@ impl BarrierTask<'_> {
                 Err(ProveError::Unavailable(error)) => return not_reached(&error),
             },
         };
+        if let Some(recorder) = self.session.recorder.get()
+            && let Err(result) = recorder.commit_changes(self.session, &mut control).await
+        {
+            // No new connection can be checked while the server is busy.
+            self.link = matches!(result, BarrierResult::Busy(_)).then_some(control);
+            return result;
+        }
         match control.call(BARRIER, BARRIER_REPLY_WAIT_MAX).await {
             Ok(reply) => {
                 self.link = Some(control);

@@ -338,19 +338,23 @@ proptest! {
     }
 
     #[test]
-    fn a_checkpoint_reads_back(steps in prop::collection::vec(step(), 1..60), cut in any::<usize>()) {
+    fn a_checkpoint_reads_back(steps in prop::collection::vec(step(), 1..60), cut in any::<usize>(), revision in 0..2u64) {
         let mut node = TestNode::new();
         for step in steps {
             node.step(step);
         }
         let Some(admission_state) = node.reference.admission.snapshot() else { return Ok(()) };
+        let mut settings = redoubt_types::Settings::default();
+        settings.revision = revision;
         let checkpoint = Checkpoint {
+            settings: settings.into(),
             applied: node.last(),
             membership: node.reference.membership.clone(),
             admission_state,
             catalog: Default::default(),
         };
         let bytes = checkpoint.encode();
+        prop_assert_eq!(bytes[0], if revision == 0 { 1 } else { 3 });
         prop_assert_eq!(Checkpoint::decode(&bytes), Some(checkpoint));
         prop_assert_eq!(Checkpoint::decode(&bytes[..cut % bytes.len()]), None);
     }

@@ -33,6 +33,9 @@ impl Router {
         if let Some(new) = new.filter(|_| !catalog.is_unused()) {
             self.check_catalog_support(&new.name, &new.address).await?;
         }
+        if let Some(new) = new.filter(|_| self.has_stored_settings(true)) {
+            self.check_settings_support(&new.name, &new.address).await?;
+        }
         let has_named = !catalog.journals().is_empty();
         if let Some(old) = old.filter(|_| has_named)
             && let Some(why) = self.removal_blocker(default, old, new).await

@@ -1,4 +1,4 @@
-//! Implements `redoubt.v1.Journal` for an archive. It answers reads and refuses all changes.
+//! Implements `redoubt.v1.Journal` and `redoubt.v1.Settings` for an archive. It answers reads and refuses all changes.
 
 use super::ArchiveView;
 use super::tail::{TailStream, read_error_refusal, tail};
@@ -7,6 +7,7 @@ use crate::store::ArchiveError;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::v1::journal_server::Journal;
+use redoubt_proto::v1::settings_server::Settings;
 use redoubt_proto::v1::{self, Reason};
 use redoubt_proto::{InvalidField, lineage_to};
 use redoubt_types::limits::BASE_CHUNK_BYTES;
@@ -30,6 +31,7 @@ fn read_only_refusal() -> v1::Refusal {
 }
 
 /// The read-only journal service of one archive.
+#[derive(Clone)]
 pub(super) struct ArchiveService {
     view: Arc<ArchiveView>,
 }
@@ -137,6 +139,40 @@ impl RdbChunker {
 
 fn base_event(event: v1::get_base_response::Event) -> Result<v1::GetBaseResponse, Status> {
     Ok(v1::GetBaseResponse { event: Some(event) })
+}
+
+#[tonic::async_trait]
+impl Settings for ArchiveService {
+    async fn get_settings(
+        &self,
+        request: Request<v1::GetSettingsRequest>,
+    ) -> RpcResult<v1::GetSettingsResponse> {
+        let r = request.get_ref();
+        let read = async {
+            self.check_target(&r.cluster_id, &r.journal)?;
+            self.view
+                .archive
+                .settings()
+                .await
+                .map_err(|e| read_error_refusal(&e))
+        };
+        let read = read.await;
+        let newer = read
+            .as_ref()
+            .ok()
+            .filter(|settings| Some(settings.revision) > r.newer_than);
+        Ok(Response::new(v1::GetSettingsResponse {
+            settings: newer.map(redoubt_proto::settings::to_wire),
+            refused: read.err(),
+        }))
+    }
+
+    async fn put_settings(&self, _: Request<v1::PutSettingsRequest>) -> RpcResult<v1::PutSettingsResponse> {
+        Ok(Response::new(v1::PutSettingsResponse {
+            refused: Some(read_only_refusal()),
+            is_stored: false,
+        }))
+    }
 }
 
 #[tonic::async_trait]

@@ -123,21 +123,13 @@ pub(super) async fn export(job: &TaskContext) -> Result<TaskOutcome, Failure> {
     };
     let suffix = format!("{:.12}-{}", end.cluster, end.offset);
     let path = job.base_path(&suffix).await?;
+    let source = Vec::from(["--journal", &job.instance.name, "--cluster", &end.cluster].map(OsString::from));
     if !context.on_disk(path.clone(), |_, path| path.try_exists()).await? {
-        let mut args = Vec::from(
-            [
-                "export",
-                "--journal",
-                &job.instance.name,
-                "--cluster",
-                &end.cluster,
-            ]
-            .map(OsString::from),
-        );
-        args.push(path.clone().into());
+        let args = [vec!["export".into(), path.clone().into()], source.clone()].concat();
         job.build_rdb(command(job, Weight::Normal, "export a last base"), args)
             .await?;
     }
+    super::settings::export(job, source, &path).await?;
     context
         .on_disk(flags.bases_dir.clone(), |files, dir| files.sync_dir(dir))
         .await?;

@@ -10,7 +10,7 @@
 mod commands;
 
 use super::cells::{REQUEST_TIMEOUT, command, describe, to_failure};
-use super::{EXPORT_MAX, TaskContext, TaskOutcome, done};
+use super::{EXPORT_MAX, TaskContext, TaskOutcome, done, settings};
 use crate::declaration::RestoreSource;
 use crate::observe::RestoreState;
 use crate::server::transient;
@@ -67,16 +67,14 @@ pub(super) async fn run(job: &TaskContext, source: &RestoreSource) -> Result<Tas
         );
     }
     let path = job.base_path("restoring").await?;
-    let remove = |files: &dyn Files, path: &Path| match files.remove(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        result => result,
-    };
-    job.context.on_disk(path.clone(), remove).await?;
+    job.remove_file(path.clone()).await?;
     let building = command(job, Weight::High, "build the dataset to restore");
     job.build_rdb(building, arguments(source, &path)).await?;
+    settings::export(job, source_flags(source), &path).await?;
     let outcome = restore_file(job, path.clone()).await;
     // A file that is left behind is no reason to restore again.
-    let _ = job.context.on_disk(path, remove).await;
+    let _ = job.remove_file(settings::path_beside(&path)).await;
+    let _ = job.remove_file(path).await;
     done(outcome?, effect)
 }
 
@@ -87,18 +85,18 @@ fn arguments(source: &RestoreSource, path: &Path) -> Vec<OsString> {
         Some(moment) => vec!["restore".into(), moment.into(), "--rdb".into(), path.into()],
         None => vec!["export".into(), path.into()],
     };
-    for (flag, value) in [
+    args.extend(source_flags(source));
+    args
+}
+
+fn source_flags(source: &RestoreSource) -> Vec<OsString> {
+    let flags = [
         ("journal", &source.journal),
         ("archive", &source.archive),
         ("cluster", &source.cluster),
-    ] {
-        args.extend(
-            value
-                .as_ref()
-                .map(|value| OsString::from(format!("--{flag}={value}"))),
-        );
-    }
-    args
+    ];
+    let flag = |(name, value): (&str, &Option<String>)| Some(format!("--{name}={}", value.as_ref()?).into());
+    flags.into_iter().filter_map(flag).collect()
 }
 
 /// Returns the text for the task's event.
@@ -109,7 +107,9 @@ async fn restore_file(job: &TaskContext, path: PathBuf) -> Result<String, Failur
         let summary = job.context.on_disk(path.clone(), summarize).await?;
         let server = summary.server.unwrap_or_default();
         check_version(job, &server)?;
+        let source_settings = settings::read(job, &path).await?;
         let (holder, grant) = acquire(job, client).await?;
+        settings::restore(client, grant.epoch, &source_settings).await?;
         let (end, commands) = append(job, client, &grant, &path).await?;
         // The session names the server that wrote the file. No older server can then take over, and skip values that it can't read.
         let session = Session {

@@ -20,6 +20,7 @@ use crate::forward::shared::{ClientNames, GroupSearch, Reservation};
 use crate::hold::{Cache, Round};
 use crate::inspect::pause;
 use crate::session::{Lapse, Session};
+use crate::settings::record::ChangeWatch;
 use crate::watched::Watched;
 use bytes::{Buf, BufMut, BytesMut};
 use redoubt_env::net::{BoxFuture, Conn};
@@ -120,6 +121,8 @@ pub(crate) struct Connection {
     listening_since: Option<BootTime>,
     /// Whether this client has changed the server's functions and the change is not yet committed. The session counts such clients.
     changes_functions: bool,
+    /// Set once the client has sent a command that changes users or parameters.
+    settings: Option<Box<ChangeWatch>>,
     /// `None` if the client may join no group.
     group_search: Option<GroupSearch>,
     /// Set when the client may leave: its identity, and its place in a group unless it is anonymous.
@@ -178,6 +181,7 @@ impl Connection {
             waits_for_budget: false,
             listening_since: None,
             changes_functions: false,
+            settings: None,
             waiting_since: None,
             last_read_at: env.now(),
             env,
@@ -433,11 +437,12 @@ impl Connection {
             Poll::Ready(Ok(n)) if n > 0 => {
                 self.upstream_read.adapt(n);
                 let (now, reply_count) = (self.env.now(), self.replies.reply_count());
+                let observer = self.settings.as_mut().map(|watch| watch.lock_for_replies());
                 if self.replies.received(n, now).is_err() {
                     return Step::Close(ConnectionEnd::Dropped("the server's answers can't be read"));
                 }
                 self.requests
-                    .record_replies(reply_count, self.replies.last_frames());
+                    .record_replies(reply_count, self.replies.last_frames(), observer);
                 for pause_request in self.replies.take_asked() {
                     self.session.pause.apply(pause_request, now);
                     let propagation = pause::propagate_pause(Arc::clone(&self.session), self.env.clone());

@@ -23,6 +23,8 @@ use crate::inspect::protected_connections::Peers;
 use crate::inspect::wait::Wait;
 use crate::inspect::{CommandAction, RefusalCode, inspect, names_set_repl};
 use crate::rewrite::server_info::Redacted;
+use crate::settings::changes::{Forwarded, Step};
+use crate::settings::names::changed_by;
 use bytes::{BufMut, BytesMut};
 use command_kind::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
 use redoubt_env::planted;
@@ -138,6 +140,10 @@ pub struct Requests {
     has_subscribed: bool,
     /// Whether a command that changes functions was forwarded since the last `take_function_change`.
     changes_functions: bool,
+    /// The commands since the last `take_setting_changes` that may change users or parameters.
+    setting_changes: Vec<Forwarded>,
+    /// Whether the open transaction has such a command.
+    has_queued_setting: bool,
 }
 
 impl Requests {
@@ -172,6 +178,8 @@ impl Requests {
             asked: Vec::new(),
             has_subscribed: false,
             changes_functions: false,
+            setting_changes: Vec::new(),
+            has_queued_setting: false,
         }
     }
 
@@ -226,13 +234,21 @@ impl Requests {
         (self.names, self.client_state.sent_hello())
     }
 
-    /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection.
-    pub(crate) fn record_replies(&mut self, reply_count: u64, frames: &[FrameEnd]) {
+    /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection. `observer` gets each reply's
+    /// number, and whether the reply is an error.
+    pub(crate) fn record_replies(
+        &mut self,
+        reply_count: u64,
+        frames: &[FrameEnd],
+        mut observer: Option<impl FnMut(u64, bool)>,
+    ) {
         let replies = frames.iter().filter(|frame| !frame.is_push());
         for (number, reply) in (reply_count + 1..).zip(replies) {
-            self.client_state
-                .identity
-                .on_reply(number, matches!(reply.kind, b'-' | b'!'));
+            let is_error = matches!(reply.kind, b'-' | b'!');
+            self.client_state.identity.on_reply(number, is_error);
+            if let Some(observer) = &mut observer {
+                observer(number, is_error);
+            }
         }
     }
 
@@ -309,6 +325,10 @@ impl Requests {
         std::mem::take(&mut self.changes_functions)
     }
 
+    pub(crate) fn take_setting_changes(&mut self) -> Vec<Forwarded> {
+        std::mem::take(&mut self.setting_changes)
+    }
+
     /// Whether a WAIT is pending. It is sent when its pause ends, even without new input.
     pub fn is_paused(&self) -> bool {
         self.paused.is_some()
@@ -382,7 +402,10 @@ impl Requests {
                             .record_command(self.commands, &head, is_plain, is_whole_array);
                     }
                     self.route = match inspect(&head, || self.scanner.whole_head(), &self.peers) {
-                        CommandAction::Forward => self.redact(&head, output, &mut passed),
+                        CommandAction::Forward => {
+                            self.track_settings(&head);
+                            self.redact(&head, output, &mut passed)
+                        }
                         CommandAction::ForwardMonitor => {
                             passed.monitor = true;
                             Route::Forward
@@ -521,6 +544,20 @@ impl Requests {
             let writes = self.held_writes.as_ref();
             *may_write |= writes.is_none_or(|writes| writes.may_write(head));
         }
+    }
+
+    /// Notes a forwarded command that may change users or parameters.
+    fn track_settings(&mut self, head: &RequestHead) {
+        let names = changed_by(head, || self.scanner.whole_head());
+        let step = match (names.is_empty(), self.multi.is_some()) {
+            (false, false) => Step::Changes(names),
+            (false, true) => Step::Queues(names),
+            (true, false) if self.has_queued_setting => Step::EndsTransaction,
+            (true, _) => return,
+        };
+        self.has_queued_setting = self.multi.is_some();
+        let number = (!self.uncountable).then_some(self.commands);
+        self.setting_changes.push(Forwarded { number, step });
     }
 
     /// Records that the server gets another command in place of the client's last one.

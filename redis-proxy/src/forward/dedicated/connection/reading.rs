@@ -7,6 +7,7 @@ use super::{ClientRead, Connection, ConnectionEnd, Step, UpstreamWrite, poll_rea
 use crate::forward::dedicated::requests::{NotForwarded, ProtocolError};
 use crate::hold::{Busy, BusyState};
 use crate::inspect::pause::PauseKind;
+use crate::settings::record::ChangeWatch;
 use redoubt_types::limits::{
     CLIENT_OUTBOUND_BYTES_MAX, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, DRAIN_WAITING_MAX,
     PAUSE_REPLY_WAIT_MAX,
@@ -30,6 +31,11 @@ impl Connection {
 
     /// Reads the client and queues its requests for the server.
     pub(super) fn read_client(&mut self, cx: &mut Context<'_>) -> Step {
+        if self.settings.as_ref().is_some_and(|watch| watch.is_overloaded()) {
+            return Step::Close(ConnectionEnd::Dropped(
+                "too many changes of users or parameters are unanswered",
+            ));
+        }
         let full = self.outbound.len() >= CLIENT_OUTBOUND_BYTES_MAX;
         if self.client_read_side == ClientRead::Ended || full || self.pause_propagation.is_some() {
             return Step::Idle;
@@ -214,6 +220,12 @@ impl Connection {
         }
         if self.requests.take_function_change() && !std::mem::replace(&mut self.changes_functions, true) {
             self.session.hold.begin_function_change();
+        }
+        for command in self.requests.take_setting_changes() {
+            if let Some(recorder) = self.session.recorder.get() {
+                let new_watch = || Box::new(ChangeWatch::new(Arc::clone(recorder)));
+                self.settings.get_or_insert_with(new_watch).on_forward(command);
+            }
         }
         if passed.monitor {
             let own_logins = self.session.upstream.login().is_some();

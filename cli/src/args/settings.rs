@@ -1,0 +1,61 @@
+//! The arguments of `redoubt settings`.
+
+use super::{Journal, Source};
+use crate::output::Output;
+use clap::{Subcommand, ValueEnum};
+use std::path::PathBuf;
+
+/// The commands for a journal's users and parameters.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SettingsCommand {
+    /// Show whether the journal keeps users and parameters, and list them. Passwords appear as hashes.
+    List {
+        #[command(flatten)]
+        source: Source,
+        /// The output format.
+        #[arg(long, value_enum, default_value = "table")]
+        output: Output,
+    },
+    /// Keep every later change. Upgrade all nodes and cells first: no earlier version of a node can open the journal afterwards.
+    On {
+        #[command(flatten)]
+        journal: Journal,
+    },
+    /// Keep no more changes, and forget all users and parameters. Each server keeps them until it restarts.
+    Off {
+        #[command(flatten)]
+        journal: Journal,
+    },
+    /// Forget one user or parameter. Each server keeps it until it restarts, and then follows its own configuration.
+    Forget {
+        #[command(flatten)]
+        journal: Journal,
+        /// The kind of the name.
+        #[arg(value_enum)]
+        kind: SettingKind,
+        /// The user or parameter.
+        name: String,
+    },
+    /// Write the newest users and parameters to a file for `redoubt settings import`.
+    Export {
+        #[command(flatten)]
+        source: Source,
+        /// The file, which must not exist.
+        #[arg(value_name = "FILE")]
+        path: PathBuf,
+    },
+    /// Add the users and parameters of an exported file to the journal, and keep every later change.
+    Import {
+        #[command(flatten)]
+        journal: Journal,
+        /// The file.
+        #[arg(value_name = "FILE")]
+        path: PathBuf,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum SettingKind {
+    User,
+    Parameter,
+}

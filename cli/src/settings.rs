@@ -1,0 +1,133 @@
+//! `redoubt settings`: manages the users and parameters that a journal keeps for its servers.
+
+use crate::args::{Journal, SettingKind, SettingsCommand, Source};
+use crate::failure::Failure;
+use crate::output::{self, Output};
+use crate::small_files;
+use redoubt_client::{WriterError, printable, settings_from_file, settings_to_file};
+use redoubt_env::Env;
+use redoubt_types::{Setting, SettingName, Settings};
+use serde_json::json;
+use std::time::Duration;
+
+/// The time limit for finding the leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const IS_ON: &str = "the journal keeps users and parameters";
+const IS_OFF: &str = "the journal keeps no users or parameters, so a failover loses ACL SETUSER and CONFIG SET: see `redoubt settings on`";
+
+pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failure> {
+    let files = env.files().as_ref();
+    let text = match command {
+        SettingsCommand::List { source, output } => list(&read(env, source).await?, output),
+        SettingsCommand::On { journal } => {
+            change(env, journal, |settings| settings.is_on = true).await?;
+            IS_ON.to_owned()
+        }
+        SettingsCommand::Off { journal } => {
+            change(env, journal, |settings| {
+                (settings.is_on, settings.entries) = (false, Vec::new())
+            })
+            .await?;
+            IS_OFF.to_owned()
+        }
+        SettingsCommand::Forget { journal, kind, name } => {
+            let name = match kind {
+                SettingKind::User => SettingName::User(name.into()),
+                SettingKind::Parameter => SettingName::Parameter(name.to_ascii_lowercase().into()),
+            };
+            let mut was_kept = false;
+            change(env, journal, |settings| {
+                was_kept |= settings.forget(&name).is_some()
+            })
+            .await?;
+            if !was_kept {
+                return Err(Failure::failed(format!(
+                    "the journal keeps no {name}: see `redoubt settings list`"
+                )));
+            }
+            format!("the journal has forgotten the {name}; each server keeps it until it restarts")
+        }
+        SettingsCommand::Export { source, path } => {
+            let settings = read(env, source).await?;
+            small_files::write_new(files, &path, &settings_to_file(&settings))
+                .map_err(Failure::at("write", &path))?;
+            format!("{}: {}", path.display(), counts(&settings))
+        }
+        SettingsCommand::Import { journal, path } => {
+            let file = small_files::read(files, &path).map_err(Failure::at("read", &path))?;
+            let source =
+                settings_from_file(&file).map_err(|e| Failure::failed(format!("{}: {e}", path.display())))?;
+            change(env, journal, |settings| settings.import(&source)).await?;
+            format!(
+                "imported ({}); if a cell serves already, run `redoubt failover` or restart its proxy to apply them",
+                counts(&source)
+            )
+        }
+    };
+    output::line(&text);
+    Ok(())
+}
+
+async fn read(env: &Env, source: Source) -> Result<Settings, Failure> {
+    let client = crate::reader(env, source).await?;
+    client.settings(REQUEST_TIMEOUT).await.map_err(failure)
+}
+
+async fn change(env: &Env, journal: Journal, mut edit: impl FnMut(&mut Settings)) -> Result<(), Failure> {
+    let client = crate::client(env, journal);
+    let changed = client.change_settings(None, REQUEST_TIMEOUT, |settings| {
+        let before = settings.clone();
+        edit(settings);
+        *settings != before
+    });
+    changed.await.map(drop).map_err(failure)
+}
+
+fn failure(error: WriterError) -> Failure {
+    match error {
+        WriterError::Refused { message, .. } => Failure::failed(message),
+        error => Failure::unavailable(error.to_string()),
+    }
+}
+
+fn counts(settings: &Settings) -> String {
+    let users = settings
+        .entries
+        .iter()
+        .filter(|entry| entry.name.is_user())
+        .count();
+    format!("users: {users}, parameters: {}", settings.entries.len() - users)
+}
+
+fn list(settings: &Settings, output: Output) -> String {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let value = |entry: &Setting| entry.value.as_deref().map(text);
+    let mut entries = Vec::from_iter(&settings.entries);
+    entries.sort_by_key(|entry| &entry.name);
+    match output {
+        Output::Json => {
+            let object = |is_user| {
+                let of_kind = entries.iter().filter(|entry| entry.name.is_user() == is_user);
+                serde_json::Map::from_iter(
+                    of_kind.map(|entry| (text(entry.name.as_bytes()), json!(value(entry)))),
+                )
+            };
+            json!({ "on": settings.is_on, "revision": settings.revision, "users": object(true), "parameters": object(false) }).to_string()
+        }
+        Output::Table if !settings.is_on => IS_OFF.to_owned(),
+        Output::Table => {
+            let line = |entry: &Setting| {
+                format!(
+                    "\n{} {}",
+                    entry.name,
+                    printable(value(entry).as_deref().unwrap_or("(deleted)"))
+                )
+            };
+            format!(
+                "{IS_ON} ({}){}",
+                counts(settings),
+                String::from_iter(entries.into_iter().map(line))
+            )
+        }
+    }
+}

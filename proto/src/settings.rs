@@ -1,0 +1,70 @@
+//! Converts a journal's settings to and from their message, and to and from the file that archives and exports hold.
+
+use crate::{InvalidField, v1};
+use prost::Message;
+use redoubt_types::{Setting, SettingName, Settings, payload_crc};
+
+/// The first bytes of a file: the magic and the version 1. The message and a CRC-32 of all earlier bytes follow.
+const FILE_HEADER: &[u8] = b"redoubtU\x01\0\0\0";
+/// No valid file is larger.
+pub const FILE_BYTES_MAX: usize = Settings::BYTES_MAX + 64;
+
+/// Converts settings to their message.
+pub fn to_wire(settings: &Settings) -> v1::ServerSettings {
+    let entry = |entry: &Setting| v1::ServerSetting {
+        is_user: entry.name.is_user(),
+        name: entry.name.as_bytes().to_vec().into(),
+        value: entry.value.clone().map(Into::into),
+        is_created: entry.is_created,
+    };
+    v1::ServerSettings {
+        revision: settings.revision,
+        is_on: settings.is_on,
+        entries: settings.entries.iter().map(entry).collect(),
+    }
+}
+
+/// Converts a message to settings.
+pub fn from_wire(message: v1::ServerSettings) -> Settings {
+    let entry = |entry: v1::ServerSetting| Setting {
+        name: match entry.is_user {
+            true => SettingName::User(entry.name.into()),
+            false => SettingName::Parameter(entry.name.into()),
+        },
+        value: entry.value.map(Into::into),
+        is_created: entry.is_created,
+    };
+    let mut settings = Settings::default();
+    settings.revision = message.revision;
+    settings.is_on = message.is_on;
+    settings.entries = message.entries.into_iter().map(entry).collect();
+    settings
+}
+
+/// Returns the content of a file with these settings.
+pub fn to_file(settings: &Settings) -> Vec<u8> {
+    let mut file = [FILE_HEADER, &to_wire(settings).encode_to_vec()].concat();
+    file.extend(payload_crc(&file).to_le_bytes());
+    file
+}
+
+/// Reads the content of a file.
+///
+/// # Errors
+/// When the file is damaged, or has another format.
+pub fn from_file(file: &[u8]) -> Result<Settings, InvalidField> {
+    let (content, crc) = file.split_last_chunk().unwrap_or((&[], &[0; 4]));
+    let Some(message) = content.strip_prefix(FILE_HEADER) else {
+        return Err(InvalidField::new(
+            "header",
+            "this version of `redoubt settings export` writes another format",
+        ));
+    };
+    if payload_crc(content) != u32::from_le_bytes(*crc) {
+        return Err(InvalidField::new("checksum", "the file is damaged"));
+    }
+    let message = v1::ServerSettings::decode(message);
+    message
+        .map(from_wire)
+        .map_err(|e| InvalidField::new("settings", e.to_string()))
+}

@@ -1,0 +1,103 @@
+use super::*;
+
+fn hz() -> Vec<SettingName> {
+    vec![SettingName::Parameter("hz".into())]
+}
+
+fn server_with(value: &str) -> Values {
+    hz().into_iter().map(|name| (name, value.into())).collect()
+}
+
+/// Returns a session whose server has `hz 10`, and a connection that has forwarded `steps`.
+fn forwarded(steps: impl IntoIterator<Item = Step>) -> (Changes, ConnectionChanges) {
+    let (mut changes, mut connection) = (Changes::new(server_with("10")), ConnectionChanges::default());
+    for (number, step) in (1..).map(Some).zip(steps) {
+        connection.on_forward(&mut changes, Forwarded { number, step });
+    }
+    (changes, connection)
+}
+
+/// Runs a check at `second`, while the server has `value`. Returns whether the check commits that value.
+fn commits(changes: &mut Changes, second: u64, value: &str) -> bool {
+    changes.begin_check(BootTime::new(Duration::from_secs(second)));
+    let entries = changes.to_commit(None, Some(&server_with(value)));
+    let has_value = entries.iter().any(|entry| entry.value == Some(value.into()));
+    changes.end_check(entries);
+    has_value
+}
+
+#[test]
+fn h32_an_accepted_command_is_recorded_although_it_changes_nothing() {
+    let (mut changes, mut connection) = forwarded([Step::Changes(hz())]);
+    connection.on_reply(&mut changes, 1, false);
+    assert!(commits(&mut changes, 0, "10"));
+    assert_eq!(changes.begin_check(BootTime::default()), []);
+}
+
+#[test]
+fn a_refused_command_records_nothing() {
+    let (mut changes, mut connection) = forwarded([Step::Changes(hz())]);
+    assert!(!commits(&mut changes, 0, "10"));
+    connection.on_reply(&mut changes, 1, true);
+    assert_eq!(changes.begin_check(BootTime::default()), []);
+}
+
+#[test]
+fn h32_a_change_is_recorded_before_its_reply_is_read() {
+    let (mut changes, _connection) = forwarded([Step::Changes(hz())]);
+    assert!(commits(&mut changes, 0, "20"));
+}
+
+#[test]
+fn h32_a_transaction_is_recorded_after_its_end() {
+    let (mut changes, mut connection) = forwarded([Step::Queues(hz()), Step::EndsTransaction]);
+    connection.on_reply(&mut changes, 1, false);
+    assert!(commits(&mut changes, 0, "10"));
+    connection.on_reply(&mut changes, 2, false);
+    assert!(commits(&mut changes, 0, "20"));
+    assert_eq!(changes.begin_check(BootTime::default()), []);
+}
+
+#[test]
+fn h32_a_reply_during_a_check_gets_the_next_check() {
+    let (mut changes, mut connection) = forwarded([Step::Changes(hz())]);
+    changes.begin_check(BootTime::default());
+    connection.on_reply(&mut changes, 1, false);
+    changes.end_check(Vec::new());
+    assert!(commits(&mut changes, 0, "20"));
+}
+
+#[test]
+fn h32_a_commit_with_an_unknown_outcome_is_repeated_although_the_value_is_back() {
+    let (mut changes, _connection) = forwarded([Step::Changes(hz())]);
+    changes.begin_check(BootTime::default());
+    changes.to_commit(None, Some(&server_with("20")));
+    assert!(commits(&mut changes, 0, "10"));
+}
+
+#[test]
+fn a_closed_connection_is_watched_for_a_while() {
+    let (mut changes, mut connection) = forwarded([Step::Changes(hz())]);
+    connection.on_close(&mut changes, BootTime::default());
+    assert!(!commits(&mut changes, 0, "10"));
+    assert!(commits(&mut changes, 60, "20"));
+    assert_eq!(changes.begin_check(BootTime::default()), []);
+}
+
+#[test]
+fn an_undo_restores_known_values_and_deletes_no_user_that_the_proxy_could_not_read() {
+    let (mut changes, _connection) = forwarded([
+        Step::Changes(hz()),
+        Step::Changes(vec![SettingName::User("a".into())]),
+    ]);
+    assert_eq!(
+        Vec::from_iter(changes.undo().into_iter().map(|entry| entry.value)),
+        [Some("10".into())]
+    );
+}
+
+#[test]
+fn unanswered_changes_are_bounded() {
+    let (_, connection) = forwarded((0..40_000).map(|_| Step::Changes(hz())));
+    assert!(connection.is_overloaded());
+}

@@ -25,6 +25,7 @@ mod gate;
 mod invalidations;
 mod outbox;
 mod release_point;
+mod timing;
 mod waiter;
 
 pub use crate::compat::in_hold::*;
@@ -40,13 +41,14 @@ pub use invalidations::{Cache, Round};
 pub(crate) use outbox::tests::FakeSession;
 pub use outbox::{EarlyRelease, Invalidates, Outbox, ReplyKind};
 pub use release_point::ReleasePoint;
+pub(crate) use timing::HoldTimer;
 pub use waiter::Waiter;
 
 use futures_util::task::AtomicWaker;
 use invalidations::Caches;
 use redoubt_env::Env;
 use redoubt_types::limits::STALL_AFTER;
-use redoubt_types::{BootTime, Offset};
+use redoubt_types::{BootTime, Histogram, Offset};
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -108,6 +110,7 @@ struct SharedHold {
 
 struct HoldState {
     gate: Gate,
+    timer: HoldTimer,
     /// The clients that wait for each batch, oldest batch first. A client appears at most once per batch.
     waiting: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
     /// The clients whose batch waits only for the caching clients. Such a batch is committed, and the proxy knows that it was still the
@@ -124,8 +127,14 @@ impl Hold {
 
     /// Creates the hold of a session that begins with this release point.
     pub fn before(release_point: ReleasePoint, env: Env) -> Self {
+        Hold::timed(release_point, env, Arc::new(Histogram::of_latencies()))
+    }
+
+    /// Works like [`Hold::before`], and records in `durations` how long each batch is held.
+    pub(crate) fn timed(release_point: ReleasePoint, env: Env, durations: Arc<Histogram>) -> Self {
         let state = HoldState {
             gate: Gate::before(release_point),
+            timer: HoldTimer::new(durations),
             waiting: VecDeque::new(),
             waiting_for_caches: VecDeque::new(),
         };
@@ -145,6 +154,11 @@ impl Hold {
                 function_changes: AtomicU64::new(0),
             }),
         }
+    }
+
+    /// Returns a timer for the gate of a shared connection.
+    pub(crate) fn new_timer(&self) -> HoldTimer {
+        HoldTimer::new(self.lock().timer.durations.clone())
     }
 
     /// Returns a new client's handle on the hold. One task at a time may wait on it.
@@ -177,7 +191,18 @@ impl Hold {
     pub fn on_barrier_reply(&self, batch: BatchId, barrier_offset: Offset) -> Result<(), BarrierWentBack> {
         let at = self.shared.env.now();
         let round = self.begin_round();
-        let result = self.change(|gate| gate.on_barrier_reply(batch, barrier_offset, at, round));
+        let result = self.change_state(|state| {
+            // The proxy also sends barriers for which no client waits.
+            if state
+                .waiting
+                .iter()
+                .rev()
+                .any(|(waited_for, _)| *waited_for == batch)
+            {
+                state.timer.start(batch, at);
+            }
+            state.gate.on_barrier_reply(batch, barrier_offset, at, round)
+        });
         self.note_barrier_reply(at);
         result
     }
@@ -384,12 +409,20 @@ impl Hold {
 
     /// Changes the gate, and wakes the clients whose batches are now released.
     fn change<T>(&self, f: impl FnOnce(&mut Gate) -> T) -> T {
+        self.change_state(|state| f(&mut state.gate))
+    }
+
+    fn change_state<T>(&self, f: impl FnOnce(&mut HoldState) -> T) -> T {
         let mut released = Vec::new();
         let mut state = self.lock();
-        let result = f(&mut state.gate);
+        let result = f(&mut state);
+        let progress = state.gate.released();
+        state
+            .timer
+            .finish(progress, || self.shared.env.now_for_monitoring());
         let Released {
             end, invalidated_end, ..
-        } = state.gate.released();
+        } = progress;
         let is_invalidated = |(batch, _): &(BatchId, _)| batch.get() < invalidated_end;
         while state.waiting_for_caches.front().is_some_and(is_invalidated) {
             released.extend(state.waiting_for_caches.pop_front());

@@ -163,6 +163,7 @@ async fn run_until(
         client_limit: client_limit.with_reply_bytes_max(config.reply_bytes_max as usize),
         serving: current_session.clone(),
         sessions: Arc::default(),
+        durations: metrics::Durations::default(),
     };
     let nodes = ClientConfig {
         endpoints: config.endpoints.clone(),
@@ -203,7 +204,8 @@ async fn run_until(
         (port, reached_at),
         serving,
         sources.sessions.clone(),
-    );
+    )
+    .with_durations(sources.durations.clone());
     let (_reporting, cell_status) = cell.start_reporting();
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
         let sentinel = Sentinel {

@@ -5,10 +5,26 @@ use crate::session::Session;
 use crate::standby::warnings::Warnings;
 use redoubt_env::Env;
 use redoubt_metrics::Page;
-use redoubt_types::JournalName;
+use redoubt_types::{Histogram, JournalName};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
+
+/// The durations that a cell measures. They outlast its sessions.
+#[derive(Clone)]
+pub(crate) struct Durations {
+    pub(crate) holds: Arc<Histogram>,
+    pub(crate) takeovers: Arc<Histogram>,
+}
+
+impl Default for Durations {
+    fn default() -> Self {
+        Durations {
+            holds: Arc::new(Histogram::of_latencies()),
+            takeovers: Arc::new(Histogram::of_long_durations()),
+        }
+    }
+}
 
 /// The values that the metrics page reads.
 #[derive(Clone)]
@@ -19,6 +35,7 @@ pub(crate) struct MetricSources {
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
     /// How many sessions have begun.
     pub(crate) sessions: Arc<AtomicU64>,
+    pub(crate) durations: Durations,
 }
 
 impl MetricSources {
@@ -53,6 +70,16 @@ impl MetricSources {
             "sessions",
             "Times that the server began to be served",
             session_count,
+        );
+        page.histogram(
+            "hold_duration_seconds",
+            "Time from the barrier of a batch of replies to its release",
+            &self.durations.holds,
+        );
+        page.histogram(
+            "takeover_duration_seconds",
+            "Time from the successful request for the lease to serving",
+            &self.durations.takeovers,
         );
         if let Some(session) = session {
             self.add_session_metrics(&mut page, &session);

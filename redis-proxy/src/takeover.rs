@@ -26,6 +26,7 @@ use crate::capture::link::Link;
 use crate::capture::{Capture, CaptureTerms};
 use crate::config::{Config, Reads};
 use crate::hold::{Hold, ReleasePoint};
+use crate::metrics::Durations;
 use crate::session::{EndReason, Session};
 use crate::standby::report::{Reporter, ServerObservation};
 use crate::standby::serving_cell::{self, WriterLocation};
@@ -77,6 +78,7 @@ pub struct Cell {
     serving: watch::Sender<Option<Arc<Session>>>,
     /// How many sessions have begun.
     sessions: Arc<AtomicU64>,
+    durations: Durations,
     performer: Performer,
     /// Renews the lease from the grant of an epoch until the session begins.
     keeper: Option<LeaseKeeper>,
@@ -127,6 +129,7 @@ impl Cell {
             has_paused_writes: AtomicBool::new(false),
             serving,
             sessions,
+            durations: Durations::default(),
             performer,
             keeper: None,
             epoch_file: None,
@@ -134,6 +137,11 @@ impl Cell {
             epoch: None,
             logged_reason: String::new(),
         }
+    }
+
+    /// Makes the cell record its measurements in `durations`.
+    pub(crate) fn with_durations(self, durations: Durations) -> Self {
+        Cell { durations, ..self }
     }
 
     /// Starts the tasks that track which cell is the writer, and that report this cell's state to the journal's leader. The tasks run until
@@ -326,7 +334,7 @@ impl Cell {
             Reads::Lease => ReleasePoint::new(position.tail, keeper.until()),
             Reads::Quorum => ReleasePoint::by_rounds(position.tail),
         };
-        let hold = Hold::before(release_point, self.env.clone());
+        let hold = Hold::timed(release_point, self.env.clone(), self.durations.holds.clone());
         let upstream = self.upstream.clone();
         let uncommitted_max = self.config.uncommitted_bytes_max;
         let session = Session::new(grant.epoch, replid, run_id, upstream, hold, uncommitted_max);
@@ -367,6 +375,8 @@ impl Cell {
         });
         self.write_epoch_file(true);
         self.sessions.fetch_add(1, Ordering::Relaxed);
+        let takeover = self.env.now_for_monitoring().since(grant.sent_at);
+        self.durations.takeovers.record_duration(takeover);
         self.serving.send_replace(Some(Arc::clone(&session)));
         tracing::info!(epoch = %grant.epoch, %replid, %run_id, tail = %position.tail, "serving");
         self.hand_over.send_replace(None);

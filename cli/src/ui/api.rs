@@ -96,7 +96,7 @@ impl Api {
                 break survey;
             }
         };
-        let mut page = Page::of("redoubt_ui");
+        let mut page = Page::of("redoubt_ui").with_version();
         let verdicts = survey
             .views()
             .map(|view| (view.journal.as_deref().unwrap_or_default(), &view.verdict));

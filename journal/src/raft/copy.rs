@@ -15,7 +15,7 @@ use super::index_pages::Pages;
 use super::log_store::LogStore;
 use super::members::addresses::AddressKeeper;
 use super::members::{Change, ChangeProgress, MemberChanges, MemberHealth};
-use super::proposal::{PendingProposal, Proposer};
+use super::proposal::{AppendHistograms, PendingProposal, Proposer};
 use super::read_index::QuorumReads;
 use super::state_machine::{JournalState, Progress, StateMachine};
 use super::transport::client::Network;
@@ -75,6 +75,7 @@ pub struct JournalCopy {
     peers: Peers,
     pub(crate) consensus: Arc<Consensus>,
     proposer: Arc<Proposer>,
+    pub(crate) appends: AppendHistograms,
     pub(crate) reads: QuorumReads,
     pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) transfer: Arc<LeaderTransfer>,

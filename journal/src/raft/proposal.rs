@@ -12,6 +12,7 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::{ChangeMembers, Precondition};
 use redoubt_env::Env;
+use redoubt_types::Histogram;
 use redoubt_types::limits::RPC_DEADLINE;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -41,6 +42,22 @@ impl PendingProposal {
             Ok(Err(e)) => Err(ProposeError::NotReady(e.to_string())),
             Err(_) => Err(ProposeError::NotReady("Raft dropped the proposal".into())),
         })
+    }
+}
+
+/// Describes the appends that this node has committed as the leader.
+pub(crate) struct AppendHistograms {
+    /// The time from reading an append to its response.
+    pub(crate) durations: Histogram,
+    pub(crate) sizes: Histogram,
+}
+
+impl Default for AppendHistograms {
+    fn default() -> Self {
+        AppendHistograms {
+            durations: Histogram::of_latencies(),
+            sizes: Histogram::of_sizes(),
+        }
     }
 }
 

@@ -10,11 +10,12 @@ use crate::raft::{JournalCopy, PendingProposal};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use redoubt_proto::{InvalidField, epoch, replid, v1};
 use redoubt_types::limits::{APPEND_WINDOW_BYTES, APPEND_WINDOW_ENTRIES, ENTRY_PAYLOAD_BYTES_ACCEPTED};
-use redoubt_types::{Chain, Offset, WallTime};
+use redoubt_types::{BootTime, Chain, Offset, WallTime};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::Status;
+use v1::append_response::Outcome;
 
 /// The maximum number of bytes that one stream has proposed to Raft and that still await a response. The last entry may cross it.
 ///
@@ -30,6 +31,7 @@ const PROPOSED_ENTRIES_MAX: usize = 2 * APPEND_WINDOW_ENTRIES;
 struct Unanswered {
     request_id: u64,
     payload_bytes: usize,
+    received_at: BootTime,
     proposed: Result<PendingProposal, v1::Refusal>,
 }
 
@@ -38,22 +40,30 @@ pub(crate) fn serve_appends(
     copy: Arc<JournalCopy>,
     requests: impl Stream<Item = Result<v1::AppendRequest, Status>> + Send + 'static,
 ) -> BoxStream<'static, Result<v1::AppendResponse, Status>> {
+    let measured = copy.clone();
+    let on_commit = move |append: &Unanswered| {
+        let duration = measured.env().now_for_monitoring().since(append.received_at);
+        measured.appends.durations.record_duration(duration);
+        measured.appends.sizes.record_size(append.payload_bytes);
+    };
     let proposals = requests.and_then(move |request| {
         let copy = copy.clone();
         async move {
             Ok(Unanswered {
                 request_id: request.request_id,
                 payload_bytes: request.entry.as_ref().map_or(0, |entry| entry.payload.len()),
+                received_at: copy.env().now_for_monitoring(),
                 proposed: propose(&copy, request).await,
             })
         }
     });
-    respond_in_order(proposals.boxed())
+    respond_in_order(proposals.boxed(), on_commit)
 }
 
-/// Takes proposals while the stream is within its limits, and yields their responses.
+/// Takes proposals while the stream is within its limits, and yields their responses. Calls `on_commit` for each append that adds bytes.
 fn respond_in_order(
     mut proposals: BoxStream<'static, Result<Unanswered, Status>>,
+    on_commit: impl Fn(&Unanswered) + Send + 'static,
 ) -> BoxStream<'static, Result<v1::AppendResponse, Status>> {
     let (mut unanswered, mut proposed_bytes) = (VecDeque::<Unanswered>::new(), 0);
     let (mut has_ended, mut error) = (false, None);
@@ -62,6 +72,9 @@ fn respond_in_order(
             if let Some(first) = unanswered.front_mut()
                 && let Poll::Ready(response) = first.poll_response(cx)
             {
+                if matches!(&response.outcome, Some(Outcome::Admitted(admitted)) if !admitted.duplicate) {
+                    on_commit(first);
+                }
                 proposed_bytes -= first.payload_bytes;
                 unanswered.pop_front();
                 return Poll::Ready(Some(Ok(response)));
@@ -128,7 +141,6 @@ impl Unanswered {
 }
 
 fn response(request_id: u64, outcome: Result<AdmissionOutcome, v1::Refusal>) -> v1::AppendResponse {
-    use v1::append_response::Outcome;
     let admitted = |end: Offset, tail: Offset, duplicate| {
         Outcome::Admitted(v1::Admitted {
             end: end.get(),

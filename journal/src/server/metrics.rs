@@ -79,6 +79,7 @@ async fn journal_page(handle: &CopyHandle) -> Page {
     add_disk_metrics(&mut page, copy, open.earlier_counters);
     add_replica_metrics(&mut page, copy, &open.replica_reports, tail);
     add_quota_metrics(&mut page, copy);
+    add_histograms(&mut page, copy);
     // A slow disk measurement for one journal must not delay the whole page. So a named journal reports the size that was last measured.
     let editlogs = match handle.name.is_default() {
         true => copy.editlogs_bytes().await.ok(),
@@ -88,6 +89,27 @@ async fn journal_page(handle: &CopyHandle) -> Page {
     let bases = copy.bases_bytes();
     page.gauge("bases_bytes", "Bases on this node's disk", bases);
     page
+}
+
+fn add_histograms(page: &mut Page, copy: &JournalCopy) {
+    page.histogram(
+        "sync_duration_seconds",
+        "Time of one sync of the log",
+        &copy.storage.sync_durations(),
+    );
+    // A node may follow hundreds of journals that it never leads. Their empty histograms would be thousands of series.
+    if copy.appends.durations.count() > 0 {
+        page.histogram(
+            "commit_duration_seconds",
+            "Time from reading an append to its commit, while this node leads",
+            &copy.appends.durations,
+        );
+        page.histogram(
+            "batch_size_bytes",
+            "Bytes of the stream in one append, while this node leads",
+            &copy.appends.sizes,
+        );
+    }
 }
 
 fn add_quota_metrics(page: &mut Page, copy: &JournalCopy) {

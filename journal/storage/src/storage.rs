@@ -152,6 +152,11 @@ impl Storage {
         editlog::bytes_in(&**self.handle.env.files(), &self.handle.core.dir)
     }
 
+    /// Returns the durations of the syncs that made appended records durable.
+    pub fn sync_durations(&self) -> Arc<redoubt_types::Histogram> {
+        lock(&self.handle.core.sync_times).histogram.clone()
+    }
+
     /// Whether syncs have been slow for a while.
     pub fn is_slow(&self) -> bool {
         lock(&self.handle.core.sync_times).is_slow(self.handle.env.now())

@@ -96,6 +96,16 @@ impl Env {
         clock::boot_time()
     }
 
+    /// Reads the same clock as [`Env::now`], for a metric or a warning. No decision about data may depend on the result.
+    ///
+    /// This clock stands still in a simulation. Each reading advances a simulated clock, so a new metric would change the run of every seed.
+    pub fn now_for_monitoring(&self) -> BootTime {
+        match simulation::is_active() {
+            true => BootTime::default(),
+            false => self.now(),
+        }
+    }
+
     /// Reads the wall clock. Use this time only to show it to people.
     pub fn wall(&self) -> WallTime {
         clock::wall_time()

@@ -2,12 +2,12 @@
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeGaugeValue, EncodeMetric, GaugeValueEncoder, prometheus_text,
+    DescriptorEncoder, EncodeGaugeValue, EncodeMetric, GaugeValueEncoder, NoLabelSet, prometheus_text,
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
-use redoubt_types::{JournalName, Offset};
+use redoubt_types::{Histogram, JournalName, Offset};
 use std::fmt;
 use std::time::Duration;
 
@@ -56,13 +56,20 @@ impl EncodeGaugeValue for Value {
 /// The names and values of a sample's labels.
 type Labels = Vec<(&'static str, String)>;
 
+#[derive(Clone, Debug)]
+enum Sample {
+    Gauge(Value),
+    Counter(u64),
+    Histogram { sum: f64, buckets: Vec<(f64, u64)> },
+}
+
 /// All samples of one name.
 #[derive(Clone, Debug)]
 struct Family {
     name: &'static str,
     help: &'static str,
-    is_counter: bool,
-    samples: Vec<(Labels, Value)>,
+    kind: MetricType,
+    samples: Vec<(Labels, Sample)>,
 }
 
 /// A program's metrics at one moment. Unknown values are omitted.
@@ -98,7 +105,10 @@ impl Page {
         help: &'static str,
         samples: impl IntoIterator<Item = (Labels, Value)>,
     ) {
-        self.add_family(name, help, false, samples.into_iter().collect());
+        let samples = samples
+            .into_iter()
+            .map(|(labels, value)| (labels, Sample::Gauge(value)));
+        self.add_family(name, help, MetricType::Gauge, samples.collect());
     }
 
     /// Adds a sample for each state in `states`: 1 for the state `current`, and 0 for the others. So a change of state adds or
@@ -117,7 +127,31 @@ impl Page {
 
     /// Adds a value that only grows while the program runs. The name gets the suffix `_total`.
     pub fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
-        self.add_family(name, help, true, vec![(Vec::new(), value.into())]);
+        self.add_family(
+            name,
+            help,
+            MetricType::Counter,
+            vec![(Vec::new(), Sample::Counter(value))],
+        );
+    }
+
+    /// Adds a histogram. Its series get the suffixes `_bucket`, `_sum` and `_count`.
+    pub fn histogram(&mut self, name: &'static str, help: &'static str, histogram: &Histogram) {
+        let (sum, buckets) = (histogram.sum(), histogram.buckets().collect());
+        let samples = vec![(Vec::new(), Sample::Histogram { sum, buckets })];
+        self.add_family(name, help, MetricType::Histogram, samples);
+    }
+
+    /// Adds the program's version. All crates of Redoubt have the same version.
+    #[must_use]
+    pub fn with_version(mut self) -> Self {
+        let labels = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
+        self.gauges(
+            "build_info",
+            "Always 1. The label gives the program's version",
+            [(labels, true.into())],
+        );
+        self
     }
 
     /// Repeats the metric `name` under its former name `old_name`, which dashboards may still use.
@@ -154,14 +188,14 @@ impl Page {
         &mut self,
         name: &'static str,
         help: &'static str,
-        is_counter: bool,
-        samples: Vec<(Labels, Value)>,
+        kind: MetricType,
+        samples: Vec<(Labels, Sample)>,
     ) {
         if !samples.is_empty() {
             self.families.push(Family {
                 name,
                 help,
-                is_counter,
+                kind,
                 samples,
             });
         }
@@ -182,17 +216,16 @@ impl Page {
 
 impl Collector for Family {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let kind = if self.is_counter {
-            MetricType::Counter
-        } else {
-            MetricType::Gauge
-        };
-        let mut metric = encoder.encode_descriptor(self.name, self.help, None, kind)?;
+        let mut metric = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
         for (labels, value) in &self.samples {
             let mut sample = metric.encode_family(labels)?;
             match value {
-                Value::Whole(n) if self.is_counter => ConstCounter::new(*n).encode(sample)?,
-                value => sample.encode_gauge(value)?,
+                Sample::Counter(n) => ConstCounter::new(*n).encode(sample)?,
+                Sample::Gauge(value) => sample.encode_gauge(value)?,
+                Sample::Histogram { sum, buckets } => {
+                    let count = buckets.iter().map(|(_, count)| count).sum();
+                    sample.encode_histogram::<NoLabelSet>(*sum, count, buckets, None)?;
+                }
             }
         }
         Ok(())
@@ -202,6 +235,27 @@ impl Collector for Family {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_histogram_has_cumulative_buckets_with_inclusive_bounds() {
+        let histogram = Histogram::of_latencies();
+        for microseconds in [100, 101, 9_999_799] {
+            histogram.record_duration(Duration::from_micros(microseconds));
+        }
+        let mut page = Page::of("test");
+        page.histogram("sync_seconds", "Syncs", &histogram);
+        let text = page.into_text();
+        for line in [
+            "# TYPE test_sync_seconds histogram",
+            r#"test_sync_seconds_bucket{le="0.0001"} 1"#,
+            r#"test_sync_seconds_bucket{le="0.00025"} 2"#,
+            r#"test_sync_seconds_bucket{le="+Inf"} 3"#,
+            "test_sync_seconds_sum 10.0",
+            "test_sync_seconds_count 3",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} in {text}");
+        }
+    }
 
     #[test]
     fn a_page_is_in_the_prometheus_text_format() {

@@ -92,7 +92,7 @@ where
         let (page_permits, page, reloads) = (Arc::clone(&page_permits), page(), reloads.clone());
         async move {
             let _permit = page_permits.acquire().await;
-            with_expiries(page.await, &reloads)
+            with_expiries(page.await, &reloads).with_version()
         }
     };
     let (page, extra_routes) = (Arc::new(page), Arc::new(extra_routes));
@@ -246,8 +246,14 @@ mod tests {
             let response = send_request(&env, &address, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
             assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
             assert!(response.contains("text/plain; version=0.0.4"), "{response}");
-            let value = response.rsplit(' ').next().unwrap();
-            value.trim().parse::<f64>().unwrap()
+            assert!(
+                response.contains("redoubt_test_build_info{version="),
+                "{response}"
+            );
+            let value = response
+                .lines()
+                .find_map(|line| line.strip_prefix("redoubt_test_running_seconds "));
+            value.unwrap().parse::<f64>().unwrap()
         };
         // A client that sends nothing does not delay other clients.
         let _silent = env.net().connect(&address).await.unwrap();

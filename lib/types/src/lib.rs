@@ -8,6 +8,7 @@
 mod base;
 mod chain;
 mod clock;
+mod histogram;
 mod ids;
 pub mod limits;
 mod lineage;
@@ -20,6 +21,7 @@ mod compat;
 pub use base::{Base, BaseChecksum, BaseName};
 pub use chain::{Chain, payload_crc};
 pub use clock::BootTime;
+pub use histogram::Histogram;
 pub use ids::{ClusterId, HolderId, JournalName, NodeId, ParseIdError, ReplId, RunId};
 pub use lineage::{Lineage, LineageError, LineageStep};
 pub use position::{Db, Epoch, Offset, Txid, WallTime};

@@ -73,6 +73,15 @@ async fn metrics_follow_writes_compactions_and_kills() {
     );
     assert!(proxy.value("redoubt_proxy_committed_offset_bytes") >= after.value(tail));
     assert!(proxy.value("redoubt_proxy_since_commit_seconds") < 15.0);
+    for (samples, name) in [
+        (&after, "journal_commit_duration_seconds"),
+        (&after, "journal_batch_size_bytes"),
+        (&proxy, "proxy_hold_duration_seconds"),
+    ] {
+        assert!(samples.value(&format!("redoubt_{name}_count")) >= 100.0, "{name}");
+        assert!(samples.value(&format!("redoubt_{name}_sum")) > 0.0, "{name}");
+    }
+    assert!(after.value("redoubt_journal_sync_duration_seconds_count") > 0.0);
     let acked = format!("redoubt_replay_replica_acked_offset_bytes{{replica=\"{replica}\"}}");
     wait_for_metrics(&cluster, "replay-1", "the replica's acknowledgement", |samples| {
         let lag = format!("redoubt_replay_replica_lag_bytes{{replica=\"{replica}\"}}");
@@ -119,6 +128,8 @@ async fn metrics_follow_writes_compactions_and_kills() {
     wait_for_metrics(&cluster, "proxy-1", "another session", |samples| {
         samples.value("redoubt_proxy_serving") == 1.0
             && samples.value("redoubt_proxy_sessions_total") == 2.0
+            && samples.value("redoubt_proxy_takeover_duration_seconds_count") == 2.0
+            && samples.value("redoubt_proxy_hold_duration_seconds_count") >= 100.0
             && samples.get("redoubt_proxy_epoch") > proxy.get("redoubt_proxy_epoch")
     })
     .await;

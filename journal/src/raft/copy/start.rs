@@ -142,6 +142,7 @@ impl JournalCopy {
             machine,
         });
         JournalCopy {
+            appends: Default::default(),
             reads: QuorumReads {
                 env: env.clone(),
                 consensus: consensus.clone(),

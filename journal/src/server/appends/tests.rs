@@ -14,6 +14,7 @@ fn a_stream_proposes_up_to_its_limits_and_its_error_follows_all_responses() {
             proposals.push(Ok(Unanswered {
                 request_id,
                 payload_bytes,
+                received_at: BootTime::default(),
                 proposed,
             }));
         }
@@ -24,7 +25,7 @@ fn a_stream_proposes_up_to_its_limits_and_its_error_follows_all_responses() {
             counter.fetch_add(1, Ordering::Relaxed);
             proposal
         });
-        let mut responses = respond_in_order(proposals.boxed());
+        let mut responses = respond_in_order(proposals.boxed(), |_| panic!("nothing is committed"));
         // Raft drops the second proposal. Its response must wait for the first response.
         drop(verdicts.remove(1));
         assert!(responses.next().now_or_never().is_none());

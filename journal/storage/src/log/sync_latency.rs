@@ -1,6 +1,7 @@
-//! Detects a slow disk from the duration of its syncs.
+//! Records the durations of syncs, and detects a slow disk from them.
 
-use redoubt_types::BootTime;
+use redoubt_types::{BootTime, Histogram};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A sync that takes longer than this is slow. The limit is a hundred times as long as a sync on a healthy disk, and shorter than the
@@ -12,7 +13,7 @@ const SLOW_FOR: Duration = Duration::from_secs(3);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
 /// The durations of recent syncs. The caller supplies the time.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct SyncTimes {
     /// When the sync in progress began.
     started_at: Option<BootTime>,
@@ -20,6 +21,19 @@ pub(crate) struct SyncTimes {
     slow_since: Option<BootTime>,
     /// When the last sync ended.
     ended_at: BootTime,
+    /// The durations of all syncs.
+    pub(crate) histogram: Arc<Histogram>,
+}
+
+impl Default for SyncTimes {
+    fn default() -> Self {
+        SyncTimes {
+            started_at: None,
+            slow_since: None,
+            ended_at: BootTime::default(),
+            histogram: Arc::new(Histogram::of_latencies()),
+        }
+    }
 }
 
 impl SyncTimes {
@@ -37,6 +51,7 @@ impl SyncTimes {
             return;
         };
         self.ended_at = now;
+        self.histogram.record_duration(now.since(started_at));
         if now.since(started_at) < SLOW_SYNC {
             self.slow_since = None;
         } else {

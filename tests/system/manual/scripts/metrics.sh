@@ -24,6 +24,6 @@ sed -i /^redoubt_replay_replica_differs$/d listed
 sed -i /^certificate_expiry_timestamp_seconds$/d listed
 
 all_are_listed() {
-    curl -fsS http://127.0.0.1:910{1..6}/metrics | grep -o '^redoubt_[a-z_]*' | grep -v fold | sort -u | diff listed -
+    curl -fsS http://127.0.0.1:910{1..6}/metrics | grep -o '^redoubt_[a-z_]*' | sed -E 's/_(bucket|sum|count)$//' | grep -v fold | sort -u | diff listed -
 }
 eventually all_are_listed

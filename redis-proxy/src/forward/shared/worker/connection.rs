@@ -7,7 +7,7 @@ use super::clients::ClientTable;
 use crate::accept::thread_state::ThreadContext;
 use crate::forward::resp_version::Protocol;
 use crate::forward::shared::pipeline::{OutOfStep, Pipeline, Received};
-use crate::hold::{BatchId, ReleasePoint};
+use crate::hold::{BatchId, HoldTimer, ReleasePoint};
 use crate::session::{EndReason, Mark, Session};
 use crate::upstream::barrier::{BarrierResult, BarrierTimeout, barrier_result_of};
 use bytes::{Buf, BytesMut};
@@ -37,6 +37,7 @@ pub(super) struct SharedConnection {
     /// Whether the connection belongs to a group.
     pub(super) is_group: bool,
     pub(super) pipeline: Pipeline,
+    pub(super) hold_timer: HoldTimer,
     /// The bytes that the server has not taken yet.
     pub(super) outbound: BytesMut,
     barrier_timeout: BarrierTimeout,
@@ -52,6 +53,7 @@ impl SharedConnection {
     ) -> Self {
         SharedConnection {
             env: common.env.clone(),
+            hold_timer: session.hold.new_timer(),
             session,
             protocol,
             link: Link::Unopened,
@@ -148,6 +150,7 @@ impl SharedConnection {
                 let round = self.session.hold.begin_round();
                 let recorded = self.pipeline.record_barrier(barrier.batch, offset, now, round);
                 self.session.hold.note_barrier_reply(now);
+                self.hold_timer.start(barrier.batch, now);
                 recorded.map_err(|e| EndReason::ServerChanged(e.to_string()))
             }
             Ok(None) => Ok(()),

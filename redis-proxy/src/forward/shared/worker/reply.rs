@@ -44,6 +44,10 @@ impl ReplyReleaser {
             let (point, indexed) = (self.release_point.get(), self.indexed.get());
             let round = self.confirmed_round.get();
             server.pipeline.apply_progress(point, indexed, round);
+            let released = server.pipeline.released();
+            server
+                .hold_timer
+                .finish(released, || self.env.now_for_monitoring());
         }
         let mut progress = false;
         while let Some(slot) = server.pipeline.next_released() {
@@ -54,6 +58,9 @@ impl ReplyReleaser {
         if server.pipeline.is_holding() {
             self.release_point.wake_on_change(cx);
             self.confirmed_round.wake_on_change(cx);
+        } else {
+            // The remaining batches have no replies, and this worker would see their release late.
+            server.hold_timer.clear();
         }
         if server.pipeline.wants_index() {
             self.indexed.wake_on_change(cx);

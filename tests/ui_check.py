@@ -1,6 +1,8 @@
 """Tests the web page in headless Chromium, on a development cluster, and saves screenshots.
 
 Usage: ui_check.py REDOUBT SCREENSHOT_DIR [PORT_BASE]
+
+The list has 300 journals. REAL_JOURNALS says how many of them the test creates, from 10 to 299.
 """
 
 import base64
@@ -16,6 +18,7 @@ from pathlib import Path
 
 REDOUBT, SHOTS, BASE = sys.argv[1], Path(sys.argv[2]), int((sys.argv[3:] or [28000])[0])
 NODES = "--endpoints=" + ",".join(f"127.0.0.1:{BASE + port}" for port in (101, 102, 103))
+REAL_JOURNALS = int(os.environ.get("REAL_JOURNALS", 10))
 SERVING = "document.querySelector('#cells .active b')?.textContent"
 
 
@@ -93,6 +96,7 @@ def check_failover(stack, page, cluster):
     redoubt("compact", NODES)
     page.wait_for_text("#events", "a new base")
     page.wait("document.querySelector('#plots polyline')?.points.length > 20")
+    page.wait("document.querySelector('[aria-label^=Commit] polyline')?.points.length > 10")
     page.shoot("wide")
     page.shoot("narrow", 375, 1700)
     load.terminate()
@@ -117,24 +121,25 @@ def check_failover(stack, page, cluster):
 
 
 def check_many_journals(page):
-    # Creating 300 journals takes minutes. So ten are real, and the others are added to the list in the browser.
-    for number in range(290, 300):
+    # Creating 300 journals takes minutes. So by default most are only added to the list in the browser.
+    for number in range(300 - REAL_JOURNALS, 300):
         redoubt("journal", "create", f"shop-{number}", NODES)
     page.value("""{
-        const real = fetch, more = Array.from({ length: 289 }, (_, n) => ({ name: `shop-${n + 1}`, level: "well", serving: "cell-a" }));
+        const real = fetch, more = Array.from({ length: %d }, (_, n) => ({ name: `shop-${n + 1}`, level: "well", serving: "cell-a" }));
         fetch = async (url, options) => {
             const response = await real(url, options);
             return url == "api/journals" ? Response.json((await response.json())?.concat(more) ?? null) : response;
         };
-    }""")
+    }""" % (299 - REAL_JOURNALS))
     page.wait("document.querySelectorAll('nav a').length == 300")
     page.press("/")
     page.call("Input.insertText", text="shop-29")
     page.wait("document.querySelectorAll('nav a').length == 11")
-    page.wait("document.querySelectorAll('nav .down').length == 10")
+    down = 10 + (REAL_JOURNALS >= 300 - 29)
+    page.wait(f"document.querySelectorAll('nav .down').length == {down}")
     page.press("ArrowDown")
     page.press("ArrowDown")
-    page.wait_for_text("h1", "shop-291")
+    page.wait_for_text("h1", "shop-291" if down == 10 else "shop-290")
     page.wait_for_text("#verdict", "No cell has ever served")
     page.press("/")
     page.value("document.activeElement.select()")

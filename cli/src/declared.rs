@@ -45,8 +45,7 @@ impl Declared {
     /// Adds a declared instance's needs to `facts`. They replace `--standbys`.
     pub(crate) fn add_needs(&self, facts: &mut Facts<'_>) {
         if let Some(instance) = self.0.get(facts.journal.as_str()) {
-            facts.standbys_min = instance.containers.values().sum::<usize>().saturating_sub(1);
-            facts.needs_archive = instance.replay.contains_key("archive");
+            facts.declare(instance.containers.values().sum(), &instance.replay);
         }
     }
 

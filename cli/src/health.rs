@@ -9,15 +9,14 @@ use crate::verify::print_json;
 use futures_util::stream::{self, StreamExt};
 use redoubt_client::{Client, TailEvent};
 use redoubt_env::Env;
+use redoubt_types::warning::rough_duration;
 use redoubt_types::{JournalName, Offset};
-use redoubt_verdict::{Facts, Level, Verdict, archived_end};
+use redoubt_verdict::{Facts, Level, QUERIES_MAX, Verdict, archived_end, product_and_version};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// How many journals are queried at once. A silent node delays each query by 2 s.
-const QUERIES_MAX: usize = 100;
 const BACKUP_AGE_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The state of all journals. The JSON output is this value.
@@ -57,9 +56,10 @@ impl Survey {
         };
         let declared = declared.read(listed).await;
         let judge = |name: JournalName| async move {
-            let mut responses = nodes.status_of(&name).await;
+            let (mut responses, vitals) = nodes.status_with_vitals(&name).await;
             status::ForeignNodes::exclude(&mut responses, None);
             let mut facts = Facts::new(&name, &responses, listed);
+            facts.vitals = &vitals;
             facts.standbys_min = args.standbys;
             declared.add_needs(&mut facts);
             JournalHealth {
@@ -193,7 +193,7 @@ fn row(journal: &JournalHealth) -> [String; 9] {
         view.verdict.level.to_string(),
         list(serving.map(|writer| writer.name.clone())),
         list(standbys),
-        list(live().map(|cell| product_and_version(&cell.server))),
+        list(live().map(|cell| product_and_version(&cell.server).to_owned())),
         list(view.nodes.iter().filter_map(|node| node.version.clone())),
         list(view.base.as_ref().map(|base| age(base.age_ms))),
         list(journal.backup_age_ms.map(age)),
@@ -201,18 +201,8 @@ fn row(journal: &JournalHealth) -> [String; 9] {
     ]
 }
 
-/// Leaves out the capabilities that follow a server's version.
-fn product_and_version(server: &str) -> String {
-    server.split(',').next().unwrap_or_default().to_owned()
-}
-
 fn age(milliseconds: u64) -> String {
-    match milliseconds / 1000 {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ ..7200 => format!("{} min", seconds / 60),
-        seconds @ ..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
+    rough_duration(Duration::from_millis(milliseconds))
 }
 
 /// Joins the distinct texts, or returns a dash.

@@ -30,9 +30,9 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     let endpoints = journal.endpoints.join(",");
     let (wanted, name) = (journal.cluster, journal.journal.clone());
     let client = crate::client(env, journal);
-    let (mut responses, list, existence_check) = loop {
+    let ((mut responses, vitals), list, existence_check) = loop {
         let results = tokio::join!(
-            client.status(),
+            client.status_with_vitals(&name),
             client.journals(Duration::ZERO),
             refuse_unknown(&client)
         );
@@ -55,6 +55,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     let foreign_nodes = ForeignNodes::exclude(&mut responses, wanted);
     let listed = list.as_ref().map_or(&[][..], |list| &list.journals);
     let mut facts = Facts::new(&name, &responses, listed);
+    facts.vitals = &vitals;
     DeclaredReader::new(env, &client)
         .read(listed)
         .await

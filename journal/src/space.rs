@@ -3,3 +3,4 @@
 pub(crate) mod budget;
 pub mod disk_state;
 pub mod quota;
+pub(crate) mod trend;

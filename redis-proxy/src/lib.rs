@@ -206,7 +206,7 @@ async fn run_until(
         sources.sessions.clone(),
     )
     .with_durations(sources.durations.clone());
-    let (_reporting, cell_status) = cell.start_reporting();
+    let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone());
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
         let sentinel = Sentinel {
             env: env.clone(),

@@ -39,6 +39,7 @@ use perform::Performer;
 use redoubt_client::{AppendStart, Client, Grant};
 use redoubt_env::net::host_of;
 use redoubt_env::{Env, Task};
+use redoubt_security::Reloads;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE, RPC_DEADLINE};
 use redoubt_types::{Epoch, HolderId};
 use server::Server;
@@ -146,7 +147,7 @@ impl Cell {
 
     /// Starts the tasks that track which cell is the writer, and that report this cell's state to the journal's leader. The tasks run until
     /// they are dropped.
-    pub(crate) fn start_reporting(&self) -> ([Task<()>; 3], CellStatus) {
+    pub(crate) fn start_reporting(&self, reloads: Reloads) -> ([Task<()>; 3], CellStatus) {
         let (client, location) = (&self.client, &self.writer_location);
         let status = CellStatus {
             writer_location: location.subscribe(),
@@ -160,6 +161,7 @@ impl Cell {
             client: self.client.clone(),
             server: Server::new(self.env.clone(), self.upstream.clone(), &self.config.replay),
             audit: Audit::new(self.env.clone(), self.upstream.clone(), &self.config),
+            reloads,
             holder: self.holder,
             name: self.config.name.clone(),
             address: self.reached_at.clone().unwrap_or_default(),

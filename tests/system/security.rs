@@ -5,6 +5,7 @@
 mod admin_actions;
 mod between_cells;
 mod control_characters;
+mod expiry;
 mod limits;
 mod private_files;
 mod replay_guards;

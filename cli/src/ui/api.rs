@@ -3,11 +3,11 @@
 //! | path | content |
 //! |---|---|
 //! | `/api/journals` | The level and the serving cell of each journal |
-//! | `/api/status?journal=NAME` | The view of `redoubt status`, and the disk use of each node |
+//! | `/api/status?journal=NAME` | The view of `redoubt status`, the disk use of each node, and the leader's commits |
 //! | `/api/history?journal=NAME` | The events and the bases |
 
 use super::poller::{Pollers, Results};
-use super::{history, status};
+use super::{answers, history, status};
 use crate::args::Health;
 use crate::declared::{Declared, DeclaredReader};
 use crate::duration::ms;
@@ -19,15 +19,10 @@ use redoubt_client::{Client, ClientConfig, ListedJournal};
 use redoubt_env::Env;
 use redoubt_metrics::Page;
 use redoubt_types::JournalName;
-use redoubt_verdict::{Facts, Level, Verdict};
+use redoubt_verdict::{Facts, Level, Verdict, survey_pause};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The pause between two polls of all journals.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Each journal lengthens that pause, which limits the load on the nodes to 100 journals a second.
-const PAUSE_PER_JOURNAL: Duration = Duration::from_millis(10);
 
 /// The status of a failed request, and a sentence for the user.
 pub(super) type Refusal = (StatusCode, String);
@@ -143,10 +138,11 @@ impl Api {
                 results,
             )
         };
-        let (mut responses, asked_at) = self.statuses.latest(journal, poll).await?;
+        let (mut responses, asked_at, vitals) = self.statuses.latest(journal, poll).await?;
         ForeignNodes::exclude(&mut responses, None);
         let (listed, declared) = &*known;
         let mut facts = Facts::new(journal, &responses, listed);
+        facts.vitals = &vitals;
         facts.standbys_min = self.args.standbys;
         declared.add_needs(&mut facts);
         let view = View {
@@ -156,7 +152,15 @@ impl Api {
         let entry = listed.iter().find(|listed| listed.name == *journal);
         let copies = entry.iter().flat_map(|entry| &entry.copies);
         let disks = copies.filter_map(|copy| Some(json!({ "node": copy.node, "bytes": copy.disk_bytes? })));
+        let leader = responses.iter().find(|response| answers::leads(response));
+        let commits = leader.and_then(|(_, status)| {
+            let leader = &status.as_ref().ok()?.identity;
+            let vitals = vitals.get(&leader.node)?;
+            let seconds = vitals.commit_time.as_secs_f64();
+            Some(json!({ "node": leader.name, "count": vitals.commits, "seconds": seconds }))
+        });
         Some(json!({
+            "commits": commits,
             "view": view,
             "disks": Vec::from_iter(disks),
             "quota_bytes": entry.and_then(|entry| entry.quota.disk_bytes),
@@ -176,7 +180,7 @@ async fn poll_survey(env: Env, nodes: Client, args: Health, results: Results<Arc
     let mut declared = DeclaredReader::new(&env, &nodes);
     loop {
         let survey = Survey::take(&env, &nodes, &args, &mut declared).await;
-        let pause = PAUSE + PAUSE_PER_JOURNAL * survey.journals.len() as u32;
+        let pause = survey_pause(survey.journals.len());
         results.send_replace(Some(survey.into()));
         env.sleep(pause).await;
     }
@@ -187,7 +191,7 @@ async fn poll_list(env: Env, nodes: Client, results: Results<Arc<(Vec<ListedJour
     loop {
         let listed = nodes.journals(Duration::ZERO).await;
         let journals = listed.map(|list| list.journals).unwrap_or_default();
-        let pause = PAUSE + PAUSE_PER_JOURNAL * journals.len() as u32;
+        let pause = survey_pause(journals.len());
         let declared = reader.read(&journals).await.clone();
         results.send_replace(Some((journals, declared).into()));
         env.sleep(pause).await;

@@ -6,15 +6,15 @@
 use super::answers::{self, Answer, Response};
 use super::poller::Results;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use redoubt_client::Client;
+use redoubt_client::{Client, VitalsByNode};
 use redoubt_env::Env;
 use redoubt_types::{BootTime, JournalName};
 use std::time::Duration;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The nodes' latest responses, and the time at which the leader was asked.
-pub(super) type Status = (Vec<Response>, Option<BootTime>);
+/// The nodes' latest responses, the time at which the leader was asked, and the nodes' latest vitals.
+pub(super) type Status = (Vec<Response>, Option<BootTime>, VitalsByNode);
 
 /// Polls for ever. `nodes` has one client for each of `endpoints`.
 pub(super) async fn poll(
@@ -25,18 +25,21 @@ pub(super) async fn poll(
     results: Results<Status>,
 ) {
     let mut latest = Vec::from_iter(nodes.iter().map(|_| None::<Answer>));
+    let mut latest_vitals = VitalsByNode::new();
     let started = env.now();
     let (mut pending, mut next_round) = (FuturesUnordered::new(), started);
     loop {
         tokio::select! {
             biased;
-            Some((index, answer)) = pending.next() => {
+            Some((index, answer, vitals)) = pending.next() => {
                 let (known, answer): (&mut Option<Answer>, Answer) = (&mut latest[index], answer);
                 if known.as_ref().is_none_or(|known| known.asked_at < answer.asked_at) {
                     *known = Some(answer);
+                    latest_vitals.extend::<VitalsByNode>(vitals);
                     // In the first round, a node that answers a moment later than the leader must not look silent.
                     if latest.iter().all(Option::is_some) || env.now().since(started) >= ROUND_INTERVAL {
-                        results.send_replace(answers::combine(&endpoints, &latest, answers::leads));
+                        let combined = answers::combine(&endpoints, &latest, answers::leads);
+                        results.send_replace(combined.map(|(responses, at)| (responses, at, latest_vitals.clone())));
                     }
                 }
             }
@@ -51,7 +54,12 @@ pub(super) async fn poll(
     }
 }
 
-async fn ask(index: usize, node: &Client, journal: &JournalName, asked_at: BootTime) -> (usize, Answer) {
-    let responses = node.status_of(journal).await;
-    (index, Answer { asked_at, responses })
+async fn ask(
+    index: usize,
+    node: &Client,
+    journal: &JournalName,
+    asked_at: BootTime,
+) -> (usize, Answer, VitalsByNode) {
+    let (responses, vitals) = node.status_with_vitals(journal).await;
+    (index, Answer { asked_at, responses }, vitals)
 }

@@ -31,7 +31,7 @@ struct Report {
     replicas: Vec<v1::ReplicaReport>,
     /// The replicas that differ from the journal.
     differing: Vec<String>,
-    /// The replay's unsafe settings.
+    /// The replay's warnings.
     warnings: Vec<String>,
 }
 
@@ -98,7 +98,7 @@ impl ReplicaReports {
         fresh.flat_map(statuses_of).collect()
     }
 
-    /// Returns the unsafe settings that replays reported recently, each with its replay's name.
+    /// Returns the warnings that replays reported recently, each with its replay's name.
     pub(crate) fn warnings(&self, env: &Env) -> Vec<String> {
         let (reports, now) = (self.lock(), env.now());
         let fresh = reports.iter().filter(|(_, report)| report.is_fresh(now));

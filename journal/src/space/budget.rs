@@ -15,15 +15,16 @@
 
 use super::disk_state::{Condition, Conditions};
 use super::quota::QuotaMeter;
+use super::trend::DiskTrend;
 use crate::admission::Command;
 use crate::base::BaseStore;
-use crate::host::catalog::CatalogChange;
+use crate::host::catalog::{CatalogChange, DEFAULT_NUMBER};
 use crate::raft::config::{NodeConfig, ProposeError};
 use crate::raft::consensus::{Consensus, Raft};
 use crate::storage::{NextBase, Storage};
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;
-use redoubt_types::{Base, BaseName, Offset};
+use redoubt_types::{Base, BaseName, BootTime, Offset, Vitals};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -36,7 +37,7 @@ const GAIN_DIVISOR: u64 = 8;
 const BASE_OVERHEAD_BYTES: u64 = 1024 * 1024;
 
 /// Records how much free space each journal of a process needs, by journal number. The journals share one disk, so all of them drop their
-/// history when any journal is short of space.
+/// history when any journal is short of space. It also records for the verdict how full that disk is.
 #[derive(Clone, Default)]
 pub(crate) struct DiskNeeds(Arc<Mutex<Needs>>);
 
@@ -44,6 +45,10 @@ pub(crate) struct DiskNeeds(Arc<Mutex<Needs>>);
 struct Needs {
     bytes: BTreeMap<u64, u64>,
     is_short: bool,
+    /// The bytes that each journal would free by itself if the disk became short.
+    reclaimable: BTreeMap<u64, u64>,
+    is_full: bool,
+    trend: DiskTrend,
 }
 
 impl DiskNeeds {
@@ -58,15 +63,39 @@ impl DiskNeeds {
         needs.is_short = needs.bytes.values().any(|bytes| free < *bytes);
     }
 
+    /// Records the disk's free space. The trend counts reclaimable bytes as usable, so the usual growth between compactions predicts nothing.
+    fn record_free_space(&self, now: BootTime, free: u64, editlog: u64) {
+        let mut needs = self.needs();
+        let usable = free.saturating_add(needs.reclaimable.values().sum());
+        needs.is_full = free < editlog;
+        needs.trend.record(now, usable);
+    }
+
+    /// Returns vitals that describe only the disk.
+    pub(crate) fn vitals(&self) -> Vitals {
+        let (needs, mut vitals) = (self.needs(), Vitals::default());
+        (vitals.is_disk_full, vitals.disk_full_in) = (needs.is_full, needs.trend.full_in());
+        vitals
+    }
+
     /// Forgets a journal whose copy is closed.
     pub(crate) fn forget(&self, number: u64) {
-        self.needs().bytes.remove(&number);
+        let mut needs = self.needs();
+        needs.bytes.remove(&number);
+        needs.reclaimable.remove(&number);
     }
 
     /// Whether any journal was short at the last check.
     pub(crate) fn is_short(&self) -> bool {
         self.needs().is_short
     }
+}
+
+/// Returns how many of a journal's `used` bytes compaction and trimming can free. The newest base stays. Stream beyond twice the threshold
+/// for compaction counts as staying too, because it shows that compaction does not keep up.
+fn reclaimable_bytes(used: u64, newest_base: u64, bytes_since_base: u64, compact_at_bytes: u64) -> u64 {
+    let overdue = bytes_since_base.saturating_sub(compact_at_bytes.max(newest_base).saturating_mul(2));
+    used.saturating_sub(newest_base + overdue)
 }
 
 fn shortage_threshold(next_base: NextBase, editlog: u64) -> u64 {
@@ -192,6 +221,15 @@ impl DiskSpace {
             is_short,
             ..budget
         };
+        let number = self.consensus.number;
+        let used = self.quota.bases_bytes() + bases.incoming + self.quota.usage().editlogs_bytes;
+        let reclaimable = reclaimable_bytes(used, bases.newest, bytes_since_base, compact_at_bytes);
+        self.disk_needs.needs().reclaimable.insert(number, reclaimable);
+        // Only `default` checks its space while it is idle. Some file systems report no size at all.
+        if number == DEFAULT_NUMBER && base_space.volume.total > 0 {
+            self.disk_needs
+                .record_free_space(self.env.now_for_monitoring(), free, editlog);
+        }
         self.quota.measure_disk().await
     }
 
@@ -293,6 +331,20 @@ mod tests {
             ..BaseSizes::default()
         };
         DiskBudget::forecast(bases, mb(bytes_since_base), mb(free), mb(1), mb(4096))
+    }
+
+    #[test]
+    fn a_growing_log_predicts_a_full_disk_only_if_compaction_is_overdue() {
+        for (compact_at_bytes, is_predicted) in [(500, false), (10, true)] {
+            let needs = DiskNeeds::default();
+            for written in 0..300 {
+                let reclaimable = reclaimable_bytes(written, 0, written, compact_at_bytes);
+                needs.needs().reclaimable.insert(1, reclaimable);
+                let now = BootTime::new(std::time::Duration::from_secs(written));
+                needs.record_free_space(now, 600 - written, 1);
+            }
+            assert_eq!(needs.vitals().disk_full_in.is_some(), is_predicted);
+        }
     }
 
     #[test]

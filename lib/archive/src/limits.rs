@@ -51,6 +51,13 @@ pub(crate) const LIST_EVERY: Duration = Duration::from_secs(5);
 pub(crate) const BASES_EVERY: Duration = Duration::from_secs(10);
 /// How often the writer reports the archive's progress.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// An archive is late if it lacks a write after this many upload intervals plus [`LATE_GRACE`]. A writer that loses every race learns of a
+/// write's upload after up to 2.25 intervals.
+pub(crate) const LATE_INTERVALS: u32 = 3;
+/// The time that an upload may take before it makes the archive late.
+pub(crate) const LATE_GRACE: Duration = Duration::from_secs(60);
+/// How often the writer asks for the journal's tail within the time that makes an archive late.
+pub(crate) const LATE_SAMPLES: u32 = 16;
 /// The number of fetched objects that stay cached: the current one, the next one and a spare. The cache helps a restore, which has two
 /// readers at almost the same offset.
 pub(crate) const RECENT_OBJECTS: usize = 3;

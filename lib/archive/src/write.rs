@@ -11,11 +11,11 @@
 mod bases;
 pub(crate) mod batch;
 mod next;
+mod report;
 
 use crate::format;
 use crate::limits::{
-    CONFIRM_DEADLINE, GAP_WAIT_MAX, PIECE_SPANS, REPORT_EVERY, RETRY_PAUSE, STANDBY_PAUSE,
-    VERIFY_BYTES_PER_SECOND,
+    CONFIRM_DEADLINE, GAP_WAIT_MAX, PIECE_SPANS, RETRY_PAUSE, STANDBY_PAUSE, VERIFY_BYTES_PER_SECOND,
 };
 use crate::span::{Piece, Span};
 use crate::store::{Archive, ArchiveError, JournalArchive, PutPolicy};
@@ -117,8 +117,14 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
     let _verifying = config
         .verify_every
         .map(|every| env.spawn(verify_periodically(env.clone(), archive.clone(), every)));
-    let (name, progress) = (config.name.clone(), state.subscribe());
-    let _reporting = env.spawn(report(env.clone(), client.clone(), name, url.clone(), progress));
+    let reporting = report::run(
+        env.clone(),
+        client.clone(),
+        config.clone(),
+        url.clone(),
+        state.subscribe(),
+    );
+    let _reporting = env.spawn(reporting);
     let writer = ArchiveWriter {
         env,
         client,
@@ -456,40 +462,5 @@ async fn verify_periodically(env: Env, archive: JournalArchive, every: Duration)
             Err(e) => tracing::warn!("the archive could not be verified: {e}"),
         }
         env.sleep(every).await;
-    }
-}
-
-/// Reports the archive's progress to the nodes, so that `redoubt status` lists it with the replicas.
-async fn report(env: Env, client: Client, name: String, url: String, state: watch::Receiver<WriterProgress>) {
-    loop {
-        env.sleep(REPORT_EVERY).await;
-        let progress = state.borrow().clone();
-        let (failing, standby) = (progress.failing, progress.standby);
-        let (at, replid, gaps) = match progress.last {
-            Some(last) => (last.end.at, last.lineage.last().replid, last.gaps.len()),
-            // The archive is still empty, and the status should show why.
-            None if failing || standby => match client.describe(RPC_DEADLINE).await {
-                Ok(journal) => (Offset::ZERO, journal.lineage.last().replid, 0),
-                Err(_) => continue,
-            },
-            None => continue,
-        };
-        let report = ReplicaReport {
-            address: url.clone(),
-            acked: at,
-            sent: at,
-            replid,
-            state: match (failing, gaps) {
-                _ if standby => STANDBY.to_owned(),
-                (true, _) => "failing".to_owned(),
-                (false, 0) => "archive".to_owned(),
-                (false, 1) => "archive with a gap".to_owned(),
-                (false, gaps) => format!("archive with {gaps} gaps"),
-            },
-            full_syncs: 0,
-        };
-        let _timed_out = env
-            .timeout(RPC_DEADLINE, client.report_replicas(&name, &[report], &[]))
-            .await;
     }
 }

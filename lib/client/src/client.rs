@@ -9,8 +9,7 @@ use crate::printable::printable;
 use crate::reason::Reason;
 use crate::refusal::{NodeFailures, Refusal};
 use crate::tail::{ReadAhead, Tailer};
-use crate::types::{CheckFound, Description, Member, NodeIdentity, NodeStatus};
-use futures_util::future::join_all;
+use crate::types::{CheckFound, Description, Member, NodeIdentity};
 use redoubt_env::Env;
 use redoubt_proto::v1::{self, describe_response};
 use redoubt_types::limits::RPC_DEADLINE;
@@ -265,25 +264,6 @@ impl Client {
         self.inner.nodes.len()
     }
 
-    /// Returns each node's endpoint and status, in the configured order. A leader that is not configured is added at the end.
-    pub async fn status(&self) -> Vec<(String, Result<NodeStatus, ClientError>)> {
-        self.status_of(&self.inner.name).await
-    }
-
-    /// Like [`Client::status`], but for any journal of the same nodes. The requests use this client's connections.
-    pub async fn status_of(&self, journal: &JournalName) -> Vec<(String, Result<NodeStatus, ClientError>)> {
-        let nodes = &self.inner.nodes;
-        let mut asked = join_all((0..nodes.len()).map(|node| self.status_at(node, journal))).await;
-        let statuses = || asked.iter().filter_map(|(_, status)| status.as_ref().ok());
-        if !statuses().any(|status| status.role == "leader") {
-            let named = statuses().find_map(|status| nodes.find_or_learn(status.leader.as_deref()?));
-            if let Some(leader) = named.filter(|node| *node >= nodes.len()) {
-                asked.push(self.status_at(leader, journal).await);
-            }
-        }
-        asked
-    }
-
     /// Returns the cluster's current members, including those that are not configured. Returns the configured nodes if no node lists the
     /// members.
     pub(crate) async fn members(&self) -> Vec<usize> {
@@ -309,24 +289,6 @@ impl Client {
             true => (0..nodes.len()).collect(),
             false => found,
         }
-    }
-
-    pub(crate) async fn status_at(
-        &self,
-        node: usize,
-        journal: &JournalName,
-    ) -> (String, Result<NodeStatus, ClientError>) {
-        let nodes = &self.inner.nodes;
-        let request = v1::StatusRequest {
-            journal: journal.as_str().to_owned(),
-        };
-        let status = async {
-            let mut cluster = nodes.cluster(node)?;
-            let status = nodes.call(RPC_DEADLINE, cluster.status(request)).await?;
-            Ok(convert::status(&status)?)
-        };
-        let status = status.await;
-        (nodes.endpoint(node).to_owned(), status)
     }
 
     /// Makes the node at `endpoint` verify all its data, reading the journal up to `until`. Calls `on_finding` with each finding.

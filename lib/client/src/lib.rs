@@ -15,6 +15,7 @@ mod catalog;
 mod cells;
 mod member;
 mod replays;
+mod status;
 mod watch;
 mod writer;
 
@@ -48,6 +49,7 @@ pub use printable::{printable, printable_lines};
 pub use reason::Reason;
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use replays::{ReplayResponse, Upstream, own_network};
+pub use status::VitalsByNode;
 pub use tail::{TailEvent, TailedEntry, Tailer};
 pub use types::{
     Cell, CheckFound, CompactionReport, CompactionStatus, Description, DiskStatus, EventKind, Follows, Grant,

@@ -60,7 +60,7 @@ impl Client {
     }
 
     /// Sends a replay's report to every node, and ignores failures. The report lists the progress of the replay's replicas, the replicas
-    /// that differ from the journal, and warnings about unsafe settings.
+    /// that differ from the journal, and warnings for the verdict.
     pub async fn report_replay(
         &self,
         replay: &str,

@@ -295,7 +295,7 @@ pub struct NodeStatus {
     pub cells: Vec<(Cell, Duration)>,
     /// Whether the node accepts connections from other machines without TLS. Anyone who can reach the node then has full access.
     pub is_open_to_all: bool,
-    /// Unsafe settings that replays reported lately. Each sentence begins with the replay's name.
+    /// Unsafe settings and other warnings that replays reported lately. Each sentence begins with the replay's name.
     pub replay_warnings: Vec<String>,
 }
 

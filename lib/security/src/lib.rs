@@ -15,6 +15,7 @@ mod log_limit;
 mod port_roles;
 mod redact;
 mod reloads;
+mod renewal;
 
 mod compat;
 

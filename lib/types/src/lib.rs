@@ -14,6 +14,8 @@ pub mod limits;
 mod lineage;
 mod position;
 mod quota;
+mod vitals;
+pub mod warning;
 mod zone;
 
 mod compat;
@@ -26,4 +28,5 @@ pub use ids::{ClusterId, HolderId, JournalName, NodeId, ParseIdError, ReplId, Ru
 pub use lineage::{Lineage, LineageError, LineageStep};
 pub use position::{Db, Epoch, Offset, Txid, WallTime};
 pub use quota::Quota;
+pub use vitals::Vitals;
 pub use zone::Zone;

@@ -12,6 +12,11 @@ pub fn is_silent(report_age: Duration) -> bool {
     report_age > REPORT_AGE_MAX
 }
 
+/// Leaves out the capabilities that follow the version in a cell's description of its server.
+pub fn product_and_version(server: &str) -> &str {
+    server.split(',').next().unwrap_or_default()
+}
+
 pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) -> Vec<Problem> {
     // Nodes with named journals always carry `default`, even if no cell uses it.
     let has_named = facts.listed.iter().any(|listed| !listed.name.is_default());
@@ -86,8 +91,7 @@ fn writer_problem(facts: &Facts<'_>, writer: &Writer, is_cell: bool) -> Option<P
 }
 
 fn version_problem(standby: &Cell, serving: &Cell) -> Option<Problem> {
-    // The capabilities of a server follow its version, after a comma.
-    let [new, old] = [standby, serving].map(|cell| cell.server.split(',').next().unwrap_or_default());
+    let [new, old] = [standby, serving].map(|cell| product_and_version(&cell.server));
     (new != old && !new.is_empty() && !old.is_empty()).then(|| {
         let message = format!(
             "Cell {} runs {new}, and the serving cell runs {old}. An older server can't take over from a newer one.",
@@ -101,7 +105,7 @@ fn setting_problems(cell: &Cell, serving: Option<&Cell>) -> Vec<Problem> {
     let name = &cell.name;
     let warning = |text: &String| {
         let message = format!("Cell {name}: {}", sentence_end(text));
-        Problem::new(Kind::Setting, message, "Change the setting of that cell.")
+        Problem::from_warning(message, "cell")
     };
     let mut problems = Vec::from_iter(cell.warnings.iter().map(warning));
     // A cell reports no settings until it has read them from its server.

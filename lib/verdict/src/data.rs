@@ -43,7 +43,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     let warnings = BTreeSet::from_iter(facts.statuses().flat_map(|status| &status.replay_warnings));
     problems.extend(warnings.into_iter().map(|warning| {
         let message = format!("Replay {}", sentence_end(warning));
-        Problem::new(Kind::Setting, message, "Change the setting of that replay.")
+        Problem::from_warning(message, "replay")
     }));
     problems
 }

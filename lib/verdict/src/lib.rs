@@ -7,18 +7,27 @@ mod nodes;
 #[cfg(test)]
 mod tests;
 
-pub use cells::is_silent;
+pub use cells::{is_silent, product_and_version};
 pub use data::archived_end;
 pub use metrics::add_metrics;
 
-use redoubt_client::{ClientError, ListedJournal, NodeStatus};
-use redoubt_types::JournalName;
+use redoubt_client::{ClientError, ListedJournal, NodeStatus, VitalsByNode};
+use redoubt_types::{JournalName, warning};
 use serde::Serialize;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 /// The number of fit standbys that a journal needs by default.
 pub const STANDBYS_MIN: usize = 1;
+/// How many journals a caller should query at once. A silent node delays each query by 2 s.
+pub const QUERIES_MAX: usize = 100;
+
+/// Returns the pause between two surveys of all journals. It limits the load on the nodes to 100 journals a second.
+pub fn survey_pause(journals: usize) -> Duration {
+    Duration::from_secs(1) + Duration::from_millis(10) * journals as u32
+}
 
 /// The state of a journal. A greater level is worse.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -80,6 +89,14 @@ pub enum Kind {
     NearQuota,
     /// The archive is not written.
     ArchiveFails,
+    /// The archive lacks old writes, although no upload has failed.
+    ArchiveLate,
+    /// A node's disk will soon be full.
+    DiskFilling,
+    /// A certificate of a node expires soon.
+    NodeCertificate,
+    /// A certificate of a cell or a replay expires soon.
+    Certificate,
 }
 
 impl Kind {
@@ -96,10 +113,19 @@ impl Kind {
     pub fn is_about_nodes(self) -> bool {
         matches!(
             self,
-            Kind::NoQuorum | Kind::MemberMissing | Kind::MemberLags | Kind::FewMembers | Kind::Disk
+            Kind::NoQuorum
+                | Kind::MemberMissing
+                | Kind::MemberLags
+                | Kind::FewMembers
+                | Kind::Disk
+                | Kind::DiskFilling
+                | Kind::NodeCertificate
         )
     }
 }
+
+const RENEW_CERTIFICATE: &str =
+    "Renew it, for example with `redoubt certs`, and replace the file. No restart is needed.";
 
 /// One problem of a journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -129,6 +155,22 @@ impl Problem {
             remedy: remedy.into(),
         }
     }
+
+    /// Creates the problem for a warning of a `program`, which is a cell or a replay. `message` contains the warning.
+    fn from_warning(message: String, program: &str) -> Self {
+        if message.contains(warning::CERTIFICATE) {
+            Problem::new(Kind::Certificate, message, RENEW_CERTIFICATE)
+        } else if message.contains(warning::LATE_ARCHIVE) {
+            let remedy = "Check the store, and the bandwidth from that replay to the store.";
+            Problem::new(Kind::ArchiveLate, message, remedy)
+        } else {
+            Problem::new(
+                Kind::Setting,
+                message,
+                format!("Change the setting of that {program}."),
+            )
+        }
+    }
 }
 
 /// The facts about one journal.
@@ -145,6 +187,8 @@ pub struct Facts<'a> {
     pub standbys_min: usize,
     /// Whether the journal should have an archive.
     pub needs_archive: bool,
+    /// The nodes' vitals, from `Client::status_with_vitals`.
+    pub vitals: &'a VitalsByNode,
 }
 
 impl<'a> Facts<'a> {
@@ -154,13 +198,21 @@ impl<'a> Facts<'a> {
         responses: &'a [(String, Result<NodeStatus, ClientError>)],
         listed: &'a [ListedJournal],
     ) -> Self {
+        static NO_VITALS: VitalsByNode = VitalsByNode::new();
         Facts {
             journal,
             responses,
             listed,
             standbys_min: STANDBYS_MIN,
             needs_archive: false,
+            vitals: &NO_VITALS,
         }
+    }
+
+    /// Sets the needs of an instance that the operator runs, from its number of cells and the settings of its replays.
+    pub fn declare(&mut self, cells: usize, replay_settings: &BTreeMap<String, String>) {
+        self.standbys_min = cells.saturating_sub(1);
+        self.needs_archive = replay_settings.contains_key("archive");
     }
 
     fn statuses(&self) -> impl Iterator<Item = &'a NodeStatus> + Clone + use<'a> {

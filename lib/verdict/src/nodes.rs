@@ -1,7 +1,9 @@
-//! Checks the quorum, the members and their disks.
+//! Checks the quorum, the members, their disks and their certificates.
 
-use crate::{Facts, Kind, Problem};
+use crate::{Facts, Kind, Problem, RENEW_CERTIFICATE};
 use redoubt_client::{Description, Follows, MemberStanding, NodeStatus};
+use redoubt_types::Vitals;
+use redoubt_types::warning::rough_duration;
 
 /// The fewest voters that survive the loss of a node.
 const VOTERS_MIN: usize = 3;
@@ -118,23 +120,47 @@ fn lacks_space(status: &NodeStatus) -> bool {
     matches!(&*status.disk.condition, "low" | "full")
 }
 
+fn space_problem(facts: &Facts<'_>, status: &NodeStatus, vitals: &Vitals) -> Option<Problem> {
+    let disk = format!("The disk of node {}", status.identity.name);
+    if lacks_space(status) {
+        let remedy = format!("Free space there, or run {}.", facts.command("compact"));
+        return Some(Problem::new(
+            Kind::Disk,
+            format!("{disk} has no space for more writes."),
+            remedy,
+        ));
+    }
+    let remedy = "Free space there, or enlarge the disk. `redoubt journal list` shows the journals' sizes.";
+    if vitals.is_disk_full {
+        let message = format!("{disk} is full. The node has only the space that it allocated earlier.");
+        return Some(Problem::new(Kind::Disk, message, remedy));
+    }
+    let time = rough_duration(vitals.disk_full_in?);
+    let message = format!("{disk} will be full in about {time}.");
+    Some(Problem::new(Kind::DiskFilling, message, remedy))
+}
+
 /// Returns the problems that the nodes report about themselves.
 pub(crate) fn own_problems(facts: &Facts<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for status in facts.statuses() {
-        let (name, condition) = (&status.identity.name, &status.disk.condition);
-        if lacks_space(status) {
-            problems.push(Problem::new(
-                Kind::Disk,
-                format!("The disk of node {name} has no space for more writes."),
-                format!("Free space there, or run {}.", facts.command("compact")),
-            ));
-        } else if condition == "slow" {
+        let vitals = facts
+            .vitals
+            .get(&status.identity.node)
+            .cloned()
+            .unwrap_or_default();
+        let name = &status.identity.name;
+        problems.extend(space_problem(facts, status, &vitals));
+        if status.disk.condition == "slow" {
             problems.push(Problem::new(
                 Kind::Disk,
                 format!("The disk of node {name} is slow."),
                 "Look for other programs that use the disk.",
             ));
+        }
+        for warning in &vitals.certificate_warnings {
+            let message = format!("Node {name}: {warning}.");
+            problems.push(Problem::new(Kind::NodeCertificate, message, RENEW_CERTIFICATE));
         }
     }
     let open = facts.statuses().filter(|status| status.is_open_to_all);

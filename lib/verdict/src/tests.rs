@@ -15,6 +15,7 @@ struct Cluster {
     listed: Vec<ListedJournal>,
     standbys_min: usize,
     needs_archive: bool,
+    vitals: VitalsByNode,
 }
 
 fn member(number: u64) -> Member {
@@ -126,6 +127,7 @@ impl Cluster {
             listed: Vec::new(),
             standbys_min: 1,
             needs_archive: false,
+            vitals: VitalsByNode::new(),
         }
     }
 
@@ -139,6 +141,10 @@ impl Cluster {
 
     fn standby(&mut self) -> &mut (Cell, Duration) {
         &mut self.leader().cells[1]
+    }
+
+    fn vitals(&mut self, number: u64) -> &mut redoubt_types::Vitals {
+        self.vitals.entry(member(number).node).or_default()
     }
 
     fn stop(&mut self, node: usize) {
@@ -162,6 +168,7 @@ fn after(change: impl FnOnce(&mut Cluster)) -> Verdict {
     Verdict::of(&Facts {
         standbys_min: cluster.standbys_min,
         needs_archive: cluster.needs_archive,
+        vitals: &cluster.vitals,
         ..Facts::new(&JournalName::default(), &responses, &cluster.listed)
     })
 }
@@ -383,4 +390,31 @@ fn each_kind_of_problem_is_one_sample() {
         Vec::from_iter(text.lines().filter(|line| !line.starts_with('#'))),
         expected
     );
+}
+
+#[test]
+fn a_filling_or_full_disk_degrades_before_writes_wait() {
+    let fill = |c: &mut Cluster| c.vitals(2).disk_full_in = Some(Duration::from_secs(600));
+    assert_finds(&[Kind::DiskFilling], "n2 will be full in about 10 min", fill);
+    assert_finds(&[Kind::Disk, Kind::Disk], "n2 is full", |c| {
+        fill(c);
+        (2..=3).for_each(|number| c.vitals(number).is_disk_full = true);
+    });
+}
+
+#[test]
+fn certificates_and_a_late_archive_have_their_own_kinds() {
+    // Programs of other releases send these words.
+    let expired = "a certificate needs renewal: cert.pem has expired";
+    assert_finds(&[Kind::NodeCertificate], "Node n3: a certificate", |c| {
+        c.vitals(3).certificate_warnings.push(expired.to_owned())
+    });
+    assert_finds(&[Kind::Certificate, Kind::Certificate], "`redoubt certs`", |c| {
+        c.standby().0.warnings.push(expired.to_owned());
+        c.leader().replay_warnings.push(format!("r: {expired}"));
+    });
+    let late = "r: the archive is late: it lacks writes";
+    assert_finds(&[Kind::ArchiveLate], "Check the store", |c| {
+        c.leader().replay_warnings.push(late.to_owned())
+    });
 }

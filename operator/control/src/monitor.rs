@@ -13,17 +13,9 @@ use futures_util::stream::{self, StreamExt};
 use redoubt_client::{Client, ListedJournal};
 use redoubt_executor::{Notice, NoticeState, Weight};
 use redoubt_types::JournalName;
-use redoubt_verdict::{Facts, Kind, Problem, Verdict};
+use redoubt_verdict::{Facts, Kind, Problem, QUERIES_MAX, Verdict, survey_pause};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The pause between two rounds.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Each journal lengthens that pause, which limits the load on the nodes to 100 journals a second.
-const PAUSE_PER_JOURNAL: Duration = Duration::from_millis(10);
-/// How many journals are queried at once. A silent node delays each query by 2 s.
-const QUERIES_MAX: usize = 100;
 
 /// The verdict on each journal, by name.
 pub(crate) type Verdicts = BTreeMap<String, Verdict>;
@@ -31,7 +23,7 @@ pub(crate) type Verdicts = BTreeMap<String, Verdict>;
 pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
     let (mut alarms, mut endpoints, mut kept_client) = (Alarms::default(), context.watch_endpoints(), None);
     loop {
-        let mut pause = PAUSE;
+        let mut pause = survey_pause(0);
         if endpoints.has_changed().unwrap_or(false) {
             endpoints.mark_unchanged();
             kept_client = None;
@@ -53,7 +45,7 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
             for notice in alarms.update(context.env.now(), &verdicts, is_acting) {
                 context.executor.notify(&notice);
             }
-            pause += PAUSE_PER_JOURNAL * verdicts.len() as u32;
+            pause = survey_pause(verdicts.len());
             context.metrics.set_verdicts(verdicts);
         }
         context.env.sleep(pause).await;
@@ -65,25 +57,23 @@ async fn judge_all(nodes: &Client, declaration: &Declaration, listed: &[ListedJo
         .instances
         .values()
         .filter(|instance| instance.journal && !instance.delete);
-    let needs = instances.map(|instance| {
-        (
-            instance.name.clone(),
-            instance.container_count() - 1,
-            instance.replay.contains_key("archive"),
-        )
-    });
-    let needs = Vec::from_iter(needs.chain([(redoubt_store::JOURNAL.to_owned(), 0, false)]));
-    let judge = |(name, standbys, needs_archive): (String, usize, bool)| async move {
+    let names = instances.map(|instance| instance.name.clone());
+    let names = Vec::from_iter(names.chain([redoubt_store::JOURNAL.to_owned()]));
+    let judge = |name: String| async move {
         let journal = JournalName::parse(&name).ok()?;
         if !listed.is_empty() && listed.iter().all(|found| found.name != journal) {
             return Some((name, missing_journal()));
         }
-        let responses = nodes.status_of(&journal).await;
+        let (responses, vitals) = nodes.status_with_vitals(&journal).await;
         let mut facts = Facts::new(&journal, &responses, listed);
-        (facts.standbys_min, facts.needs_archive) = (standbys, needs_archive);
+        facts.vitals = &vitals;
+        match declaration.instances.get(&name) {
+            Some(instance) => facts.declare(instance.container_count(), &instance.replay),
+            None => facts.standbys_min = 0,
+        }
         Some((name, Verdict::of(&facts)))
     };
-    let verdicts: Vec<_> = stream::iter(needs)
+    let verdicts: Vec<_> = stream::iter(names)
         .map(judge)
         .buffered(QUERIES_MAX)
         .collect()

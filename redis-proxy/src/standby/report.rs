@@ -8,6 +8,7 @@ use crate::takeover::server::Server;
 use crate::takeover::server_state::ServerState;
 use redoubt_client::{CatchUp, Cell, Client, Upstream, Writer, WriterError};
 use redoubt_env::Env;
+use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId, Offset, ReplId, RunId};
 use std::time::Duration;
@@ -45,6 +46,8 @@ pub(crate) struct Reporter {
     pub(crate) client: Client,
     pub(crate) server: Server,
     pub(crate) audit: Audit,
+    /// Lists the proxy's certificates.
+    pub(crate) reloads: Reloads,
     pub(crate) holder: HolderId,
     pub(crate) name: String,
     pub(crate) address: String,
@@ -188,6 +191,7 @@ impl Reporter {
                 true => String::new(),
                 false => port.to_owned(),
             };
+            let expiring = self.reloads.certificate_warnings(&self.env);
             let cell = Cell {
                 name: self.name.clone(),
                 holder: self.holder,
@@ -197,7 +201,7 @@ impl Reporter {
                 server,
                 settings: settings.clone(),
                 sentinel: self.sentinel.clone(),
-                warnings: observation.warnings.messages(),
+                warnings: [observation.warnings.messages(), expiring].concat(),
                 stale_reads: offered(&self.stale_reads),
                 tls_address: self.tls.clients.clone(),
                 tls_sentinel: self.tls.sentinel.clone(),

@@ -18,6 +18,7 @@ use futures_util::FutureExt;
 use redoubt_client::{Client, ClientConfig, TailError, TailEvent, Tailer};
 use redoubt_env::net::{BoxFuture, Net};
 use redoubt_env::{Env, ServiceState};
+use redoubt_security::Reloads;
 use redoubt_types::{Db, Offset};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -84,10 +85,28 @@ pub fn follow(
     net: Arc<dyn Net>,
     env: Env,
 ) -> BoxFuture<'static, Result<Offset, SinkError>> {
-    Box::pin(follow_for_ever(config, net, env))
+    follow_with_certificates(config, net, env, Reloads::default())
 }
 
-async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Result<Offset, SinkError> {
+/// Works like [`follow`], and warns the journal's nodes when a certificate in `reloads` expires soon.
+///
+/// # Errors
+/// The same as for [`follow`].
+pub fn follow_with_certificates(
+    config: SinkConfig,
+    net: Arc<dyn Net>,
+    env: Env,
+    reloads: Reloads,
+) -> BoxFuture<'static, Result<Offset, SinkError>> {
+    Box::pin(follow_for_ever(config, net, env, reloads))
+}
+
+async fn follow_for_ever(
+    config: SinkConfig,
+    net: Arc<dyn Net>,
+    env: Env,
+    reloads: Reloads,
+) -> Result<Offset, SinkError> {
     if config.endpoints.is_empty() {
         return Err(SinkError::NoEndpoints);
     }
@@ -120,7 +139,14 @@ async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Res
         writer: env.random_nonzero(),
     };
     let (name, target) = (config.name.clone(), config.into.address().to_owned());
-    let reporting = report_periodically(env.clone(), client.clone(), progress.clone(), name, target);
+    let reporting = report_periodically(
+        env.clone(),
+        client.clone(),
+        progress.clone(),
+        name,
+        target,
+        reloads,
+    );
     let _reporting = env.spawn(reporting);
     let translator = Translator {
         position_key: config.position_key.clone(),

@@ -7,6 +7,7 @@ use crate::metrics::{self, Replica};
 use redoubt_client::{CatchUp, Client, ReplicaReport};
 use redoubt_env::Env;
 use redoubt_metrics::Page;
+use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Offset, WallTime};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -97,6 +98,7 @@ pub(crate) async fn report_periodically(
     progress: Progress,
     name: String,
     target: String,
+    reloads: Reloads,
 ) {
     let _marking = env.spawn(mark_online(env.clone(), client.clone(), progress.clone()));
     let mut previous = Applied::default();
@@ -132,8 +134,12 @@ pub(crate) async fn report_periodically(
             state: applied.state().to_owned(),
             full_syncs: 0,
         };
+        let warnings = reloads.certificate_warnings(&env);
         let _late = env
-            .timeout(RPC_DEADLINE, client.report_replicas(&name, &[report], &[]))
+            .timeout(
+                RPC_DEADLINE,
+                client.report_replay(&name, &[report], &[], &warnings),
+            )
             .await;
     }
 }

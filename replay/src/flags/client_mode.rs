@@ -6,7 +6,7 @@ use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::Config;
-use redoubt_replay::client_mode::{Endpoint, Filter, SinkConfig, detach, follow};
+use redoubt_replay::client_mode::{Endpoint, Filter, SinkConfig, detach, follow_with_certificates};
 use redoubt_types::Db;
 use std::path::PathBuf;
 
@@ -127,6 +127,7 @@ impl ClientModeFlags {
             );
             return Ok(());
         }
+        let reloads = config.ports.reloads;
         let config = SinkConfig {
             into: target,
             position_key: self.position_key,
@@ -144,7 +145,7 @@ impl ClientModeFlags {
             name: config.name,
             metrics: config.metrics,
         };
-        let at = follow(config, net, env).await?;
+        let at = follow_with_certificates(config, net, env, reloads).await?;
         tracing::info!(offset = at.get(), "the tail is reached");
         Ok(())
     }

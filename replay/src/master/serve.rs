@@ -17,6 +17,7 @@ use redoubt_client::{Client, ClientConfig, Upstream, own_network};
 use redoubt_env::net::{Listener, Listeners};
 use redoubt_env::{Env, ServiceState, Task};
 use redoubt_resp::psync::Auth;
+use redoubt_security::Reloads;
 use redoubt_types::{Base, BootTime, Offset};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
@@ -42,6 +43,8 @@ pub(crate) struct Shared {
     pub(crate) network: String,
     /// Which ports are unsafe.
     pub(crate) exposures: Vec<Exposure>,
+    /// Lists the replay's certificates.
+    reloads: Reloads,
     /// The password that replicas must send.
     pub(super) password: Option<PortPassword>,
     /// How compaction logs in to servers.
@@ -63,6 +66,7 @@ impl Shared {
             endpoints: Vec::new(),
             span: None,
             exposures: Vec::new(),
+            reloads: Reloads::default(),
             password,
             login: None,
             budget: Budget::default(),
@@ -177,6 +181,7 @@ impl Replay {
         let shared = Arc::new(Shared {
             endpoints,
             exposures,
+            reloads: ports.reloads,
             login: compaction.as_ref().and_then(|compaction| compaction.auth.clone()),
             ..Shared::new(env, client, password)
         });
@@ -240,7 +245,7 @@ pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
 /// compaction finds the differing replicas again.
 async fn report(shared: Arc<Shared>, name: String) {
     let mut differing = shared.differing.subscribe();
-    let warnings: Vec<String> = shared.exposures.iter().filter_map(|(_, w)| w.clone()).collect();
+    let exposures: Vec<String> = shared.exposures.iter().filter_map(|(_, w)| w.clone()).collect();
     loop {
         // Report a differing replica at once.
         let _woken = shared.env.timeout(REPORT_EVERY, differing.changed()).await;
@@ -248,6 +253,8 @@ async fn report(shared: Arc<Shared>, name: String) {
             let registry = shared.registry();
             (registry.reports(), registry.differing())
         };
+        let mut warnings = shared.reloads.certificate_warnings(&shared.env);
+        warnings.extend_from_slice(&exposures);
         let response = shared
             .client
             .report_replay(&name, &replicas, &differing_replicas, &warnings)

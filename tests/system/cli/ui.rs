@@ -47,6 +47,7 @@ async fn the_page_shows_a_cluster_to_those_who_may_see_it() {
     let (status, history) = ("status?journal=default", "history?journal=default");
     wait_for(&page, "journals", "/0/serving", "proxy-1").await;
     wait_for(&page, status, "/view/verdict/level", "well").await;
+    wait_for(&page, status, "/commits/node", cluster.leader().await).await;
     wait_for(&page, status, "/disks/2/node", "journal-3").await;
     eventually("a well verdict in the metrics", SOON, || async {
         let metrics = send(&page, "GET /metrics", LOCAL).await;

@@ -156,3 +156,25 @@ async fn h04_the_journal_accepts_writes_of_three_times_its_disk_size() {
     cluster.assert_nothing_lost(&tokens.stop().await).await;
     cluster.down().await;
 }
+
+#[tokio::test]
+async fn the_verdict_names_a_full_disk_without_any_writes() {
+    if !rerun_with_small_disks() {
+        return;
+    }
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let node = cluster.other_nodes(&cluster.leader().await).remove(0);
+    move_to_small_disk(&cluster, &node, 128).await;
+    let wait_for_verdict = async |words: &str| {
+        eventually(words, SOON, || async {
+            let (_, out, err) = cluster.admin(&["health", "--standbys=0"]).await;
+            ensure(out.contains(words), out + &err)
+        })
+        .await;
+    };
+    wait_for_verdict(" well ").await;
+    fill(&cluster, &node, 0);
+    wait_for_verdict(&format!("The disk of node {node}")).await;
+    clear(&cluster, &node);
+    wait_for_verdict(" well ").await;
+}

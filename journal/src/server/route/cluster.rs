@@ -2,12 +2,14 @@
 
 use super::{ResponseStream, Router, RpcResult};
 use crate::host::catalog::member_from_wire;
-use crate::raft::{Change, ChangeProgress};
+use crate::raft::{Change, ChangeProgress, JournalCopy};
 use crate::server::audit;
+use crate::server::request::meant;
 use crate::storage::SeedMember;
 use redoubt_proto::v1::cluster_server::Cluster;
-use redoubt_proto::{InvalidField, v1};
-use redoubt_types::JournalName;
+use redoubt_proto::{InvalidField, v1, vitals};
+use redoubt_types::{JournalName, Vitals};
+use std::time::Duration;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
@@ -42,6 +44,15 @@ fn format_change(change: Result<&Change, &InvalidField>) -> String {
 }
 
 impl Router {
+    fn vitals(&self, copy: &JournalCopy) -> Vitals {
+        let (host, commits) = (&self.0, &copy.appends.durations);
+        let mut vitals = host.disk_needs.vitals();
+        vitals.certificate_warnings = host.config.ports.reloads.certificate_warnings(&host.env);
+        vitals.commits = commits.count();
+        vitals.commit_time = Duration::from_secs_f64(commits.sum());
+        vitals
+    }
+
     /// Takes one step of a membership change, and records the request in the audit log.
     async fn change_and_record<T>(
         &self,
@@ -73,7 +84,14 @@ impl Cluster for Router {
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
         let open = self.copy_for(&request, |r| &r.journal)?;
-        open.cluster.status(request).await
+        // A request for an unknown journal reaches `default`, which the caller may have no right to read.
+        let is_known = meant(&request.get_ref().journal) == open.copy.journal().as_str();
+        let wants_vitals = is_known && vitals::are_requested(request.metadata());
+        let mut response = open.cluster.status(request).await?;
+        if wants_vitals {
+            vitals::write(response.metadata_mut(), self.vitals(&open.copy));
+        }
+        Ok(response)
     }
 
     async fn check(&self, request: Request<v1::CheckRequest>) -> RpcResult<Self::CheckStream> {

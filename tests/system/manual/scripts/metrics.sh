@@ -17,7 +17,7 @@ spawn feeder redoubt-replay --into redis://10.0.0.9 --metrics 127.0.0.1:9106
 awk -F '|' '
     /^Names begin with/ { split($0, parts, "`"); prefix = parts[2] }
     /^\| `/ { gsub(/[{][^}]*[}]|[`,]/, "", $2); for (n = split($2, names, " "); n; n--) print prefix names[n] }
-' "$PAGE" | sort >listed
+' "$PAGE" | sed 's/^build_info$/redoubt_journal_&\nredoubt_proxy_&\nredoubt_replay_&/' | sort >listed
 # This one exists only while a replica differs.
 sed -i /^redoubt_replay_replica_differs$/d listed
 # This one exists only with TLS. The test of SIGHUP reads it from every service.

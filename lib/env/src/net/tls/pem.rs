@@ -25,6 +25,8 @@ pub struct Expiry {
     pub is_ca: bool,
     /// The last second at which the certificate is valid, as a Unix timestamp.
     pub unix_seconds: u64,
+    /// The first second at which the certificate is valid, as a Unix timestamp.
+    pub valid_from_unix_seconds: u64,
 }
 
 /// The content of all files, read at one time.
@@ -124,6 +126,8 @@ impl PemFile {
                 serial: certificate.serial.to_str_radix(16),
                 is_ca,
                 unix_seconds: valid_until(&certificate),
+                valid_from_unix_seconds: u64::try_from(certificate.validity().not_before.timestamp())
+                    .unwrap_or(0),
             })
         };
         let certificates = self.certificates().unwrap_or_default();

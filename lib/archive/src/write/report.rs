@@ -1,0 +1,129 @@
+//! Reports the archive's progress to the nodes, so that `redoubt status` lists it with the replicas. Warns if the archive is late.
+
+use super::{ArchiveConfig, STANDBY, WriterProgress};
+use crate::limits::{LATE_GRACE, LATE_INTERVALS, LATE_SAMPLES, REPORT_EVERY};
+use redoubt_client::{Client, ReplicaReport};
+use redoubt_env::Env;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::warning::{LATE_ARCHIVE, rough_duration};
+use redoubt_types::{BootTime, Offset};
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::sync::watch;
+
+pub(super) async fn run(
+    env: Env,
+    client: Client,
+    config: ArchiveConfig,
+    url: String,
+    state: watch::Receiver<WriterProgress>,
+) {
+    let mut deadlines = Deadlines::new(config.age_max);
+    let mut sampled_at = env.now_for_monitoring();
+    loop {
+        env.sleep(REPORT_EVERY).await;
+        let now = env.now_for_monitoring();
+        if now.since(sampled_at) >= deadlines.delay_max / LATE_SAMPLES {
+            sampled_at = now;
+            if let Ok(journal) = client.describe(RPC_DEADLINE).await {
+                deadlines.tails.push_back((now, journal.position.tail));
+            }
+        }
+        let progress = state.borrow().clone();
+        let warning = deadlines.warning(&progress, now);
+        let (failing, standby) = (progress.failing, progress.standby);
+        let (at, replid, gaps) = match progress.last {
+            Some(last) => (last.end.at, last.lineage.last().replid, last.gaps.len()),
+            // The archive is still empty, and the status should show why.
+            None if failing || standby || warning.is_some() => match client.describe(RPC_DEADLINE).await {
+                Ok(journal) => (Offset::ZERO, journal.lineage.last().replid, 0),
+                Err(_) => continue,
+            },
+            None => continue,
+        };
+        let reports = [ReplicaReport {
+            address: url.clone(),
+            acked: at,
+            sent: at,
+            replid,
+            state: match (failing, gaps) {
+                _ if standby => STANDBY.to_owned(),
+                (true, _) => "failing".to_owned(),
+                (false, 0) => "archive".to_owned(),
+                (false, 1) => "archive with a gap".to_owned(),
+                (false, gaps) => format!("archive with {gaps} gaps"),
+            },
+            full_syncs: 0,
+        }];
+        let reporting = client.report_replay(&config.name, &reports, &[], warning.as_slice());
+        let _timed_out = env.timeout(RPC_DEADLINE, reporting).await;
+    }
+}
+
+/// Compares the archive with earlier tails of the journal. This needs no other host's clock, and works while an upload hangs.
+struct Deadlines {
+    /// How long a write may be missing from the archive.
+    delay_max: Duration,
+    /// The recent tails of the journal, oldest first.
+    tails: VecDeque<(BootTime, Offset)>,
+    /// The archive should have reached this offset by now.
+    due_end: Offset,
+}
+
+impl Deadlines {
+    fn new(upload_interval: Duration) -> Self {
+        Deadlines {
+            delay_max: upload_interval
+                .saturating_mul(LATE_INTERVALS)
+                .saturating_add(LATE_GRACE),
+            tails: VecDeque::new(),
+            due_end: Offset::ZERO,
+        }
+    }
+
+    fn warning(&mut self, progress: &WriterProgress, now: BootTime) -> Option<String> {
+        while let Some(&(at, tail)) = self.tails.front()
+            && now.since(at) >= self.delay_max
+        {
+            self.due_end = tail;
+            self.tails.pop_front();
+        }
+        let end = progress.last.as_ref().map_or(Offset::ZERO, |last| last.end.at);
+        // A failure has its own report, and a standby does not know the archive's end.
+        (end < self.due_end && !progress.failing && !progress.standby).then(|| {
+            let delay = rough_duration(self.delay_max);
+            format!("{LATE_ARCHIVE}it lacks writes that are older than {delay}")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_is_late_while_it_lacks_an_old_write() {
+        let at = |seconds| BootTime::new(Duration::from_secs(seconds));
+        let until = |end| WriterProgress {
+            last: Some(crate::tests::span(0, end)),
+            ..WriterProgress::default()
+        };
+        let mut deadlines = Deadlines::new(Duration::from_secs(60));
+        deadlines
+            .tails
+            .extend([(at(0), Offset::new(10)), (at(100), Offset::new(20))]);
+        let mut is_late = |progress, seconds| deadlines.warning(&progress, at(seconds)).is_some();
+        assert!(!is_late(WriterProgress::default(), 239));
+        assert!(is_late(WriterProgress::default(), 240), "the first upload hangs");
+        assert!(!is_late(until(10), 241));
+        assert!(is_late(until(19), 340), "the uploads are too slow");
+        assert!(!is_late(
+            WriterProgress {
+                standby: true,
+                ..until(19)
+            },
+            340
+        ));
+        assert!(!is_late(until(20), 9000), "the journal is idle");
+    }
+}

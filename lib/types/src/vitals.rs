@@ -1,0 +1,19 @@
+//! Defines the measurements that a node reports beside its status.
+
+use std::time::Duration;
+
+/// A node's measurements, for the verdict and the web page.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Vitals {
+    /// Whether the disk lacks the space for another editlog. The node may still have editlogs that it allocated earlier.
+    pub is_disk_full: bool,
+    /// The time until the disk is full, if it fills steadily and that time is short.
+    pub disk_full_in: Option<Duration>,
+    /// One warning for each certificate file that expires soon.
+    pub certificate_warnings: Vec<String>,
+    /// The number of appends to this journal that the node has committed as the leader.
+    pub commits: u64,
+    /// The sum of the durations of those commits.
+    pub commit_time: Duration,
+}

@@ -1,0 +1,48 @@
+//! The verdict names each program whose certificate expires soon.
+
+use super::SOON;
+use redoubt_security::{Authority, Pem, Role, Subject};
+use redoubt_tests::{DevCluster, Options, ensure, eventually};
+use std::fs;
+use time::{Duration, OffsetDateTime};
+
+/// Gives the nodes and the cell certificates that are valid for 100 days, and that were signed `days_ago` days ago.
+fn replace_certificates(cluster: &DevCluster, days_ago: i64) {
+    let dir = cluster.dir.join("tls");
+    let [cert, key] = ["ca.pem", "ca-key.pem"].map(|name| fs::read_to_string(dir.join(name)).unwrap());
+    let authority = Authority::open(&Pem { cert, key }).unwrap();
+    for (name, role) in [("node", Role::Node), ("cell", Role::Writer)] {
+        let subject = Subject {
+            name: name.to_owned(),
+            role,
+            hosts: vec!["127.0.0.1".to_owned()],
+            days: 100,
+        };
+        let signed_at = OffsetDateTime::now_utc() - Duration::days(days_ago);
+        let pem = authority.sign(&subject, signed_at).unwrap();
+        fs::write(dir.join(name).join("cert.pem"), pem.cert).unwrap();
+        fs::write(dir.join(name).join("key.pem"), pem.key).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn old_certificates_degrade_a_journal_until_they_are_renewed() {
+    let cluster = DevCluster::start(Options::default().tls(true).replicas(0)).await;
+    let problems = [
+        "Node journal-2: a certificate",
+        "Cell proxy-1: a certificate",
+        "Replay replay-1: a certificate",
+        "cert.pem expires in 4 days",
+    ];
+    for (days_ago, code, parts) in [(95, 1, &problems[..]), (0, 0, &[])] {
+        replace_certificates(&cluster, days_ago);
+        eventually("the verdict", SOON, || async {
+            let (exit, out, err) = cluster.admin(&["health", "--standbys=0"]).await;
+            ensure(
+                exit == code && parts.iter().all(|part| out.contains(part)),
+                out + &err,
+            )
+        })
+        .await;
+    }
+}

@@ -1,6 +1,6 @@
 //! The verdict names each program whose certificate expires soon.
 
-use super::SOON;
+use super::{SOON, redoubt};
 use redoubt_security::{Authority, Pem, Role, Subject};
 use redoubt_tests::{DevCluster, Options, ensure, eventually};
 use std::fs;
@@ -28,6 +28,7 @@ fn replace_certificates(cluster: &DevCluster, days_ago: i64) {
 #[tokio::test]
 async fn old_certificates_degrade_a_journal_until_they_are_renewed() {
     let cluster = DevCluster::start(Options::default().tls(true).replicas(0)).await;
+    let (admin, endpoints) = (cluster.certificate("admin"), cluster.endpoints().join(","));
     let problems = [
         "Node journal-2: a certificate",
         "Cell proxy-1: a certificate",
@@ -37,11 +38,8 @@ async fn old_certificates_degrade_a_journal_until_they_are_renewed() {
     for (days_ago, code, parts) in [(95, 1, &problems[..]), (0, 0, &[])] {
         replace_certificates(&cluster, days_ago);
         eventually("the verdict", SOON, || async {
-            let (exit, out, err) = cluster.admin(&["health", "--standbys=0"]).await;
-            ensure(
-                exit == code && parts.iter().all(|part| out.contains(part)),
-                out + &err,
-            )
+            let (exit, out) = redoubt(&admin, &["health", "--standbys=0", "--endpoints", &endpoints]).await;
+            ensure(exit == code && parts.iter().all(|part| out.contains(part)), out)
         })
         .await;
     }

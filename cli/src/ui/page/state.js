@@ -75,7 +75,8 @@ function node(member, { tail, confirmed }) {
 function replica(member) {
   const as = (...state) => [member.address, `from ${member.replay}`, ...state];
   if (member.age_ms > 2 * REPORT_LATE_MS) return as("late", "degraded", lastReport(member));
-  return as(member.state, member.state === "online" ? "well" : "degraded", lag(member.lag_bytes));
+  // A replay lists its archive among its replicas.
+  return as(member.state, ["online", "archive", "standby"].includes(member.state) ? "well" : "degraded", lag(member.lag_bytes));
 }
 
 export function members(view) {

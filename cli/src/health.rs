@@ -7,7 +7,7 @@ use crate::output::{self, Output, size};
 use crate::status::{self, View};
 use crate::verify::print_json;
 use futures_util::stream::{self, StreamExt};
-use redoubt_client::{Client, TailEvent};
+use redoubt_client::{Client, SurveyPace, TailEvent};
 use redoubt_env::Env;
 use redoubt_types::warning::rough_duration;
 use redoubt_types::{JournalName, Offset};
@@ -55,8 +55,9 @@ impl Survey {
             name => vec![name.clone().unwrap_or_default()],
         };
         let declared = declared.read(listed).await;
+        let pace = &SurveyPace::new(env);
         let judge = |name: JournalName| async move {
-            let (mut responses, vitals) = nodes.status_with_vitals(&name).await;
+            let (mut responses, vitals) = pace.run(nodes.status_with_vitals(&name)).await;
             status::ForeignNodes::exclude(&mut responses, None);
             let mut facts = Facts::new(&name, &responses, listed);
             facts.vitals = &vitals;

@@ -16,6 +16,7 @@ mod cells;
 mod member;
 mod replays;
 mod status;
+mod survey;
 mod watch;
 mod writer;
 
@@ -50,6 +51,7 @@ pub use reason::Reason;
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use replays::{ReplayResponse, Upstream, own_network};
 pub use status::VitalsByNode;
+pub use survey::SurveyPace;
 pub use tail::{TailEvent, TailedEntry, Tailer};
 pub use types::{
     Cell, CheckFound, CompactionReport, CompactionStatus, Description, DiskStatus, EventKind, Follows, Grant,

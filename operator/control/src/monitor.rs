@@ -10,7 +10,7 @@ use crate::service::ActiveStore;
 use crate::stored::TaskHeading;
 use alarms::Alarms;
 use futures_util::stream::{self, StreamExt};
-use redoubt_client::{Client, ListedJournal};
+use redoubt_client::{Client, ListedJournal, SurveyPace};
 use redoubt_executor::{Notice, NoticeState, Weight};
 use redoubt_types::JournalName;
 use redoubt_verdict::{Facts, Kind, Problem, QUERIES_MAX, Verdict, survey_pause};
@@ -35,6 +35,7 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
             let listed = context.list_journals(&nodes).await;
             let verdicts = judge_all(
                 &nodes,
+                &SurveyPace::new(&context.env),
                 &context.declaration(),
                 listed.as_deref().unwrap_or_default(),
             )
@@ -52,7 +53,12 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
     }
 }
 
-async fn judge_all(nodes: &Client, declaration: &Declaration, listed: &[ListedJournal]) -> Verdicts {
+async fn judge_all(
+    nodes: &Client,
+    pace: &SurveyPace,
+    declaration: &Declaration,
+    listed: &[ListedJournal],
+) -> Verdicts {
     let instances = declaration
         .instances
         .values()
@@ -64,7 +70,7 @@ async fn judge_all(nodes: &Client, declaration: &Declaration, listed: &[ListedJo
         if !listed.is_empty() && listed.iter().all(|found| found.name != journal) {
             return Some((name, missing_journal()));
         }
-        let (responses, vitals) = nodes.status_with_vitals(&journal).await;
+        let (responses, vitals) = pace.run(nodes.status_with_vitals(&journal)).await;
         let mut facts = Facts::new(&journal, &responses, listed);
         facts.vitals = &vitals;
         match declaration.instances.get(&name) {

@@ -30,6 +30,7 @@ pub mod checksum;
 mod codec;
 mod convert;
 pub mod settings;
+pub mod vitals;
 pub mod zone;
 
 mod compat;

@@ -26,6 +26,7 @@ use crate::capture::link::Link;
 use crate::capture::{Capture, CaptureTerms};
 use crate::config::{Config, Reads};
 use crate::hold::{Hold, ReleasePoint};
+use crate::metrics::Durations;
 use crate::session::{EndReason, Session};
 use crate::settings::apply::ServingGuard;
 use crate::settings::record::Recorder;
@@ -40,6 +41,7 @@ use perform::Performer;
 use redoubt_client::{AppendStart, Client, Grant};
 use redoubt_env::net::host_of;
 use redoubt_env::{Env, Task};
+use redoubt_security::Reloads;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE, RPC_DEADLINE};
 use redoubt_types::{Epoch, HolderId};
 use server::Server;
@@ -79,6 +81,7 @@ pub struct Cell {
     serving: watch::Sender<Option<Arc<Session>>>,
     /// How many sessions have begun.
     sessions: Arc<AtomicU64>,
+    durations: Durations,
     performer: Performer,
     /// Renews the lease from the grant of an epoch until the session begins.
     keeper: Option<LeaseKeeper>,
@@ -129,6 +132,7 @@ impl Cell {
             has_paused_writes: AtomicBool::new(false),
             serving,
             sessions,
+            durations: Durations::default(),
             performer,
             keeper: None,
             epoch_file: None,
@@ -138,9 +142,14 @@ impl Cell {
         }
     }
 
+    /// Makes the cell record its measurements in `durations`.
+    pub(crate) fn with_durations(self, durations: Durations) -> Self {
+        Cell { durations, ..self }
+    }
+
     /// Starts the tasks that track which cell is the writer, and that report this cell's state to the journal's leader. The tasks run until
     /// they are dropped.
-    pub(crate) fn start_reporting(&self) -> ([Task<()>; 3], CellStatus) {
+    pub(crate) fn start_reporting(&self, reloads: Reloads) -> ([Task<()>; 3], CellStatus) {
         let (client, location) = (&self.client, &self.writer_location);
         let status = CellStatus {
             writer_location: location.subscribe(),
@@ -155,6 +164,7 @@ impl Cell {
             server: Server::new(self.env.clone(), self.upstream.clone(), &self.config.replay),
             audit: Audit::new(self.env.clone(), self.upstream.clone(), &self.config),
             applier: Arc::clone(&self.performer.applier),
+            reloads,
             holder: self.holder,
             name: self.config.name.clone(),
             address: self.reached_at.clone().unwrap_or_default(),
@@ -340,7 +350,7 @@ impl Cell {
             Reads::Lease => ReleasePoint::new(position.tail, keeper.until()),
             Reads::Quorum => ReleasePoint::by_rounds(position.tail),
         };
-        let hold = Hold::before(release_point, self.env.clone());
+        let hold = Hold::timed(release_point, self.env.clone(), self.durations.holds.clone());
         let upstream = self.upstream.clone();
         let uncommitted_max = self.config.uncommitted_bytes_max;
         let session = Session::new(grant.epoch, replid, run_id, upstream, hold, uncommitted_max);
@@ -382,6 +392,8 @@ impl Cell {
         });
         self.write_epoch_file(true);
         self.sessions.fetch_add(1, Ordering::Relaxed);
+        let takeover = self.env.now_for_monitoring().since(grant.sent_at);
+        self.durations.takeovers.record_duration(takeover);
         self.serving.send_replace(Some(Arc::clone(&session)));
         tracing::info!(epoch = %grant.epoch, %replid, %run_id, tail = %position.tail, "serving");
         self.hand_over.send_replace(None);

@@ -16,6 +16,8 @@ mod cells;
 mod member;
 mod replays;
 mod settings;
+mod status;
+mod survey;
 mod watch;
 mod writer;
 
@@ -52,6 +54,8 @@ pub use redoubt_proto::settings::{
 };
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use replays::{ReplayResponse, Upstream, own_network};
+pub use status::VitalsByNode;
+pub use survey::SurveyPace;
 pub use tail::{TailEvent, TailedEntry, Tailer};
 pub use types::{
     Cell, CheckFound, CompactionReport, CompactionStatus, Description, DiskStatus, EventKind, Follows, Grant,

@@ -8,12 +8,15 @@
 mod base;
 mod chain;
 mod clock;
+mod histogram;
 mod ids;
 pub mod limits;
 mod lineage;
 mod position;
 mod quota;
 mod settings;
+mod vitals;
+pub mod warning;
 mod zone;
 
 mod compat;
@@ -21,9 +24,11 @@ mod compat;
 pub use base::{Base, BaseChecksum, BaseName};
 pub use chain::{Chain, payload_crc};
 pub use clock::BootTime;
+pub use histogram::Histogram;
 pub use ids::{ClusterId, HolderId, JournalName, NodeId, ParseIdError, ReplId, RunId};
 pub use lineage::{Lineage, LineageError, LineageStep};
 pub use position::{Db, Epoch, Offset, Txid, WallTime};
 pub use quota::Quota;
 pub use settings::{Setting, SettingName, Settings};
+pub use vitals::Vitals;
 pub use zone::Zone;

@@ -5,7 +5,7 @@ use crate::lab::{
 };
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncCommands, RedisResult};
-use redoubt_tests::{REDIS_SERVER, Scrape, binary, eventually, try_exec};
+use redoubt_tests::{REDIS_SERVER, Scrape, binary, eventually, query, try_exec};
 use std::fs;
 use std::process::Command;
 
@@ -171,7 +171,11 @@ async fn delete(lab: &Lab, keys: &str, words: &[&str]) {
     let bases = fs::read_dir(lab.bases_dir())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let [base] = &bases.collect::<Vec<_>>().try_into().unwrap();
+    let [base] = &bases
+        .filter(|name| !name.ends_with(".settings"))
+        .collect::<Vec<_>>()
+        .try_into()
+        .unwrap();
     assert!(deleted.outcome.contains(base), "{deleted:?}");
     lab.spawn(
         "base",
@@ -225,6 +229,8 @@ async fn cells_are_created_failed_over_changed_and_deleted() {
     wait_settled_on_a1(&lab).await;
 
     roll_out_a_setting(&lab, "").await;
+    let create_user = || async { try_exec(&mut connect(VIP).await?, ("ACL", "SETUSER", "reports")).await };
+    eventually("a new user", WAIT_TIMEOUT, create_user).await;
     delete(&lab, "", &["before", "during"]).await;
     let journals = output_of(
         Command::new(binary("redoubt"))
@@ -245,7 +251,8 @@ async fn restore_the_last_base(lab: &Lab, words: &[&str]) {
         .next()
         .unwrap()
         .unwrap()
-        .path();
+        .path()
+        .with_extension("rdb");
     let bytes = fs::read(&base).unwrap();
     fs::write(lab.bases_dir().join("cut.rdb"), &bytes[..bytes.len() - 4]).unwrap();
     for file in ["missing.rdb", "cut.rdb"] {
@@ -264,6 +271,8 @@ async fn restore_the_last_base(lab: &Lab, words: &[&str]) {
     let mut restored: Vec<String> = eventually("a read", WAIT_TIMEOUT, read).await;
     restored.sort();
     assert_eq!(restored, words);
+    let users: Vec<String> = query(&mut connect(VIP).await.unwrap(), ("ACL", "USERS")).await;
+    assert_eq!(users, ["default", "reports"]);
 }
 
 #[tokio::test]

@@ -75,7 +75,7 @@ impl Changes {
     }
 
     /// Returns the entries to commit. A name that the proxy can't read appears only if it must be recorded, and then has no value.
-    pub(super) fn to_commit(&mut self, users: Option<&Values>, parameters: Option<&Values>) -> Vec<Setting> {
+    pub(super) fn compare(&mut self, users: Option<&Values>, parameters: Option<&Values>) -> Vec<Setting> {
         // Every server has a user. If none is known, the proxy had no right to read users until now.
         if let Some(users) = users.filter(|_| !self.known.keys().any(SettingName::is_user)) {
             self.known.extend(users.clone());

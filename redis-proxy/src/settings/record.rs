@@ -129,7 +129,7 @@ impl Recorder {
             true => None,
             false => read_parameters(control, &patterns).await?,
         };
-        let entries = self.changes().to_commit(users.as_ref(), parameters.as_ref());
+        let entries = self.changes().compare(users.as_ref(), parameters.as_ref());
         if !entries.is_empty() {
             let is_read = |entry: &Setting| {
                 if entry.name.is_user() {

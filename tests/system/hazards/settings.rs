@@ -36,7 +36,13 @@ async fn answer(client: &mut MultiplexedConnection, line: &str) -> String {
 }
 
 async fn settings(cluster: &DevCluster, line: &str) -> String {
-    succeeded(cluster.admin(&words_of(&format!("settings {line}"))).await)
+    let tls = cluster.certificate("admin").arguments();
+    let tls = tls
+        .iter()
+        .filter(|_| cluster.dir.join("tls").exists())
+        .map(|arg| arg.to_str().unwrap());
+    let args = ["settings"].into_iter().chain(line.split(' ')).chain(tls);
+    succeeded(cluster.admin(&Vec::from_iter(args)).await)
 }
 
 async fn listed(cluster: &DevCluster) -> Value {

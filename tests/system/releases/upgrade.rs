@@ -7,7 +7,7 @@ mod cluster;
 mod journals;
 
 use cluster::{Cluster, SOON, Version};
-use redoubt_tests::{Outcome, Server, TokenWriters, binary, connect, wait_equal, write_all_types};
+use redoubt_tests::{Outcome, Server, TokenWriters, binary, connect, exec, wait_equal, write_all_types};
 use std::time::Duration;
 
 /// Clients of both cells. The standby forwards its clients to the serving cell, so their traffic also passes between versions.
@@ -118,6 +118,12 @@ async fn a_rolling_upgrade_and_downgrade_under_load_lose_nothing() {
     replace_cells(&mut cluster, &load, &earlier, &today).await;
     // The earlier programs will have to read a base that only today's programs made.
     cluster.compact(&today).await;
+    // An existing journal keeps no users, so this command writes nothing that the earlier nodes can't read.
+    exec(
+        &mut connect(cluster.proxy_port(0)).await,
+        ("ACL", "DELUSER", "nobody"),
+    )
+    .await;
     let mut outcomes = load.stop().await;
     assert_nothing_lost(&cluster, &today, &outcomes).await;
 
@@ -125,6 +131,11 @@ async fn a_rolling_upgrade_and_downgrade_under_load_lose_nothing() {
     let load = Load::start(&cluster, "down");
     load.progress().await;
     replace_nodes(&mut cluster, &load, &today, &earlier).await;
+    exec(
+        &mut connect(cluster.proxy_port(0)).await,
+        ("CONFIG", "SET", "hz", 20),
+    )
+    .await;
     replace_cells(&mut cluster, &load, &today, &earlier).await;
     outcomes.extend(load.stop().await);
     assert_nothing_lost(&cluster, &earlier, &outcomes).await;

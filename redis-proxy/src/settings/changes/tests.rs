@@ -20,7 +20,7 @@ fn forwarded(steps: impl IntoIterator<Item = Step>) -> (Changes, ConnectionChang
 /// Runs a check at `second`, while the server has `value`. Returns whether the check commits that value.
 fn commits(changes: &mut Changes, second: u64, value: &str) -> bool {
     changes.begin_check(BootTime::new(Duration::from_secs(second)));
-    let entries = changes.to_commit(None, Some(&server_with(value)));
+    let entries = changes.compare(None, Some(&server_with(value)));
     let has_value = entries.iter().any(|entry| entry.value == Some(value.into()));
     changes.end_check(entries);
     has_value
@@ -71,7 +71,7 @@ fn h32_a_reply_during_a_check_gets_the_next_check() {
 fn h32_a_commit_with_an_unknown_outcome_is_repeated_although_the_value_is_back() {
     let (mut changes, _connection) = forwarded([Step::Changes(hz())]);
     changes.begin_check(BootTime::default());
-    changes.to_commit(None, Some(&server_with("20")));
+    changes.compare(None, Some(&server_with("20")));
     assert!(commits(&mut changes, 0, "10"));
 }
 

@@ -40,6 +40,7 @@ scripts! {
     a_lost_cluster_is_recovered: "docs/run/recovery.md",
     an_earlier_moment_is_restored: "docs/run/restore.md",
     a_cluster_is_secured: "docs/setup/security.md",
+    users_and_parameters_are_kept_and_copied: "docs/run/settings.md",
 }
 
 #[test]

@@ -464,9 +464,10 @@ impl Generator {
                 }
             };
             let sent = self.with_random_arguments(&command);
-            step.commands.push(sent);
+            push(sent, &mut step.commands);
         }
-        step.commands[first..]
+        let silent_end = if off { step.commands.len() } else { first + 2 };
+        step.commands[first..silent_end]
             .iter_mut()
             .for_each(|sent| sent.silent = true);
         step.commands
@@ -476,9 +477,15 @@ impl Generator {
 
 /// Adds a command. `SPOP` removes random members, so the two compared servers may differ afterwards. This function therefore adds a `DEL`
 /// of the key after each `SPOP`.
+///
+/// `SET` with a past time stores an expired key. `RANDOMKEY` and `SCAN` remove such a key only if they happen to visit it, so `DBSIZE` could
+/// differ. An `EXISTS` after the `SET` removes the key on both servers.
 fn push(sent: SentCommand, out: &mut Vec<SentCommand>) {
     let drawn_from = (sent.name == "spop").then(|| sent.args.get(1).cloned()).flatten();
+    let is_time = |arg: &Vec<u8>| arg.eq_ignore_ascii_case(b"exat") || arg.eq_ignore_ascii_case(b"pxat");
+    let may_be_expired = (sent.name == "set" && sent.args.iter().any(is_time)).then(|| sent.args[1].clone());
     out.push(sent);
+    out.extend(may_be_expired.map(|key| SentCommand::new("exists", vec![b"EXISTS".to_vec(), key])));
     if let Some(key) = drawn_from {
         out.push(SentCommand::new("del", vec![b"DEL".to_vec(), key]));
     }

@@ -33,6 +33,7 @@ mod recorded_stream;
 mod restore;
 mod scrape;
 mod server;
+pub mod sharded;
 mod usage;
 mod versions;
 mod waits;

@@ -14,7 +14,7 @@ const SOON: Duration = Duration::from_secs(60);
 /// The nodes 0, 1 and 2, named `journal-1` to `journal-3`. Dropping the handle kills them.
 pub struct NodeSet {
     programs: [Option<Program>; 3],
-    addresses: [String; 3],
+    addresses: Vec<String>,
     port_base: u16,
     flags: String,
     // This field is dropped last, because the programs of a failed test print their logs from this directory when they are dropped.
@@ -29,17 +29,28 @@ impl NodeSet {
         nodes
     }
 
+    /// Like [`NodeSet::start`], with node 0 alone. The methods that need three nodes panic.
+    pub async fn start_single(flags: &str) -> NodeSet {
+        let nodes = NodeSet::open_nodes(tempfile::tempdir().expect("a temporary directory"), flags, 1);
+        nodes.run(&["bootstrap"]).await;
+        nodes
+    }
+
     /// Starts three nodes at new addresses, on the data directories in `dir`.
     pub fn open(dir: TempDir, flags: &str) -> NodeSet {
+        NodeSet::open_nodes(dir, flags, 3)
+    }
+
+    fn open_nodes(dir: TempDir, flags: &str, count: u16) -> NodeSet {
         let port_base = free_base();
         let mut nodes = NodeSet {
             programs: Default::default(),
-            addresses: [101, 102, 103].map(|offset| format!("127.0.0.1:{}", port_base + offset)),
+            addresses: Vec::from_iter((0..count).map(|node| format!("127.0.0.1:{}", port_base + 101 + node))),
             port_base,
             flags: flags.to_owned(),
             dir,
         };
-        (0..3).for_each(|node| nodes.start_node(node));
+        (0..count.into()).for_each(|node| nodes.start_node(node));
         nodes
     }
 

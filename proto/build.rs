@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "redoubt/v1/catalog.proto",
         "redoubt/v1/audit.proto",
         "redoubt/v1/settings.proto",
+        "redoubt/v1/shards.proto",
         "redoubt/v1/checkpoint.proto",
         "redoubt/v1/archive.proto",
     ];

@@ -12,6 +12,7 @@ mod index;
 mod lease;
 mod outcome;
 mod settings;
+mod shard;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -24,4 +25,10 @@ pub use outcome::{
     AdmissionOutcome, AdmissionState, Frame, Granted, Position, Refused, Session, WriterState,
 };
 pub(crate) use settings::SettingsChange;
+pub(crate) use shard::ShardChange;
+
+/// Whether a log entry changes the settings or the slot record. Such an entry is no [`Command`], and does not concern the stream.
+pub(crate) fn is_beside_stream(entry: &[u8]) -> bool {
+    SettingsChange::decode(entry).is_some() || ShardChange::decode(entry).is_some()
+}
 pub use state::Admission;

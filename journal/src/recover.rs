@@ -47,7 +47,7 @@ pub use write_rate::WriteRate;
 
 use super::raft::checkpoint::Checkpoint;
 use super::raft::types::{EncodedCommand, Entry, Membership, Peer, entry_from_disk, entry_to_disk, log_id};
-use crate::admission::{Admission, AdmissionOutcome, Command, Position, SettingsChange};
+use crate::admission::{Admission, AdmissionOutcome, Command, Position, is_beside_stream};
 use crate::base::BaseStore;
 use crate::host::catalog::Catalog;
 use crate::storage::{
@@ -363,7 +363,7 @@ impl ReplayedLog {
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(membership) => self.membership = Some(membership),
-            EntryPayload::Normal(data) if SettingsChange::decode(&data.0).is_some() => {}
+            EntryPayload::Normal(data) if is_beside_stream(&data.0) => {}
             EntryPayload::Normal(data) => {
                 let command = Command::decode(&data.0).map_err(|e| garbled(e.to_string()))?;
                 if let Command::Catalog(change) = &command {

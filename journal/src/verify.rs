@@ -9,7 +9,7 @@ mod live;
 pub use copies::NamedCopy;
 pub use live::{Found, live};
 
-use crate::admission::{Admission, Command, Position, SettingsChange};
+use crate::admission::{Admission, Command, Position, is_beside_stream};
 use crate::storage::{MapMetadata, OpenError, ReadError, RecordKind, Salvage};
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, NodeId};
@@ -117,7 +117,7 @@ fn replay(salvage: &Salvage, mut replayed: impl FnMut(u64)) -> Result<Option<Pos
         };
         for record in records {
             next = record.id.index + 1;
-            if record.kind == RecordKind::Normal && SettingsChange::decode(&record.payload).is_none() {
+            if record.kind == RecordKind::Normal && !is_beside_stream(&record.payload) {
                 let command = Command::decode(&record.payload);
                 let command =
                     command.map_err(|e| format!("record {} is no command: {e}", record.id.index))?;

@@ -154,6 +154,7 @@ pub(super) mod kind {
     pub(super) const ADOPT: u8 = 9;
     pub(super) const CATALOG: u8 = 10;
     pub(crate) const SETTINGS: u8 = 11;
+    pub(crate) const SHARD: u8 = 12;
 }
 
 impl Command {

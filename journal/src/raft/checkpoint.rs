@@ -22,6 +22,7 @@ use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
 use redoubt_env::planted;
 use redoubt_proto::{settings, v1};
+use redoubt_shards::{SlotRecord, wire};
 use redoubt_types::{Chain, ClusterId, Db, Epoch, HolderId, Offset, Settings, WallTime};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,8 @@ const VERSION: u8 = 1;
 const VERSION_WITH_CATALOG: u8 = 2;
 /// The first byte of a checkpoint that has settings, which an earlier release would forget too.
 const VERSION_WITH_SETTINGS: u8 = 3;
+/// The first byte of a shard's checkpoint.
+const VERSION_WITH_SHARD: u8 = 4;
 /// The key `checkpoint/INDEX` holds the checkpoint after entry INDEX.
 const BY_INDEX: &str = "checkpoint/";
 /// The key `checkpoint-at/TAIL/INDEX` records that the tail was TAIL at the checkpoint after entry INDEX.
@@ -66,10 +69,16 @@ pub(crate) struct Checkpoint {
     pub(crate) admission_state: AdmissionState,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) settings: Arc<Settings>,
+    pub(crate) shard: Arc<SlotRecord>,
 }
 
-fn version_of(message: &v1::Checkpoint, extension: &v1::CheckpointSettings) -> u8 {
+fn version_of(
+    message: &v1::Checkpoint,
+    extension: &v1::CheckpointSettings,
+    shard: &v1::CheckpointShard,
+) -> u8 {
     match message.catalog {
+        _ if shard.record.is_some() => VERSION_WITH_SHARD,
         _ if extension.settings.is_some() => VERSION_WITH_SETTINGS,
         Some(_) => VERSION_WITH_CATALOG,
         None => VERSION,
@@ -205,9 +214,13 @@ impl Checkpoint {
         let extension = v1::CheckpointSettings {
             settings: (*self.settings != Settings::default()).then(|| settings::to_wire(&self.settings)),
         };
-        let mut bytes = vec![version_of(&message, &extension)];
+        let shard = v1::CheckpointShard {
+            record: (self.shard.revision > 0).then(|| wire::record_to(&self.shard)),
+        };
+        let mut bytes = vec![version_of(&message, &extension, &shard)];
         bytes.extend_from_slice(&message.encode_to_vec());
         bytes.extend_from_slice(&extension.encode_to_vec());
+        bytes.extend_from_slice(&shard.encode_to_vec());
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
@@ -221,9 +234,10 @@ impl Checkpoint {
         }
         let (version, message) = bytes.split_first()?;
         let extension = v1::CheckpointSettings::decode(message).ok()?;
+        let shard = v1::CheckpointShard::decode(message).ok()?;
         let m = v1::Checkpoint::decode(message)
             .ok()
-            .filter(|m| version_of(m, &extension) == *version)?;
+            .filter(|m| version_of(m, &extension, &shard) == *version)?;
         let session = match m.session {
             None => None,
             Some(bytes) => match Command::decode(&bytes).ok()? {
@@ -252,6 +266,11 @@ impl Checkpoint {
             ),
             catalog: Arc::new(Catalog::from_wire(m.catalog.unwrap_or_default())?),
             settings: Arc::new(settings::from_wire(extension.settings.unwrap_or_default())),
+            shard: Arc::new(
+                shard
+                    .record
+                    .map_or(Some(SlotRecord::default()), wire::record_from)?,
+            ),
             admission_state: AdmissionState {
                 cluster: redoubt_proto::cluster_id("cluster_id", &m.cluster_id).ok()?,
                 lineage: redoubt_proto::lineage_from(&m.lineage).ok()?,

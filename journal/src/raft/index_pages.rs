@@ -208,6 +208,7 @@ impl Pages {
                     admission_state,
                     catalog: state.catalog,
                     settings: state.settings,
+                    shard: state.shard,
                 }));
             }
             if next >= to {

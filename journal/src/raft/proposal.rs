@@ -5,7 +5,7 @@ use super::consensus::{Consensus, Raft, not_leader_error};
 use super::election::heartbeat::Heartbeats;
 use super::state_machine::JournalState;
 use super::types::{EncodedCommand, Peer, StoredMembership, TypeConfig};
-use crate::admission::{AdmissionOutcome, Command, SettingsChange};
+use crate::admission::{AdmissionOutcome, Command, SettingsChange, ShardChange};
 use crate::space::budget::DiskSpace;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -111,6 +111,15 @@ impl Proposer {
             true => self.space.admits_data(&raft, term)?,
             false => self.space.admits_control_entry(&raft)?,
         }
+        let proposed = PendingProposal::submit(&raft, EncodedCommand(change.encode())).await?;
+        self.await_outcome(proposed).await
+    }
+
+    /// Proposes a change of the slot record, and waits for its outcome.
+    pub(crate) async fn propose_shard(&self, change: &ShardChange) -> Result<AdmissionOutcome, ProposeError> {
+        self.heartbeats.wake().await;
+        let (raft, _) = self.consensus.leading()?;
+        self.space.admits_control_entry(&raft)?;
         let proposed = PendingProposal::submit(&raft, EncodedCommand(change.encode())).await?;
         self.await_outcome(proposed).await
     }

@@ -4,7 +4,7 @@ use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::snapshots::Snapshots;
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
 use crate::admission::{
-    Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, SettingsChange,
+    Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, SettingsChange, ShardChange,
 };
 use crate::host::catalog::{Catalog, CatalogChange};
 use crate::storage::Storage;
@@ -14,6 +14,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend};
 use redoubt_env::Env;
 use redoubt_env::simulation::{self, Fact};
+use redoubt_shards::SlotRecord;
 use redoubt_types::{Epoch, Offset, Settings};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,6 +33,8 @@ pub struct JournalState {
     pub catalog: Arc<Catalog>,
     /// The users and parameters of the journal's servers.
     pub(crate) settings: Arc<Settings>,
+    /// The slots of a shard. Other journals have the default record.
+    pub(crate) shard: Arc<SlotRecord>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     checkpoint_every: CheckpointEvery,
@@ -52,6 +55,7 @@ impl JournalState {
             lease: LeaseKeeper::default(),
             catalog: Arc::default(),
             settings: Arc::default(),
+            shard: Arc::default(),
             applied: None,
             membership: StoredMembership::default(),
             checkpoint_every: every,
@@ -71,6 +75,7 @@ impl JournalState {
             membership: checkpoint.membership,
             catalog: checkpoint.catalog,
             settings: checkpoint.settings,
+            shard: checkpoint.shard,
             last_checkpoint: (next, tail),
             ..beginning
         };
@@ -111,13 +116,7 @@ impl JournalState {
             EntryPayload::Normal(data) => {
                 self.since_checkpoint.bytes += data.0.len() as u64;
                 let start = self.admission.position().pending_end;
-                let outcome = match SettingsChange::decode(&data.0) {
-                    Some(change) => change.apply(&self.admission, &mut self.settings),
-                    None => match &Command::decode(&data.0).map_err(io::Error::other)? {
-                        Command::Catalog(change) => self.change_catalog(change),
-                        command => self.admission.apply(command),
-                    },
-                };
+                let outcome = self.admit(&data.0)?;
                 self.update_index(&outcome, start, entry.log_id.index);
                 outcome
             }
@@ -126,6 +125,19 @@ impl JournalState {
         self.lease
             .on_applied(entry.log_id.leader_id.term, self.admission.renewals(), env.now());
         Ok(outcome)
+    }
+
+    fn admit(&mut self, entry: &bytes::Bytes) -> io::Result<AdmissionOutcome> {
+        if let Some(change) = SettingsChange::decode(entry) {
+            return Ok(change.apply(&self.admission, &mut self.settings));
+        }
+        if let Some(change) = ShardChange::decode(entry) {
+            return Ok(change.apply(&self.admission, &mut self.shard));
+        }
+        Ok(match &Command::decode(entry).map_err(io::Error::other)? {
+            Command::Catalog(change) => self.change_catalog(change),
+            command => self.admission.apply(command),
+        })
     }
 
     fn change_catalog(&mut self, change: &CatalogChange) -> AdmissionOutcome {
@@ -158,6 +170,7 @@ impl JournalState {
             admission_state: self.admission.snapshot()?,
             catalog: self.catalog.clone(),
             settings: self.settings.clone(),
+            shard: self.shard.clone(),
         };
         let (index, tail) = self.last_checkpoint;
         self.index.forget_before(index, tail);
@@ -208,6 +221,7 @@ pub struct WriterSummary {
     epoch: Option<Epoch>,
     is_released: bool,
     session: Option<(Epoch, Offset)>,
+    shard_revision: u64,
 }
 
 impl WriterSummary {
@@ -218,6 +232,7 @@ impl WriterSummary {
             epoch: writer.map(|w| w.epoch),
             is_released: writer.is_some_and(|w| w.released),
             session: state.admission.session().map(|s| (s.epoch, s.at)),
+            shard_revision: state.shard.revision,
         }
     }
 }

@@ -11,6 +11,8 @@ mod members;
 mod raft;
 mod raft_groups;
 mod settings;
+mod shards;
+mod support;
 
 use super::authorize::Access;
 use crate::host::{Host, OpenCopy};

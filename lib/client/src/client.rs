@@ -37,6 +37,8 @@ pub struct Client {
     pub(crate) read_ahead: ReadAhead,
     /// The zone that this client names in a cell's reports.
     pub(crate) zone: Option<redoubt_types::Zone>,
+    /// Whether this client may become the writer of a shard.
+    pub(crate) is_shard_writer: bool,
 }
 
 pub(crate) struct ClientShared {
@@ -155,6 +157,7 @@ impl Client {
         Client {
             read_ahead: ReadAhead::LARGE,
             zone: None,
+            is_shard_writer: false,
             inner: Arc::new(ClientShared {
                 // The counter starts at a random value, so that different processes open their first tail streams at different nodes.
                 tail_counter: AtomicUsize::new(env.random_nonzero() as u32 as usize),
@@ -248,6 +251,7 @@ impl Client {
     /// are long.
     pub fn with_small_buffers(&self) -> Client {
         Client {
+            is_shard_writer: self.is_shard_writer,
             inner: Arc::clone(&self.inner),
             read_ahead: ReadAhead::SMALL,
             zone: self.zone.clone(),

@@ -16,6 +16,7 @@ mod cells;
 mod member;
 mod replays;
 mod settings;
+mod shards;
 mod status;
 mod survey;
 mod watch;
@@ -54,6 +55,7 @@ pub use redoubt_proto::settings::{
 };
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use replays::{ReplayResponse, Upstream, own_network};
+pub use shards::Freshness;
 pub use status::VitalsByNode;
 pub use survey::SurveyPace;
 pub use tail::{TailEvent, TailedEntry, Tailer};

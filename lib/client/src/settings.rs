@@ -12,7 +12,7 @@ use std::time::Duration;
 use tonic::{Code, Response, Status};
 
 /// Returns `None` as the response of a node that may not know the method. With TLS, an earlier release denies unknown methods.
-async fn if_known<T>(
+pub(crate) async fn if_known<T>(
     rpc: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<Response<Option<T>>, Status> {
     match rpc.await {

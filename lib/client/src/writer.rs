@@ -60,7 +60,7 @@ impl Client {
             // Read the clock before sending, because the lease is counted from `sent_at`. An earlier start only makes the lease end sooner
             // for this client, which is safe.
             let sent_at = self.inner.env.now();
-            let rpc = journal.acquire_writer(request);
+            let rpc = journal.acquire_writer(self.writer_request(request));
             match self.inner.nodes.call(timeout, rpc).await?.outcome {
                 Some(Outcome::Grant(g)) => Ok(NodeResponse::Done(convert::grant(&g, sent_at)?)),
                 Some(Outcome::Refused(r)) => Ok(NodeResponse::refused(&r)),
@@ -190,8 +190,12 @@ impl Client {
                 journal: self.inner.journal.clone(),
                 session: Some(convert::session_to(session)),
             };
-            self.await_outcome(timeout, journal.record_session(request), |r| r.refused)
-                .await
+            self.await_outcome(
+                timeout,
+                journal.record_session(self.writer_request(request)),
+                |r| r.refused,
+            )
+            .await
         };
         self.call_leader(deadline, send).await.map(drop)
     }

@@ -33,6 +33,8 @@ pub fn needed(path: &str) -> Role {
         // every unknown method.
         ("redoubt.v1.Settings", "GetSettings") => Role::Reader,
         ("redoubt.v1.Settings", "PutSettings") => Role::Writer,
+        ("redoubt.v1.Shards", "ListShards" | "GetShard") => Role::Reader,
+        ("redoubt.v1.Shards", "ChangeShard") => Role::Writer,
         _ => Role::Admin,
     }
 }

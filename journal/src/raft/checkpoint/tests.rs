@@ -338,7 +338,7 @@ proptest! {
     }
 
     #[test]
-    fn a_checkpoint_reads_back(steps in prop::collection::vec(step(), 1..60), cut in any::<usize>(), revision in 0..2u64) {
+    fn a_checkpoint_reads_back(steps in prop::collection::vec(step(), 1..60), cut in any::<usize>(), revision in 0..3u64) {
         let mut node = TestNode::new();
         for step in steps {
             node.step(step);
@@ -346,7 +346,10 @@ proptest! {
         let Some(admission_state) = node.reference.admission.snapshot() else { return Ok(()) };
         let mut settings = redoubt_types::Settings::default();
         settings.revision = revision;
+        let mut shard = redoubt_shards::SlotRecord::default();
+        shard.revision = revision / 2;
         let checkpoint = Checkpoint {
+            shard: shard.into(),
             settings: settings.into(),
             applied: node.last(),
             membership: node.reference.membership.clone(),
@@ -354,7 +357,7 @@ proptest! {
             catalog: Default::default(),
         };
         let bytes = checkpoint.encode();
-        prop_assert_eq!(bytes[0], if revision == 0 { 1 } else { 3 });
+        prop_assert_eq!(bytes[0], [1, 3, 4][revision as usize]);
         prop_assert_eq!(Checkpoint::decode(&bytes), Some(checkpoint));
         prop_assert_eq!(Checkpoint::decode(&bytes[..cut % bytes.len()]), None);
     }

@@ -1,5 +1,6 @@
 //! Implements the gRPC service `redoubt.v1.Journal`, which writers and readers use.
 
+use super::shards::refuse_writer;
 use super::{ResponseStream, Router, RpcResult};
 use crate::host::OpenCopy;
 use crate::server::authorize::Access;
@@ -85,6 +86,10 @@ impl Journal for Router {
         request: Request<v1::AcquireWriterRequest>,
     ) -> RpcResult<v1::AcquireWriterResponse> {
         let open = self.copy_for(&request, |r| &r.journal)?;
+        if let Some(refused) = refuse_writer(&open.copy, request.metadata()) {
+            let outcome = Some(v1::acquire_writer_response::Outcome::Refused(refused));
+            return Ok(Response::new(v1::AcquireWriterResponse { outcome }));
+        }
         let (audit, r) = (&self.0.audit, request.get_ref());
         let action = audit.begin_if_admin(&request, &r.journal, "become the writer")?;
         let response = respond(&open, open.journal.acquire_writer(request.into_inner())).await?;
@@ -117,6 +122,10 @@ impl Journal for Router {
         request: Request<v1::RecordSessionRequest>,
     ) -> RpcResult<v1::RecordSessionResponse> {
         let open = self.copy_for(&request, |r| &r.journal)?;
+        // The journal may have become a shard while the request for the epoch was on its way to the log.
+        if let refused @ Some(_) = refuse_writer(&open.copy, request.metadata()) {
+            return Ok(Response::new(v1::RecordSessionResponse { refused }));
+        }
         respond(&open, open.journal.record_session(request.into_inner())).await
     }
 

@@ -2,6 +2,7 @@
 //! members as `default`.
 
 use super::Router;
+use super::support::Feature;
 use crate::raft::{Change, ChangeProgress, JournalCopy};
 use crate::server::responses::{invalid, proposal_refusal, refusal};
 use crate::storage::SeedMember;
@@ -33,8 +34,10 @@ impl Router {
         if let Some(new) = new.filter(|_| !catalog.is_unused()) {
             self.check_catalog_support(&new.name, &new.address).await?;
         }
-        if let Some(new) = new.filter(|_| self.has_stored_settings(true)) {
-            self.check_settings_support(&new.name, &new.address).await?;
+        for feature in [Feature::Settings, Feature::Shards] {
+            if let Some(new) = new.filter(|_| self.uses(feature, true)) {
+                self.check_support(feature, &new.name, &new.address).await?;
+            }
         }
         let has_named = !catalog.journals().is_empty();
         if let Some(old) = old.filter(|_| has_named)

@@ -1,23 +1,18 @@
 //! Implements the gRPC service `redoubt.v1.Settings`, which keeps the users and parameters of a journal's servers.
 
+use super::support::Feature;
 use super::{Router, RpcResult};
 use crate::admission::{AdmissionOutcome, SettingsChange};
-use crate::raft::{JournalCopy, describe_status};
+use crate::raft::JournalCopy;
 use crate::server::authorize::Access;
 use crate::server::request::{check, meant};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
-use futures_util::future::try_join_all;
-use redoubt_proto::v1::settings_client::SettingsClient;
 use redoubt_proto::v1::{self, Reason, Refusal, settings_server};
 use redoubt_security::Role;
 use redoubt_types::Settings;
-use std::time::Duration;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response};
 
-/// How long another node may take to show its version.
-const SUPPORT_TIMEOUT: Duration = Duration::from_secs(1);
-
-fn require(access: &Access, role: Role, journal: &str) -> Result<(), Refusal> {
+pub(super) fn require(access: &Access, role: Role, journal: &str) -> Result<(), Refusal> {
     match access.has_role(role, meant(journal)) {
         true => Ok(()),
         false => Err(refusal(
@@ -43,41 +38,6 @@ async fn get(
 }
 
 impl Router {
-    /// Whether the log of any journal has settings. All nodes can then read such entries. A closed copy counts as `if_closed`.
-    pub(super) fn has_stored_settings(&self, if_closed: bool) -> bool {
-        let mut handles = self.0.named().into_iter().chain([self.0.default.clone()]);
-        handles.any(|handle| {
-            handle
-                .open_copy()
-                .map_or(if_closed, |open| open.copy.state().settings.revision > 0)
-        })
-    }
-
-    /// Checks that the node at `address` can read settings in the log. A node of an earlier release would exit.
-    pub(super) async fn check_settings_support(&self, name: &str, address: &str) -> Result<(), Refusal> {
-        let mut peer = SettingsClient::new(self.0.peers.channel(address));
-        let call = peer.get_settings(v1::GetSettingsRequest {
-            newer_than: Some(u64::MAX),
-            ..Default::default()
-        });
-        let response = self.0.env.timeout(SUPPORT_TIMEOUT, call).await;
-        match response.unwrap_or_else(|e| Err(Status::unavailable(e.to_string()))) {
-            Ok(_) => Ok(()),
-            Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-                let why =
-                    format!("{name} runs a version that keeps no users and parameters: upgrade it first");
-                Err(refusal(Reason::Invalid, why))
-            }
-            Err(status) => {
-                let cause = describe_status(&status);
-                let why = format!(
-                    "{name} must answer, to show that its version keeps users and parameters: {cause}"
-                );
-                Err(refusal(Reason::NotReady, why))
-            }
-        }
-    }
-
     /// Returns whether the change was stored.
     async fn put(
         &self,
@@ -98,18 +58,7 @@ impl Router {
             );
             return Err(refusal(Reason::Invalid, why));
         }
-        if !self.has_stored_settings(false) {
-            // A new node joins `default` before the named journals.
-            let default = self.0.default.open_copy();
-            let default = default.map_err(|status| refusal(Reason::NotReady, status.message()))?;
-            let (own_id, members) = (default.copy.identity().node, default.copy.members());
-            let others = members.iter().filter(|(id, _)| *id != own_id);
-            let checks = others.map(|(_, peer)| self.check_settings_support(&peer.name, &peer.address));
-            // The refusal is final, so that a journal's first cell does not wait for a node that is down.
-            try_join_all(checks)
-                .await
-                .map_err(|refused| refusal(Reason::Invalid, refused.message))?;
-        }
+        self.check_first_use(Feature::Settings).await?;
         match copy
             .proposer
             .propose_settings(&change)

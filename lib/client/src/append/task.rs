@@ -91,6 +91,7 @@ impl AppendTask {
                 ..v1::AppendRequest::default()
             },
             client: Client {
+                is_shard_writer: false,
                 zone: None,
                 inner,
                 read_ahead: crate::tail::ReadAhead::LARGE,

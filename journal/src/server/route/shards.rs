@@ -1,0 +1,244 @@
+//! Implements the gRPC service `redoubt.v1.Shards`, which keeps the slot records.
+
+use super::settings::require;
+use super::support::Feature;
+use super::{Router, RpcResult};
+use crate::admission::{AdmissionOutcome, ShardChange};
+use crate::raft::JournalCopy;
+use crate::server::authorize::Access;
+use crate::server::request::check;
+use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
+use futures_util::future::{join_all, select_all};
+use redoubt_proto::v1::{self, Reason, Refusal, shards_server};
+use redoubt_security::Role;
+use redoubt_shards::{Change, SlotRecord, split_shard_name, wire};
+use redoubt_types::JournalName;
+use std::time::Duration;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response};
+
+/// How long a listing waits for a change or a quorum. The caller waits twice as long.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The largest change that holds text. The record is part of every checkpoint.
+const TEXT_BYTES_MAX: usize = 4096;
+
+/// Refuses a writer that would ignore the journal's slot record (S4).
+pub(super) fn refuse_writer(copy: &JournalCopy, metadata: &MetadataMap) -> Option<Refusal> {
+    let is_shard = copy.state().shard.revision > 0;
+    (is_shard && !metadata.contains_key(wire::SHARD_WRITER_KEY) && copy.leads().is_ok()).then(|| {
+        let why = format!(
+            "journal {} is a shard: its proxies need --shard-bus, and servers in cluster mode",
+            copy.journal()
+        );
+        refusal(Reason::Invalid, why)
+    })
+}
+
+fn dataset_of(journal: &JournalName) -> Option<&str> {
+    split_shard_name(journal).map(|(dataset, _)| dataset)
+}
+
+/// Returns `None` if the journal is no shard.
+fn read(
+    copy: &JournalCopy,
+    convert: fn(&SlotRecord) -> v1::SlotRecord,
+    shows_secret: bool,
+) -> Option<v1::Shard> {
+    let (record, tail) = {
+        let state = copy.state();
+        (state.shard.clone(), state.admission.position().tail)
+    };
+    let mut record = (record.revision > 0).then(|| convert(&record))?;
+    if let Some(master) = record.master.as_mut().filter(|_| !shows_secret) {
+        master.secret.clear();
+    }
+    Some(v1::Shard {
+        journal: copy.journal().to_string(),
+        cluster_id: copy.identity().cluster.as_ref()?.cluster.to_string(),
+        record: Some(record),
+        tail: tail.get(),
+    })
+}
+
+async fn get(copy: &JournalCopy, r: &v1::GetShardRequest) -> Result<Option<v1::Shard>, Refusal> {
+    check(copy, &r.cluster_id, &r.journal)?;
+    copy.leads().map_err(proposal_refusal)?;
+    copy.confirm().await.map_err(proposal_refusal)?;
+    Ok(read(copy, wire::record_to, false))
+}
+
+fn validate(copy: &JournalCopy, change: &ShardChange) -> Result<(), &'static str> {
+    let dataset =
+        dataset_of(copy.journal()).ok_or("the name of a shard must have the form DATASET-NUMBER")?;
+    match &change.change {
+        Change::Open { target, .. } if target == copy.journal() || dataset_of(target) != Some(dataset) => {
+            Err("the target must be another shard of the same dataset")
+        }
+        Change::Begin(_) | Change::Standbys(_) | Change::Drop(..)
+            if change.encode().len() > TEXT_BYTES_MAX =>
+        {
+            Err("the change is too large")
+        }
+        _ => {
+            let state = copy.state();
+            change.next_record(&state.admission, &state.shard).map(drop)
+        }
+    }
+}
+
+/// Describes an administrator's change for the audit record.
+fn describe(change: &Change) -> String {
+    match change {
+        Change::Create(slots) => format!("create a shard with {} slots", slots.len()),
+        Change::Open { target, slots, .. } => format!("move the slots {slots:.100} to {target}"),
+        Change::Assign(slots, _) => format!("assign the slots {slots:.100}"),
+        Change::Retire => "retire the shard".to_owned(),
+        _ => "drop the open move".to_owned(),
+    }
+}
+
+impl Router {
+    /// A role in one shard lets the caller read the records of that shard's whole dataset.
+    async fn list_records(
+        &self,
+        copy: &JournalCopy,
+        access: Access,
+        r: &v1::ListShardsRequest,
+    ) -> Result<v1::ListShardsResponse, Refusal> {
+        check(copy, &r.cluster_id, &r.journal)?;
+        copy.leads().map_err(proposal_refusal)?;
+        if r.confirm_all {
+            // The catalog says which journals exist.
+            let default = self
+                .0
+                .default
+                .open_copy()
+                .map_err(|status| refusal(Reason::NotReady, status.message()))?;
+            default.copy.confirm().await.map_err(proposal_refusal)?;
+        }
+        let is_shard = copy.state().shard.revision > 0;
+        let is_listed = |journal: &JournalName| match dataset_of(journal) {
+            None => false,
+            _ if copy.journal().is_default() => access.covers(journal.as_str()),
+            dataset => dataset == dataset_of(copy.journal()) && (is_shard || access.covers(journal.as_str())),
+        };
+        let env = &self.0.env;
+        let handles = Vec::from_iter(
+            self.0
+                .named()
+                .into_iter()
+                .filter(|handle| is_listed(&handle.name)),
+        );
+        let copies = join_all(handles.iter().map(|handle| async {
+            let open = handle.open_copy().ok()?;
+            if r.confirm_all || r.confirm.iter().any(|name| name == handle.name.as_str()) {
+                env.timeout(WAIT_MAX, open.copy.confirm()).await.ok()?.ok()?;
+            }
+            Some(open)
+        }))
+        .await;
+        let open_copies = || copies.iter().flatten();
+        let mut changes = Vec::from_iter(open_copies().map(|open| open.copy.writer_changes()));
+        let revisions = open_copies().map(|open| open.copy.state().shard.revision).sum();
+        if r.known_revisions == Some(revisions) && !changes.is_empty() {
+            let changed = select_all(changes.iter_mut().map(|changes| Box::pin(changes.changed())));
+            drop(env.timeout(WAIT_MAX, changed).await);
+        }
+        let shows_secrets = is_shard && access.has_role(Role::Writer, copy.journal().as_str());
+        let unavailable = handles.iter().zip(&copies).filter(|(_, open)| open.is_none());
+        let mut unavailable = Vec::from_iter(unavailable.map(|(handle, _)| handle.name.to_string()));
+        if let Ok(default) = self.0.default.open_copy() {
+            // The node may not have started its copy of a new journal yet.
+            let catalog = default.copy.state().catalog.clone();
+            let names = catalog.journals().values().map(|journal| &journal.name);
+            unavailable.extend(
+                names
+                    .filter(|name| is_listed(name) && handles.iter().all(|handle| handle.name != **name))
+                    .map(ToString::to_string),
+            );
+        }
+        Ok(v1::ListShardsResponse {
+            refused: None,
+            shards: open_copies()
+                .filter_map(|open| read(&open.copy, wire::record_without_transfers_to, shows_secrets))
+                .collect(),
+            unavailable,
+        })
+    }
+
+    async fn change_record(
+        &self,
+        copy: &JournalCopy,
+        access: Access,
+        r: &v1::ChangeShardRequest,
+        change: Option<ShardChange>,
+    ) -> Result<(), Refusal> {
+        let change = change.ok_or_else(|| refusal(Reason::Invalid, "the change is invalid"))?;
+        if change.epoch.is_none() {
+            require(&access, Role::Admin, &r.journal)?;
+        }
+        check(copy, &r.cluster_id, &r.journal)?;
+        copy.leads().map_err(proposal_refusal)?;
+        validate(copy, &change)
+            .map_err(|why| refusal(Reason::Invalid, format!("{}: {why}", copy.journal())))?;
+        self.check_first_use(Feature::Shards).await?;
+        match copy
+            .proposer
+            .propose_shard(&change)
+            .await
+            .map_err(proposal_refusal)?
+        {
+            AdmissionOutcome::Refused(refused) => Err(admission_refusal(&refused)),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl shards_server::Shards for Router {
+    async fn list_shards(
+        &self,
+        request: Request<v1::ListShardsRequest>,
+    ) -> RpcResult<v1::ListShardsResponse> {
+        let (access, r) = (Access::from_request(&request)?, request.get_ref());
+        let open = self.0.copy_by_name(&r.journal).open_copy()?;
+        if !open.copy.journal().is_default() {
+            access.require_journal(&r.journal)?;
+        }
+        let listed = self.list_records(&open.copy, access, r).await;
+        Ok(Response::new(listed.unwrap_or_else(|refused| {
+            v1::ListShardsResponse {
+                refused: Some(refused),
+                ..Default::default()
+            }
+        })))
+    }
+
+    async fn get_shard(&self, request: Request<v1::GetShardRequest>) -> RpcResult<v1::GetShardResponse> {
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        let (shard, refused) = match get(&open.copy, request.get_ref()).await {
+            Ok(shard) => (shard, None),
+            Err(refused) => (None, Some(refused)),
+        };
+        Ok(Response::new(v1::GetShardResponse { refused, shard }))
+    }
+
+    async fn change_shard(
+        &self,
+        request: Request<v1::ChangeShardRequest>,
+    ) -> RpcResult<v1::ChangeShardResponse> {
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        let (access, r) = (Access::from_request(&request)?, request.get_ref());
+        let change = r.change.clone().and_then(ShardChange::from_wire);
+        let by_admin = change.as_ref().filter(|change| change.epoch.is_none());
+        let action = by_admin
+            .map(|it| self.0.audit.begin(&request, &r.journal, &describe(&it.change)))
+            .transpose()?;
+        let refused = self.change_record(&open.copy, access, r, change).await.err();
+        if let Some(action) = action {
+            action.end_with_response(refused.as_ref());
+        }
+        let shard = read(&open.copy, wire::record_without_transfers_to, true).filter(|_| refused.is_none());
+        Ok(Response::new(v1::ChangeShardResponse { refused, shard }))
+    }
+}

@@ -1,0 +1,94 @@
+//! Checks that other nodes can read a new kind of log entry. A node of an earlier release would exit at such an entry.
+
+use super::Router;
+use crate::raft::describe_status;
+use crate::server::responses::refusal;
+use futures_util::future::try_join_all;
+use redoubt_proto::v1::settings_client::SettingsClient;
+use redoubt_proto::v1::shards_client::ShardsClient;
+use redoubt_proto::v1::{self, Reason, Refusal};
+use std::time::Duration;
+use tonic::{Code, Status};
+
+/// How long another node may take to show its version.
+const SUPPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A feature with its own kind of log entry.
+#[derive(Clone, Copy)]
+pub(super) enum Feature {
+    Settings,
+    Shards,
+}
+
+impl Router {
+    /// Whether the log of any journal has entries of the feature. All nodes can then read them. A closed copy counts as `if_closed`.
+    pub(super) fn uses(&self, feature: Feature, if_closed: bool) -> bool {
+        let mut handles = self.0.named().into_iter().chain([self.0.default.clone()]);
+        handles.any(|handle| {
+            handle.open_copy().map_or(if_closed, |open| match feature {
+                Feature::Settings => open.copy.state().settings.revision > 0,
+                Feature::Shards => open.copy.state().shard.revision > 0,
+            })
+        })
+    }
+
+    /// Checks the node at `address`.
+    pub(super) async fn check_support(
+        &self,
+        feature: Feature,
+        name: &str,
+        address: &str,
+    ) -> Result<(), Refusal> {
+        let channel = self.0.peers.channel(address);
+        let call = async {
+            match feature {
+                Feature::Settings => {
+                    let request = v1::GetSettingsRequest {
+                        newer_than: Some(u64::MAX),
+                        ..Default::default()
+                    };
+                    SettingsClient::new(channel).get_settings(request).await.map(drop)
+                }
+                Feature::Shards => ShardsClient::new(channel)
+                    .list_shards(v1::ListShardsRequest::default())
+                    .await
+                    .map(drop),
+            }
+        };
+        let content = match feature {
+            Feature::Settings => "users and parameters",
+            Feature::Shards => "slot records",
+        };
+        let response = self.0.env.timeout(SUPPORT_TIMEOUT, call).await;
+        match response.unwrap_or_else(|e| Err(Status::unavailable(e.to_string()))) {
+            Ok(()) => Ok(()),
+            Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+                let why = format!("{name} runs a version that keeps no {content}: upgrade it first");
+                Err(refusal(Reason::Invalid, why))
+            }
+            Err(status) => {
+                let cause = describe_status(&status);
+                let why = format!("{name} must answer, to show that its version keeps {content}: {cause}");
+                Err(refusal(Reason::NotReady, why))
+            }
+        }
+    }
+
+    /// Checks all other members, unless the feature is in use.
+    pub(super) async fn check_first_use(&self, feature: Feature) -> Result<(), Refusal> {
+        if self.uses(feature, false) {
+            return Ok(());
+        }
+        // A new node joins `default` before the named journals.
+        let default = self.0.default.open_copy();
+        let default = default.map_err(|status| refusal(Reason::NotReady, status.message()))?;
+        let (own_id, members) = (default.copy.identity().node, default.copy.members());
+        let others = members.iter().filter(|(id, _)| *id != own_id);
+        let checks = others.map(|(_, peer)| self.check_support(feature, &peer.name, &peer.address));
+        // The refusal is final, so that a journal's first cell does not wait for a node that is down.
+        try_join_all(checks)
+            .await
+            .map(drop)
+            .map_err(|refused| refusal(Reason::Invalid, refused.message))
+    }
+}

@@ -1,0 +1,188 @@
+//! Reads and changes the slot records of sharded datasets.
+
+use crate::client::{Client, NodeResponse};
+use crate::error::WriterError;
+use crate::nodes::NodeFault;
+use crate::reason::Reason;
+use crate::refusal::Refusal;
+use crate::settings::if_known;
+use redoubt_proto::v1;
+use redoubt_shards::{Change, Shard, SlotMap, split_shard_name, wire};
+use redoubt_types::{Epoch, JournalName};
+use std::time::Duration;
+use tonic::metadata::MetadataValue;
+
+/// How current the records of a [`SlotMap`] must be. Every record is committed.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Freshness<'a> {
+    /// Any record may be outdated.
+    Any,
+    /// Like `Any`, but the node waits for up to a second while [`SlotMap::revisions`] has this value.
+    ChangedFrom(u64),
+    /// A quorum confirms this shard's record. Otherwise the map lists the shard as unavailable.
+    Confirmed(&'a JournalName),
+    /// The same for all shards.
+    AllConfirmed,
+}
+
+fn shard_from(message: v1::Shard) -> Result<Shard, NodeFault> {
+    wire::shard_from(message).ok_or_else(|| NodeFault("it sent an invalid slot record".to_owned()))
+}
+
+impl Client {
+    /// Returns a client that may become the writer of a shard. The caller MUST write only keys of the slots in the shard's record.
+    #[must_use]
+    pub fn as_shard_writer(&self) -> Client {
+        Client {
+            is_shard_writer: true,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn writer_request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        if self.is_shard_writer {
+            request
+                .metadata_mut()
+                .insert(wire::SHARD_WRITER_KEY, MetadataValue::from_static("1"));
+        }
+        request
+    }
+
+    /// Returns the shards of this journal's dataset, without their transfers. A client of `default` gets the shards of all datasets: see
+    /// [`SlotMap::into_datasets`].
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn slot_map(
+        &self,
+        freshness: Freshness<'_>,
+        deadline: Duration,
+    ) -> Result<SlotMap, WriterError> {
+        let nodes = &self.inner.nodes;
+        let send = |node, cluster_id, timeout| async move {
+            let mut request = v1::ListShardsRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                ..Default::default()
+            };
+            match freshness {
+                Freshness::Any => {}
+                Freshness::ChangedFrom(revisions) => request.known_revisions = Some(revisions),
+                Freshness::Confirmed(journal) => request.confirm.push(journal.to_string()),
+                Freshness::AllConfirmed => request.confirm_all = true,
+            }
+            let mut service = nodes.shards(node)?;
+            let Some(response) = nodes
+                .call(timeout, if_known(service.list_shards(request)))
+                .await?
+            else {
+                return self.confirm_earlier_release(node, timeout).await;
+            };
+            if let Some(refused) = response.refused {
+                return Ok(NodeResponse::refused(&refused));
+            }
+            let mut map = SlotMap::default();
+            for shard in response.shards {
+                map.insert(shard_from(shard)?);
+            }
+            map.unavailable.extend(
+                response
+                    .unavailable
+                    .iter()
+                    .flat_map(|name| JournalName::parse(name)),
+            );
+            Ok(NodeResponse::Done(map))
+        };
+        self.call_leader(deadline, send).await
+    }
+
+    /// Returns this journal's record with its transfers, as a quorum confirms it. Returns `None` if the journal is no shard.
+    ///
+    /// # Errors
+    /// The same as for [`Client::slot_map`].
+    pub async fn shard(&self, deadline: Duration) -> Result<Option<Shard>, WriterError> {
+        if split_shard_name(self.journal()).is_none() {
+            return Ok(None);
+        }
+        let nodes = &self.inner.nodes;
+        let send = |node, cluster_id, timeout| async move {
+            let request = v1::GetShardRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+            };
+            let mut service = nodes.shards(node)?;
+            match nodes.call(timeout, if_known(service.get_shard(request))).await? {
+                None => self.confirm_earlier_release(node, timeout).await,
+                Some(v1::GetShardResponse {
+                    refused: Some(refused),
+                    ..
+                }) => Ok(NodeResponse::refused(&refused)),
+                Some(response) => Ok(NodeResponse::Done(response.shard.map(shard_from).transpose()?)),
+            }
+        };
+        self.call_leader(deadline, send).await
+    }
+
+    /// Changes the record if it still has `revision`, and returns the shard without its transfers. The caller must read the outcome from the
+    /// record, because another change may have come first. `epoch` is the writer's epoch, or `None` for an administrator.
+    ///
+    /// # Errors
+    /// When the epoch is fenced, the record does not allow the change, or the leader does not respond within `deadline`. The call is safe
+    /// to repeat.
+    pub async fn change_shard(
+        &self,
+        epoch: Option<Epoch>,
+        revision: u64,
+        change: &Change,
+        deadline: Duration,
+    ) -> Result<Shard, WriterError> {
+        let nodes = &self.inner.nodes;
+        let send = |node, cluster_id, timeout| async move {
+            let request = v1::ChangeShardRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                change: Some(wire::change_to(epoch, revision, change.clone())),
+            };
+            let mut service = nodes.shards(node)?;
+            let why = match nodes
+                .call(timeout, if_known(service.change_shard(request)))
+                .await?
+            {
+                Some(v1::ChangeShardResponse {
+                    refused: Some(refused),
+                    ..
+                }) => return Ok(NodeResponse::refused(&refused)),
+                Some(v1::ChangeShardResponse {
+                    shard: Some(shard), ..
+                }) => return Ok(NodeResponse::Done(shard_from(shard)?)),
+                Some(_) => format!("journal {} is no shard", self.journal()),
+                None if revision > 0 => {
+                    return Err(NodeFault(
+                        "it denies changes of slot records: check the certificate's role".to_owned(),
+                    ));
+                }
+                None => format!(
+                    "{} creates no shard: upgrade it, and use a certificate with the role admin",
+                    nodes.endpoint(node)
+                ),
+            };
+            Ok(NodeResponse::Refused(Refusal::new(Reason::Invalid, why)))
+        };
+        self.call_leader(deadline, send).await
+    }
+
+    /// Returns the empty result if a node without the service is a current member. No shard exists beside such a member (H26).
+    async fn confirm_earlier_release<T: Default>(
+        &self,
+        node: usize,
+        timeout: Duration,
+    ) -> Result<NodeResponse<T>, NodeFault> {
+        match self.describe_at(node, true, timeout).await? {
+            NodeResponse::Done(found) if found.confirmed => Ok(NodeResponse::Done(T::default())),
+            NodeResponse::Done(_) => Err(NodeFault("its answer is not confirmed by a quorum".to_owned())),
+            NodeResponse::Refused(refused) => Ok(NodeResponse::Refused(refused)),
+        }
+    }
+}

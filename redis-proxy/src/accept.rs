@@ -22,6 +22,7 @@ pub use thread_state::Options;
 
 use crate::forward::shared::run_workers;
 use crate::session::Session;
+use crate::shard::ShardCell;
 use crate::standby::relay::Introductions;
 use crate::standby::serving_cell::WriterLocation;
 use client_limit::ClientLimit;
@@ -44,6 +45,21 @@ use tokio::sync::{Semaphore, watch};
 /// Once `draining` is true, this function accepts no more clients. Each connected client gets the replies to the commands that it has
 /// already sent, and then its connection is closed. The function returns when all connections are closed.
 pub async fn serve(
+    listener: Box<dyn Listener>,
+    cell: (
+        watch::Receiver<Option<Arc<Session>>>,
+        watch::Receiver<WriterLocation>,
+    ),
+    options: Options,
+    client_limit: ClientLimit,
+    env: Env,
+    draining: watch::Receiver<bool>,
+) {
+    serve_cell(listener, cell, options, client_limit, env, draining, None).await;
+}
+
+/// Works like [`serve`], for a cell that may belong to a shard.
+pub(crate) async fn serve_cell(
     mut listener: Box<dyn Listener>,
     (serving, writer_location): (
         watch::Receiver<Option<Arc<Session>>>,
@@ -53,6 +69,7 @@ pub async fn serve(
     client_limit: ClientLimit,
     env: Env,
     draining: watch::Receiver<bool>,
+    shard: Option<Arc<ShardCell>>,
 ) {
     let nonce = u128::from_le_bytes(env.random_bytes());
     let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
@@ -70,6 +87,7 @@ pub async fn serve(
             worker_sender: watch::Sender::new(None),
             dedicated_permits: Arc::clone(&dedicated_permits),
             log: Arc::clone(&log),
+            shard: shard.clone(),
             env: env.clone(),
         });
         if options.shared {

@@ -222,6 +222,9 @@ impl Capture {
             Ok(_) => {
                 self.last_received_at = self.env.now();
                 self.acks.captured(self.last_received_at);
+                if let Some(shard) = self.session.shard.get() {
+                    shard.on_captured(self.buffer.captured(), self.buffer.unscanned());
+                }
                 let (buffer, wall) = (&mut self.buffer, self.env.wall());
                 let filled = self.session.clean.index(|index| buffer.filled(wall, index));
                 return filled.map_err(|e| EndReason::BadStream(e.to_string()));

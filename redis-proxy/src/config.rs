@@ -1,14 +1,16 @@
 //! Parses the proxy's configuration. `redoubt_types::limits` has every default, with its reason.
 
 mod announced;
+mod arguments;
 mod open_files;
 
 pub(crate) use announced::TlsAddresses;
+pub use arguments::Arguments;
 
 use crate::upstream::{DEFAULT_USER, Login, Upstream};
 use clap::Parser;
 use redoubt_client::{parse_address, parse_listed_address, refuse_url};
-use redoubt_config::{Program, Source, bytes, milliseconds};
+use redoubt_config::{Source, bytes, milliseconds};
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
 use redoubt_env::net::{Net, UNIX, host_of, is_loopback};
@@ -248,18 +250,6 @@ pub struct Config {
     pub own_max: usize,
 }
 
-// Callers build `Config` with a literal, so a new field there would break them.
-#[derive(Parser)]
-#[command(name = "redoubt-proxy", version)]
-struct Arguments {
-    #[command(flatten)]
-    config: Config,
-
-    /// The cell's zone. While the cell serves, the journal's leader moves to a node in this zone.
-    #[arg(long, value_name = "NAME", value_parser = Zone::parse, help_heading = None)]
-    zone: Option<Zone>,
-}
-
 /// The proof that no other cell has written anything that a reply should show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Reads {
@@ -311,10 +301,7 @@ impl Config {
     /// # Errors
     /// The same as for [`Config::from_process`].
     pub fn from_process_with_zone() -> Result<(Self, Option<Zone>, Source), ExitCode> {
-        let (Arguments { mut config, zone }, source) = redoubt_config::arguments(Program::Proxy)?;
-        let password = std::env::var("REDOUBT_UPSTREAM_PASSWORD");
-        config.upstream_password = password.ok().filter(|p| !p.is_empty()).map(Password);
-        Ok((config, zone, source))
+        Arguments::from_process().map(|(arguments, source)| (arguments.config, arguments.zone, source))
     }
 
     /// Whether clients may connect without TLS.

@@ -18,6 +18,7 @@ pub mod protected_connections;
 pub mod server_bugs;
 pub mod wait;
 
+use crate::shard;
 use crate::upstream::DEFAULT_USER;
 use bytes::Bytes;
 use pause::PauseRequest;
@@ -117,6 +118,8 @@ enum Check {
     Script,
     /// The subcommand `LOAD` with a script that contains `set_repl`.
     LoadedScript,
+    /// The forms that change a shard's slots, or write to a moving slot (S6).
+    Slots,
 }
 
 struct Rule {
@@ -138,6 +141,7 @@ const fn rule(command: &'static str, check: Check, label: &'static str, why: &'s
 const ROLE: &str = "which server is master is decided by the journal's epochs";
 const LINK: &str =
     "replicas are fed from the journal by redoubt-replay, and `redoubt export` writes an RDB file of it";
+const SLOTS: &str = "the journals decide which shard owns a slot, use `redoubt shards`";
 const STOP: &str = "stop the server's cell through its supervisor";
 const SET_REPL: &str = "redis.set_repl keeps effects out of the replication stream, so they could be lost";
 /// The reason that the rules for H23 give. On some server versions, a command has a different result if it is replayed later.
@@ -273,6 +277,10 @@ static RULES: &[Rule] = &[
         "ACL SETUSER with a space or a quote in a command's rule",
         "the server could not list that user",
     ),
+    rule("cluster", Check::Slots, "CLUSTER with this subcommand", SLOTS),
+    rule("restore-asking", Check::Slots, "RESTORE-ASKING", SLOTS),
+    rule("trimslots", Check::Slots, "TRIMSLOTS", SLOTS),
+    rule("sflush", Check::Slots, "SFLUSH", SLOTS),
 ];
 
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
@@ -347,7 +355,7 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
     let is_whole = head.args.len() == head.arg_count;
     let has_subcommands = !matches!(
         check,
-        Check::Always | Check::Hpersist | Check::HgetexPersist | Check::XaddIdempotent
+        Check::Always | Check::Slots | Check::Hpersist | Check::HgetexPersist | Check::XaddIdempotent
     );
     // If the subcommand is missing from the head, it could be any subcommand.
     if has_subcommands && head.args.len() < head.arg_count.min(2) {
@@ -355,6 +363,7 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
     }
     match check {
         Check::Always => CheckOutcome::Refused,
+        Check::Slots => (peers.shard().is_some() && !shard::commands::is_harmless(head)).into(),
         Check::Subcommands(words) => has_subcommand_in(words).into(),
         // If the command has no subcommand, the server itself refuses it.
         Check::SubcommandsExcept(words) => (head.arg_count > 1 && !has_subcommand_in(words)).into(),
@@ -456,6 +465,7 @@ fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
         });
     }
     PREFIXES.iter().any(begins)
+        || (shard::commands::is_cluster_parameter(name) && peers.shard().is_some())
         || (name.eq_ignore_ascii_case(PASSWORD)
             && (peers.guards(DEFAULT_USER.as_bytes()) || peers.user_limit() == Some(UserLimit::NoRights)))
 }

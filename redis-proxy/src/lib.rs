@@ -13,7 +13,7 @@
 //!
 //! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
 //! tracks which cell serves, relays clients to that cell, and serves the Sentinel and stale-reads ports. `settings` keeps the server's users
-//! and parameters in the journal.
+//! and parameters in the journal. `shard` has everything that only the cells of a sharded dataset need.
 
 pub mod accept;
 pub mod inspect;
@@ -33,6 +33,7 @@ pub mod config;
 mod metrics;
 pub mod session;
 mod settings;
+mod shard;
 pub mod standby;
 pub mod takeover;
 mod watched;
@@ -47,7 +48,7 @@ mod test_support;
 
 use accept::Options;
 use accept::client_limit::ClientLimit;
-use config::Config;
+use config::{Arguments, Config};
 use metrics::MetricSources;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::BoxFuture;
@@ -59,6 +60,7 @@ use redoubt_security::limits::{Limited, PortOptions, Protocol};
 use redoubt_types::Zone;
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 use session::Session;
+use shard::ShardCell;
 use standby::health::Health;
 use standby::peer_tls::PeerPort;
 use standby::reader_ports::ReaderPorts;
@@ -113,12 +115,38 @@ pub fn run_in_zone(
     stop: BoxFuture<'static, ()>,
     reloads: Reloads,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(run_until(config, zone, env, stop, reloads))
+    let shard_bus = None;
+    run_with(
+        Arguments {
+            config,
+            zone,
+            shard_bus,
+        },
+        env,
+        stop,
+        reloads,
+    )
+}
+
+/// Runs a proxy like [`run`], with all arguments of the program.
+///
+/// # Errors
+/// The same as for [`run`].
+pub fn run_with(
+    arguments: Arguments,
+    env: Env,
+    stop: BoxFuture<'static, ()>,
+    reloads: Reloads,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_until(arguments, env, stop, reloads))
 }
 
 async fn run_until(
-    mut config: Config,
-    zone: Option<Zone>,
+    Arguments {
+        mut config,
+        zone,
+        shard_bus,
+    }: Arguments,
     env: Env,
     stop: BoxFuture<'static, ()>,
     reloads: Reloads,
@@ -174,7 +202,7 @@ async fn run_until(
             .cluster
             .filter(|_| !planted::on("h26_proxy_ignores_its_cluster")),
     };
-    let journal = Client::new(env.clone(), nodes.clone()).in_zone(zone);
+    let mut journal = Client::new(env.clone(), nodes.clone()).in_zone(zone);
     let stale_readers = readers.stale_reads.is_some().then(|| config.take_stale_readers());
     let options = Options {
         peer_port,
@@ -184,6 +212,21 @@ async fn run_until(
     config
         .check_tls_sentinel(reached_at.as_deref())
         .map_err(Error::Config)?;
+    let mut shard = None;
+    if let Some(bus) = shard_bus {
+        journal = journal.as_shard_writer();
+        shard = Some(
+            ShardCell::open(
+                &env,
+                &config,
+                bus,
+                &journal,
+                reached_at.as_deref(),
+                options.peer_port.clone(),
+            )
+            .await?,
+        );
+    }
     if reached_at.is_none() {
         tracing::warn!(
             "other cells can't pass clients on to this one: --advertise says where they would reach it"
@@ -207,7 +250,8 @@ async fn run_until(
         serving,
         sources.sessions.clone(),
     )
-    .with_durations(sources.durations.clone());
+    .with_durations(sources.durations.clone())
+    .with_shard(shard.clone());
     let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone());
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
         let sentinel = Sentinel {
@@ -249,13 +293,14 @@ async fn run_until(
         Some(port) => Some(serve_metrics(&env, port, sources.clone(), health).await?),
     };
     let (drain, draining) = watch::channel(false);
-    let mut clients = env.spawn(accept::serve(
+    let mut clients = env.spawn(accept::serve_cell(
         listener,
         (current_session, cell_status.writer_location),
         options,
         sources.client_limit,
         env.clone(),
         draining,
+        shard,
     ));
     let _status_task = env.spawn(report_service_status(env.clone(), sources.serving));
     env.notify_service_manager(ServiceState::Ready);

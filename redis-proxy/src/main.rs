@@ -2,19 +2,18 @@
 
 use redoubt_config::Service;
 use redoubt_env::{Env, raise_open_files};
-use redoubt_proxy::config::Config;
-use redoubt_types::Zone;
+use redoubt_proxy::config::{Arguments, Config};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> ExitCode {
-    let (mut config, zone, source) = match Config::from_process_with_zone() {
+    let (mut arguments, source) = match Arguments::from_process() {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
     let service = Service::start(source);
     match raise_open_files() {
-        Ok(files) => fit_to_open_files(&mut config, files),
+        Ok(files) => fit_to_open_files(&mut arguments.config, files),
         Err(error) => tracing::warn!(%error, "the limit of open files can't be raised"),
     }
     // `run` starts the other threads, each with a runtime of its own.
@@ -25,7 +24,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(run(config, zone, service)) {
+    match runtime.block_on(run(arguments, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
@@ -34,18 +33,15 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(config: Config, zone: Option<Zone>, service: Service) -> Result<(), Box<dyn std::error::Error>> {
+async fn run(arguments: Arguments, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let env = Env::real();
     let (reloads, _reloading) = service.reload_at_hangup(&env)?;
-    let env = config.cluster_tls.reloadable_towards_nodes(&env, &reloads);
+    let env = arguments
+        .config
+        .cluster_tls
+        .reloadable_towards_nodes(&env, &reloads);
     let env = env.map_err(|error| format!("TLS towards the journal can't be used: {error}"))?;
-    let proxy = redoubt_proxy::run_in_zone(
-        config,
-        zone,
-        env.clone(),
-        Box::pin(wait_for_stop_signal()),
-        reloads,
-    );
+    let proxy = redoubt_proxy::run_with(arguments, env.clone(), Box::pin(wait_for_stop_signal()), reloads);
     // Every commit wakes this future. Waking a task is free, but waking the future of `block_on` costs a system call.
     // The panic hook has reported a panic already. Pass it on for its exit code.
     let ended = env.spawn(proxy).await;

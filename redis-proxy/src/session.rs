@@ -10,6 +10,7 @@ use crate::hold::{CleanReads, Hold, ServerCommands};
 use crate::inspect::pause::Pause;
 use crate::inspect::protected_connections::Peers;
 use crate::settings::record::Recorder;
+use crate::shard::ShardSession;
 use crate::upstream::Upstream;
 use redoubt_types::{BootTime, Epoch, ReplId, RunId};
 use std::fmt;
@@ -90,6 +91,8 @@ pub struct Session {
     pub peers: Peers,
     /// Commits the changes of users and parameters. A cell sets it before the first client.
     pub(crate) recorder: OnceLock<Arc<Recorder>>,
+    /// A shard's cell sets this before the first client.
+    pub(crate) shard: OnceLock<Arc<ShardSession>>,
     /// Counts the session's clients.
     pub(crate) client_count: ClientCount,
     /// When the lease last lapsed.
@@ -150,6 +153,7 @@ impl Session {
             hold,
             pause: Pause::default(),
             recorder: OnceLock::new(),
+            shard: OnceLock::new(),
             client_count: ClientCount::default(),
             lapse: watch::Sender::default(),
             leaving: watch::Sender::new(false),

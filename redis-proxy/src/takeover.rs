@@ -8,7 +8,7 @@ mod actions;
 pub mod compatibility;
 pub mod core;
 mod epoch_file;
-mod perform;
+pub(crate) mod perform;
 mod save_diverged;
 pub(crate) mod server;
 pub mod server_state;
@@ -30,6 +30,7 @@ use crate::metrics::Durations;
 use crate::session::{EndReason, Session};
 use crate::settings::apply::ServingGuard;
 use crate::settings::record::Recorder;
+use crate::shard::{ShardCell, ShardTakeover};
 use crate::standby::report::{Reporter, ServerObservation};
 use crate::standby::serving_cell::{self, WriterLocation};
 use crate::standby::warnings::Audit;
@@ -145,6 +146,12 @@ impl Cell {
     /// Makes the cell record its measurements in `durations`.
     pub(crate) fn with_durations(self, durations: Durations) -> Self {
         Cell { durations, ..self }
+    }
+
+    /// Makes the cell serve a shard.
+    pub(crate) fn with_shard(mut self, shard: Option<Arc<ShardCell>>) -> Self {
+        self.performer.shard = shard.map(|shard| ShardTakeover::new(shard, self.upstream.clone()));
+        self
     }
 
     /// Starts the tasks that track which cell is the writer, and that report this cell's state to the journal's leader. The tasks run until
@@ -360,6 +367,7 @@ impl Cell {
             session.peers.guard(DEFAULT_USER);
         }
         keeper.bind(&session);
+        let _shard = self.performer.shard.as_mut().map(|shard| shard.start(&session));
         let _recording = self.env.spawn(recorder.attach(Arc::clone(&session)));
         let _watches = self.start_watchers(&session, &keeper);
         let start = AppendStart {

@@ -14,6 +14,12 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
         read = relay::confirm_introduction(&common, &mut arrival) => if read.is_none() { return },
         () = drain_requested(&common) => return,
     }
+    if let Some(shard) = &common.shard {
+        let Some(client) = Box::pin(shard.admit(&common, arrival)).await else {
+            return;
+        };
+        arrival = client;
+    }
     let mut until = common.env.now().plus(common.options.release_deadline);
     let mut has_first_bytes = false;
     loop {

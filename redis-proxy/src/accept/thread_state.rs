@@ -4,6 +4,7 @@
 use super::incoming::IncomingClient;
 use crate::config::Config;
 use crate::session::Session;
+use crate::shard::ShardCell;
 use crate::standby::peer_tls::PeerPort;
 use crate::standby::relay;
 use crate::standby::serving_cell::{ServingCell, WriterLocation};
@@ -78,6 +79,7 @@ pub(crate) struct ThreadContext {
     pub(crate) dedicated_permits: Arc<Semaphore>,
     /// The rate-limited log for warnings that any client can cause.
     pub(crate) log: Arc<PacedLog>,
+    pub(crate) shard: Option<Arc<ShardCell>>,
     pub(crate) env: Env,
 }
 

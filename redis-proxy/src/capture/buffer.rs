@@ -94,6 +94,11 @@ impl DoubleBuffer {
         &mut self.uncut
     }
 
+    /// Returns the bytes that the next [`DoubleBuffer::filled`] will scan.
+    pub(super) fn unscanned(&self) -> &[u8] {
+        &self.uncut[self.scanned..]
+    }
+
     /// Scans the bytes that the caller appended to [`DoubleBuffer::space`]. `now` is the time of their capture.
     ///
     /// Calls `on_transaction` for each transaction that is now complete, with the transaction's bytes and its end offset. The first

@@ -6,6 +6,7 @@
 //! no longer counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
 
 use super::server_bugs::Faults;
+use crate::shard::ShardCell;
 use crate::upstream::DEFAULT_USER;
 use crate::upstream::command_table::CommandMap;
 use redoubt_resp::reply::Value;
@@ -61,6 +62,7 @@ struct Shared {
     own: BTreeMap<u64, OwnConnection>,
     protected_users: BTreeSet<Vec<u8>>,
     user_limit: Option<UserLimit>,
+    shard: Option<Arc<ShardCell>>,
     faults: Option<Faults>,
     arities: CommandMap<i64>,
 }
@@ -135,6 +137,15 @@ impl Peers {
 
     pub(crate) fn user_limit(&self) -> Option<UserLimit> {
         self.lock().user_limit
+    }
+
+    pub(crate) fn set_shard(&self, shard: Arc<ShardCell>) {
+        self.lock().shard = Some(shard);
+    }
+
+    /// Returns the shard that the server belongs to.
+    pub(crate) fn shard(&self) -> Option<Arc<ShardCell>> {
+        self.lock().shard.clone()
     }
 
     /// Records the replication bugs that the server's version has. Returns `true` if nothing was recorded before.

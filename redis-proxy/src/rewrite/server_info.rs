@@ -29,7 +29,7 @@ const SLOWLOG_ENTRIES: usize = 10;
 pub enum Redacted {
     /// The reply to `ROLE`.
     Role,
-    /// The reply to `INFO`.
+    /// The reply to `INFO`, or a description of the cluster from a shard's server.
     Info,
     /// The reply to `CLIENT LIST`.
     ClientList,
@@ -80,7 +80,9 @@ impl Redacted {
     fn show(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
         match self {
             Redacted::Role => redact_role(frame, &peers.own()),
-            Redacted::Info => text(frame, |text| redact_info(text, &peers.own())),
+            Redacted::Info => {
+                text(frame, |text| redact_info(text, &peers.own())).or_else(|| peers.shard()?.describe(frame))
+            }
             Redacted::ClientList => text(frame, |text| redact_client_list(text, &peers.own())),
             Redacted::SlowLog(max) => {
                 let mut entries = redact_slow_log(frame, &peers.own())?;

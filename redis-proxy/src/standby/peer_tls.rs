@@ -39,11 +39,16 @@ impl PeerPort {
         })
     }
 
-    /// Connects to another cell's peer port. `advertised` is the address at which that cell accepts clients. The caller sets the deadline.
-    pub(crate) async fn connect(&self, advertised: &str) -> io::Result<Box<dyn Conn>> {
+    /// Returns the peer port of the cell that accepts clients at `advertised`.
+    pub(crate) fn address_of(&self, advertised: &str) -> String {
         let (host, _) = advertised.rsplit_once(':').unwrap_or_default();
         let (_, port) = self.address.rsplit_once(':').unwrap_or_default();
-        let address = format!("{host}:{port}");
+        format!("{host}:{port}")
+    }
+
+    /// Connects to another cell's peer port. `advertised` is the address at which that cell accepts clients. The caller sets the deadline.
+    pub(crate) async fn connect(&self, advertised: &str) -> io::Result<Box<dyn Conn>> {
+        let address = self.address_of(advertised);
         let connected = self.net.connect(&address).await;
         connected.map_err(|e| io::Error::new(e.kind(), format!("its peer port {address}: {e}")))
     }

@@ -95,7 +95,11 @@ fn introduction(name: &str) -> Vec<u8> {
 }
 
 /// Reads until it is clear whether `input` begins with `expected`. Returns `None` when the other side is gone.
-async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &[u8]) -> Option<bool> {
+pub(crate) async fn begins_with(
+    conn: &mut Box<dyn Conn>,
+    input: &mut BytesMut,
+    expected: &[u8],
+) -> Option<bool> {
     while input.len() < expected.len() && expected.starts_with(input) {
         input.reserve(CLIENT_READ_BYTES_MIN);
         conn.read_buf(input).await.ok().filter(|read| *read > 0)?;

@@ -128,7 +128,7 @@ pub enum Event {
     Failed(String),
     /// The journal refused the action, and would refuse it again.
     Refused(String),
-    /// The named journal does not exist, or is not the one that this process knew.
+    /// The named journal does not exist, or is not the one that this process knew. Or the cell does not suit the journal's shard.
     JournalGone(String),
     /// The session ended.
     Ended {

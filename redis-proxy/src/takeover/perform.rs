@@ -10,6 +10,7 @@ use crate::capture::overlap::{self, OverlapError};
 use crate::config::Config;
 use crate::settings::apply::{Applier, ApplyError, ServingGuard};
 use crate::settings::record::Recorder;
+use crate::shard::ShardTakeover;
 use crate::upstream::Upstream;
 use redoubt_client::{Client, ClientError, Session as SessionRecord, WriterError};
 use redoubt_env::{Env, planted};
@@ -48,6 +49,7 @@ pub(super) struct Performer {
     pub(super) applier: Arc<Applier>,
     /// Set once the server has the journal's users and parameters, until the session begins or the epoch is given up.
     pub(super) settings: Option<(ServingGuard, Recorder)>,
+    pub(super) shard: Option<ShardTakeover>,
 }
 
 impl Performer {
@@ -62,6 +64,7 @@ impl Performer {
         Performer {
             applier: Arc::new(Applier::new(env.clone(), client.clone(), upstream.clone())),
             settings: None,
+            shard: None,
             client,
             holder,
             name: config.name.clone(),
@@ -87,10 +90,7 @@ impl Performer {
     /// after a failure.
     pub(super) async fn perform(&mut self, action: Action) -> Event {
         match action {
-            Action::Look => match self.server.inspect().await {
-                Ok(state) => Event::Looked(Box::new(state)),
-                Err(e) => Event::Failed(e.to_string()),
-            },
+            Action::Look => self.look().await.unwrap_or_else(|event| event),
             Action::Describe => match self.client.describe(JOURNAL_DEADLINE).await {
                 Ok(journal) => Event::Described(Box::new(LastWriter::from(journal))),
                 Err(e @ ClientError::Refused { reason, .. }) => self
@@ -110,8 +110,18 @@ impl Performer {
                         if grant.session.is_none() {
                             self.applier.note_new_journal();
                         }
+                        if let Some(shard) = &mut self.shard {
+                            shard.epoch = Some(grant.epoch);
+                        }
                         Event::Granted(Box::new(grant))
                     }
+                    // A shard's journal refuses a proxy without --shard-bus in this way.
+                    Err(
+                        e @ WriterError::Refused {
+                            reason: redoubt_client::Reason::Invalid,
+                            ..
+                        },
+                    ) => Event::JournalGone(e.to_string()),
                     Err(e) => journal_error_event(e),
                 }
             }
@@ -131,7 +141,10 @@ impl Performer {
                 journal_result_event(self.client.record_lineage(&step, JOURNAL_DEADLINE).await)
             }
             Action::Demote(run_id) => match self.save_diverged_dataset(run_id).await {
-                Ok(()) => server_result_event(self.server.demote(run_id).await),
+                Ok(()) => match &mut self.shard {
+                    Some(shard) => shard.demote(run_id).await.err().unwrap_or(Event::Done),
+                    None => server_result_event(self.server.demote(run_id).await),
+                },
                 Err(why) => Event::Failed(why),
             },
             Action::Release(epoch) => {
@@ -147,6 +160,29 @@ impl Performer {
             }
             Action::Serve(_) => Event::Failed("serving is not done here".to_owned()),
         }
+    }
+
+    async fn look(&mut self) -> Result<Event, Event> {
+        let state = self
+            .server
+            .inspect()
+            .await
+            .map_err(|e| Event::Failed(e.to_string()))?;
+        if let Some(shard) = &mut self.shard {
+            shard.check(&state).await?;
+        } else if self.server.is_in_cluster_mode
+            && self
+                .client
+                .shard(JOURNAL_DEADLINE)
+                .await
+                .is_ok_and(|shard| shard.is_some())
+        {
+            return Err(Event::JournalGone(format!(
+                "journal {} is a shard: its proxies need --shard-bus",
+                self.client.journal()
+            )));
+        }
+        Ok(Event::Looked(Box::new(state)))
     }
 
     /// Every way to serve records a session, and a replica does so before its promotion. So this step also gives the server its users and
@@ -214,6 +250,11 @@ impl Performer {
     /// Attaches to the master as a replica, starting at an offset that the journal already holds. The bytes that both the master and the
     /// journal have are the overlap. They are compared before any byte of the stream is used.
     async fn capture(&mut self, attach: CaptureStart) -> Event {
+        if let Some(shard) = &mut self.shard
+            && let Err(event) = shard.prepare(attach.run_id).await
+        {
+            return event;
+        }
         let from = Offset::new(attach.at.get().saturating_sub(attach.overlap));
         let target = Target {
             upstream: self.upstream.clone(),
@@ -247,7 +288,7 @@ fn journal_result_event(result: Result<(), WriterError>) -> Event {
     result.map_or_else(journal_error_event, |()| Event::Done)
 }
 
-fn journal_error_event(error: WriterError) -> Event {
+pub(crate) fn journal_error_event(error: WriterError) -> Event {
     match error {
         WriterError::Fenced(why) => Event::Fenced(why),
         WriterError::LeaseHeld { retry_after, message } => Event::LeaseHeld(retry_after, message),

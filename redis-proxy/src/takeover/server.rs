@@ -36,6 +36,8 @@ pub(crate) struct Server {
     /// The replay's host and port.
     replay: (String, String),
     control: Option<Control>,
+    /// Whether the last inspection found the server in cluster mode.
+    pub(super) is_in_cluster_mode: bool,
 }
 
 impl Server {
@@ -46,6 +48,7 @@ impl Server {
             upstream,
             replay: (host.to_owned(), port.to_owned()),
             control: None,
+            is_in_cluster_mode: false,
         }
     }
 
@@ -75,6 +78,7 @@ impl Server {
         };
         let server = parse_server(text).map_err(invalid_info)?;
         let replication = parse_replication(text).map_err(invalid_info)?;
+        self.is_in_cluster_mode = parse_info(text).get("cluster_enabled") == Some("1");
         let modules = parse_info(text).fields().filter(|(name, _)| *name == b"module");
         let settings = Settings {
             modules: modules.filter_map(|(_, fields)| parse_module(fields)).collect(),
@@ -181,10 +185,16 @@ impl Server {
     /// All three commands are sent in one socket write, so no client can connect between them.
     async fn close_clients_and_promote(&mut self) -> Result<(), ServerError> {
         let mut control = self.take_control()?;
+        let asked = if self.is_in_cluster_mode {
+            "CLUSTER FAILOVER TAKEOVER"
+        } else {
+            "REPLICAOF NO ONE"
+        };
+        let promotion = Vec::from_iter(asked.split(' ').map(str::as_bytes));
         let commands: [&[&[u8]]; 3] = [
             &[b"CLIENT", b"KILL", b"TYPE", b"normal"],
             &[b"CLIENT", b"KILL", b"TYPE", b"pubsub"],
-            &[b"REPLICAOF", b"NO", b"ONE"],
+            &promotion,
         ];
         let mut replies = control.call_all(&commands, CALL_DEADLINE).await?;
         self.control = Some(control);
@@ -195,7 +205,6 @@ impl Server {
                 advice(error)
             );
         }
-        let asked = "REPLICAOF NO ONE";
         expect_ok(asked, &reject_error_reply(asked, promoted)?)
     }
 
@@ -235,7 +244,7 @@ impl Server {
 
     /// Sends one command on the connection that the last inspection used. So the command reaches the same server process that was
     /// inspected.
-    async fn call(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<Value, ServerError> {
+    pub(crate) async fn call(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<Value, ServerError> {
         let mut control = self.take_control()?;
         let reply = control.call(args, CALL_DEADLINE).await?;
         self.control = Some(control);

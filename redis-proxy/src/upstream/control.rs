@@ -65,6 +65,12 @@ impl Control {
         }
     }
 
+    /// Allows replies of any size.
+    pub(crate) fn without_reply_limit(mut self) -> Self {
+        self.server = self.server.with_reply_limit(usize::MAX);
+        self
+    }
+
     /// Sends one command and returns its reply, which may be an error reply.
     ///
     /// # Errors

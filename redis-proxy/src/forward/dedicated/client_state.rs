@@ -33,6 +33,9 @@ const STATELESS_COMMANDS: &[&str] = &[
     "module",
     "object",
     "pubsub",
+    // Cluster clients send these two, which have no effect on a master.
+    "readonly",
+    "readwrite",
     "role",
     "save",
     "script",

@@ -108,6 +108,8 @@ pub(crate) struct Connection {
     drain: Option<Timer>,
     /// Set once the client uses client-side caching.
     cache: Option<Cache>,
+    /// Becomes ready when a move must close this caching client.
+    cache_end: Option<(BoxFuture<'static, ()>, tokio::sync::watch::Receiver<()>)>,
     /// When the client was last read.
     last_read_at: BootTime,
     /// Waits for the next barrier (the proxy's `INFO replication`), whose reply shows whether the server is busy.
@@ -204,6 +206,7 @@ impl Connection {
             pause_propagation: None,
             drain: None,
             cache: None,
+            cache_end: None,
             next_barrier: None,
             has_barrier_reply: false,
             group_search,
@@ -233,6 +236,15 @@ impl Connection {
         let ended = poll_fn(|cx| {
             if session_end.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(ConnectionEnd::Dropped("the session is over"));
+            }
+            if self
+                .cache_end
+                .as_mut()
+                .is_some_and(|(end, _)| end.as_mut().poll(cx).is_ready())
+            {
+                return Poll::Ready(ConnectionEnd::Dropped(
+                    "keys that it may cache move to another shard",
+                ));
             }
             if self.drain.is_none() && drains.as_mut().poll(cx).is_ready() {
                 self.begin_drain(cx);
@@ -274,7 +286,7 @@ impl Connection {
                 drop(self.requests);
                 drop(self.upstream);
                 // The client gets no more invalidations, so the replies to other clients' writes must not wait for it.
-                drop(self.cache);
+                drop((self.cache, self.cache_end));
                 linger(&self.env, self.client).await;
             }
             ConnectionEnd::Dropped(_) | ConnectionEnd::Evicted => {}
@@ -344,7 +356,7 @@ impl Connection {
     ) -> Option<ConnectionEnd> {
         if self.cache.is_none() && self.replies.has_invalidations() {
             // Another connection redirects its invalidations to this one.
-            self.cache = Some(self.session.hold.cache());
+            self.begin_caching();
         }
         let round = round.filter(|round| {
             self.pause_propagation.is_none() && self.replies.has_delivered_invalidations(*round)

@@ -25,6 +25,7 @@ use crate::inspect::{CommandAction, RefusalCode, inspect, names_set_repl};
 use crate::rewrite::server_info::Redacted;
 use crate::settings::changes::{Forwarded, Step};
 use crate::settings::names::changed_by;
+use crate::shard::commands::{ASKING_REPLACEMENT, describes_cluster, is_asking};
 use bytes::{BufMut, BytesMut};
 use command_kind::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
 use redoubt_env::planted;
@@ -402,6 +403,10 @@ impl Requests {
                             .record_command(self.commands, &head, is_plain, is_whole_array);
                     }
                     self.route = match inspect(&head, || self.scanner.whole_head(), &self.peers) {
+                        CommandAction::Forward if is_asking(&head) && self.peers.shard().is_some() => {
+                            encode_command(ASKING_REPLACEMENT, output);
+                            Route::Drop
+                        }
                         CommandAction::Forward => {
                             self.track_settings(&head);
                             self.redact(&head, output, &mut passed)
@@ -495,6 +500,8 @@ impl Requests {
         let ends_multi = head.is(0, "exec") && !self.queued.1.is_empty();
         let redacted = if ends_multi {
             Some(Redacted::Exec(std::mem::take(&mut self.queued.1)))
+        } else if describes_cluster(head) && self.peers.shard().is_some() {
+            Some(Redacted::Info)
         } else {
             Redacted::of(head)
         };

@@ -216,7 +216,7 @@ impl Connection {
         self.replies.expect_markers(passed.markers);
         self.replies.expect(self.requests.take_asked());
         if passed.caches && self.cache.is_none() {
-            self.cache = Some(self.session.hold.cache());
+            self.begin_caching();
         }
         if self.requests.take_function_change() && !std::mem::replace(&mut self.changes_functions, true) {
             self.session.hold.begin_function_change();

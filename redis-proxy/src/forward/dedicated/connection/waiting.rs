@@ -6,6 +6,12 @@ use super::{ClientRead, Connection, ConnectionEnd, UpstreamWrite};
 use std::task::Context;
 
 impl Connection {
+    /// Registers the client as a caching client.
+    pub(super) fn begin_caching(&mut self) {
+        self.cache = Some(self.session.hold.cache());
+        self.cache_end = self.session.shard.get().map(|shard| shard.register_cache());
+    }
+
     /// Whether the client has asked for invalidations or messages.
     pub(super) fn is_listening(&self) -> bool {
         self.cache.is_some() || self.requests.has_subscribed()

@@ -1,0 +1,48 @@
+//! Adds the settings that [`Config`] can't gain, because callers build that type with a literal.
+
+use super::{Config, Password};
+use clap::Parser;
+use redoubt_config::{Program, Source};
+use redoubt_types::Zone;
+use std::net::SocketAddr;
+use std::process::ExitCode;
+
+/// A RESP endpoint in front of one redis-server: every reply waits until the journal has committed what it depends on.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "redoubt-proxy", version)]
+#[non_exhaustive]
+pub struct Arguments {
+    /// The other settings.
+    #[command(flatten)]
+    pub config: Config,
+
+    /// The cell's zone. While the cell serves, the journal's leader moves to a node in this zone.
+    #[arg(long, value_name = "NAME", value_parser = Zone::parse, help_heading = None)]
+    pub zone: Option<Zone>,
+
+    /// Serve a shard (docs/setup/shards.md), and listen at this loopback address for the cluster bus of the cell's server.
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_bus, help_heading = None)]
+    pub shard_bus: Option<SocketAddr>,
+}
+
+/// The bus has no authentication, and the server remembers its port.
+fn parse_bus(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = text
+        .parse()
+        .ok()
+        .filter(|address: &SocketAddr| address.ip().is_loopback() && address.port() != 0);
+    address.ok_or("expected a loopback address with a fixed port, such as 127.0.0.1:7401")
+}
+
+impl Arguments {
+    /// Reads the arguments, the environment and the configuration file.
+    ///
+    /// # Errors
+    /// When the process should exit without running. The error is the exit code.
+    pub fn from_process() -> Result<(Self, Source), ExitCode> {
+        let (mut arguments, source): (Self, _) = redoubt_config::arguments(Program::Proxy)?;
+        let password = std::env::var("REDOUBT_UPSTREAM_PASSWORD");
+        arguments.config.upstream_password = password.ok().filter(|p| !p.is_empty()).map(Password);
+        Ok((arguments, source))
+    }
+}

@@ -1,0 +1,160 @@
+//! Serves one shard of a dataset. docs/internals/shards.md gives the protocol, and the hazards S1 to S17.
+//!
+//! | modules | job |
+//! |---|---|
+//! | `takeover`, `server`, `nodes`, `bus` | Make a server in cluster mode a replica or the master, with the slots of the shard's record |
+//! | `records`, `routes` | Keep the slot map, and change the shard's record |
+//! | `commands`, `redirect`, `topology` | Show clients the dataset in place of the server's own cluster |
+//! | `link`, `publish`, `moves` | Talk to the masters of the other shards |
+
+mod bus;
+pub(crate) mod commands;
+mod link;
+mod moves;
+mod nodes;
+mod publish;
+mod records;
+mod redirect;
+mod routes;
+mod server;
+mod session;
+mod takeover;
+mod topology;
+
+pub(crate) use session::ShardSession;
+pub(crate) use takeover::ShardTakeover;
+
+use crate::Error;
+use crate::accept::incoming::IncomingClient;
+use crate::accept::thread_state::ThreadContext;
+use crate::config::Config;
+use crate::standby::peer_tls::PeerPort;
+use redoubt_client::{Client, WriterError};
+use redoubt_env::Env;
+use redoubt_shards::{CellAddress, split_shard_name};
+use redoubt_types::JournalName;
+use routes::Routes;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::{fmt, io};
+use tokio::sync::watch;
+
+/// The state of a shard's proxy that outlives its sessions.
+pub(crate) struct ShardCell {
+    env: Env,
+    client: Client,
+    address: CellAddress,
+    link_address: String,
+    peer_port: Option<PeerPort>,
+    proxy_protocol: bool,
+    stand_in: bus::StandIn,
+    routes: watch::Sender<Routes>,
+}
+
+/// Why a step failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    /// A command's effect on the server is unknown. A session must end, because the command may still run.
+    #[error("the server can't be asked: {0}")]
+    Server(#[from] io::Error),
+    #[error(transparent)]
+    Journal(#[from] WriterError),
+    /// An administrator must act.
+    #[error("{0}")]
+    Refused(String),
+    /// A later try may succeed.
+    #[error("{0}")]
+    Interrupted(String),
+    #[error("the slots were frozen for too long")]
+    TooSlow,
+}
+
+impl ShardCell {
+    /// Checks the configuration, and opens the bus port. Other cells reach this cell at `reached_at`.
+    pub(crate) async fn open(
+        env: &Env,
+        config: &Config,
+        bus: SocketAddr,
+        client: &Client,
+        reached_at: Option<&str>,
+        peer_port: Option<PeerPort>,
+    ) -> Result<Arc<Self>, Error> {
+        let refusal = |needs: &str| Error::Config(format!("--shard-bus needs {needs}"));
+        if split_shard_name(&config.journal).is_none() {
+            return Err(refusal("a shard as --journal: `redoubt shards list` names them"));
+        }
+        let reader_ports = [
+            &config.sentinel,
+            &config.sentinel_tls_listen,
+            &config.stale_reads,
+            &config.stale_reads_tls_listen,
+        ];
+        if reader_ports.into_iter().any(Option::is_some) {
+            return Err(refusal(
+                "a cell without Sentinel and stale-reads ports, which cluster clients don't use",
+            ));
+        }
+        let replay = config
+            .replay
+            .parse()
+            .ok()
+            .filter(|replay: &SocketAddr| replay.ip() == bus.ip());
+        let replay = replay.ok_or_else(|| refusal("the same IP address as --replay"))?;
+        let reached_at =
+            reached_at.ok_or_else(|| refusal("--advertise, the address at which clients reach this cell"))?;
+        let stand_in = bus::StandIn::listen(env, replay, bus).await;
+        Ok(Arc::new(ShardCell {
+            env: env.clone(),
+            client: client.clone(),
+            address: announced(&config.name, reached_at, &config.tls_addresses().clients),
+            link_address: peer_port
+                .as_ref()
+                .map_or(reached_at.to_owned(), |port| port.address_of(reached_at)),
+            peer_port,
+            proxy_protocol: config.proxy_protocol,
+            stand_in: stand_in.map_err(|source| Error::Listen {
+                address: bus.to_string(),
+                source,
+            })?,
+            routes: watch::Sender::new(Routes::new(config.journal.clone())),
+        }))
+    }
+
+    fn journal(&self) -> &JournalName {
+        self.client.journal()
+    }
+
+    /// Prepares a new client. If the client is another shard's master, serves its link instead, and returns `None`.
+    pub(crate) async fn admit(
+        self: &Arc<Self>,
+        common: &ThreadContext,
+        arrival: IncomingClient,
+    ) -> Option<IncomingClient> {
+        let mut client = link::serve_if_link(common, arrival).await?;
+        client.conn = Box::new(redirect::Redirecting::new(
+            client.conn,
+            self.env.clone(),
+            self.routes.subscribe(),
+        ));
+        Some(client)
+    }
+
+    /// Returns the reply that a client gets in place of the server's description of its cluster. Returns `None` for other replies.
+    pub(crate) fn describe(&self, reply: &[u8]) -> Option<Vec<u8>> {
+        topology::rewrite(reply, &self.routes.borrow())
+    }
+}
+
+impl fmt::Debug for ShardCell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ShardCell").field(self.journal()).finish()
+    }
+}
+
+/// A cell has one address for cluster clients: its TLS port if it has one.
+fn announced(name: &str, plain: &str, tls: &str) -> CellAddress {
+    CellAddress {
+        name: name.to_owned(),
+        address: if tls.is_empty() { plain } else { tls }.to_owned(),
+    }
+}

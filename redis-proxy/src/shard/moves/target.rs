@@ -1,0 +1,229 @@
+//! Performs the target's side of a move.
+
+use super::{ADOPTED, Mover};
+use crate::shard::Failure;
+use crate::shard::link::{Link, broken};
+use crate::shard::server::{ClusterServer, Command};
+use crate::shard::session::commit_barrier;
+use bytes::Bytes;
+use redoubt_client::Freshness;
+use redoubt_env::planted;
+use redoubt_shards::{Change, Incoming, Outcome, Slots, slot_of};
+use redoubt_types::JournalName;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the source may be silent before and after Accept.
+const OFFER_SILENCE_MAX: Duration = Duration::from_secs(5);
+const SILENCE_MAX: Duration = Duration::from_secs(90);
+/// The longest wait for the source's clock, as in a takeover (H10).
+const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
+
+fn invalid() -> Failure {
+    Failure::Refused("the source sent an invalid message".to_owned())
+}
+
+fn parse_accept(message: &[Bytes]) -> Option<Incoming> {
+    let ["ACCEPT", source, id, slots] =
+        Vec::from_iter(message.iter().flat_map(|part| std::str::from_utf8(part)))[..]
+    else {
+        return None;
+    };
+    Some(Incoming {
+        id: id.parse().ok()?,
+        source: JournalName::parse(source).ok()?,
+        slots: slots.parse().ok()?,
+    })
+}
+
+/// Returns the commands that store the copies of a `KEYS` message. All keys must be in `slots`.
+fn restores(parts: &[Bytes], slots: &Slots) -> Option<Vec<Command>> {
+    let restore = |parts: &[Bytes]| match parts {
+        [key, ..] if !slots.contains(slot_of(key)) => None,
+        [key, _, dump] if dump.is_empty() => Some(vec!["UNLINK".into(), key.clone()]),
+        [_, _, _] => Some([&["RESTORE".into()], parts, &["REPLACE".into(), "ABSTTL".into()]].concat()),
+        _ => None,
+    };
+    parts.chunks(3).map(restore).collect()
+}
+
+/// Returns the server's free memory if it has a limit, and the number of keys that it has evicted.
+async fn memory(server: &mut ClusterServer) -> Result<(Option<u64>, u64), Failure> {
+    let [limit, used, exempt, evicted] = server
+        .numbers([
+            "maxmemory",
+            "used_memory",
+            "mem_not_counted_for_evict",
+            "evicted_keys",
+        ])
+        .await?;
+    Ok((
+        (limit > 0).then(|| (limit + exempt).saturating_sub(used)),
+        evicted,
+    ))
+}
+
+impl Mover {
+    /// Stores a source's copies, until the link fails or the source has decided.
+    pub(super) async fn receive(&mut self, link: &mut Link) -> Result<(), Failure> {
+        let received = self.accept(link).await;
+        *self.shard.touched() = None;
+        let (name, failure) = match received {
+            Ok(()) | Err(Failure::Server(_)) => return received,
+            Err(failure @ Failure::Refused(_)) => ("REFUSED", failure),
+            Err(failure) => ("INTERRUPTED", failure),
+        };
+        // The source drops the move even without this answer.
+        drop(link.send(&[name.into(), failure.to_string().into()]).await);
+        Ok(())
+    }
+
+    async fn accept(&mut self, link: &mut Link) -> Result<(), Failure> {
+        let is_busy = || Failure::Interrupted("the shard takes part in another move".to_owned());
+        if self.shard.is_adopted {
+            return Err(Failure::Refused(ADOPTED.to_owned()));
+        } else if self.record()?.is_moving() {
+            return Err(is_busy());
+        }
+        let mut server = self.connect().await?;
+        let (free, evicted_before) = memory(&mut server).await?;
+        link.send(&[
+            "OK".into(),
+            free.map_or("unlimited".to_owned(), |bytes| bytes.to_string())
+                .into(),
+        ])
+        .await?;
+        let message = self
+            .cell
+            .env
+            .timeout(OFFER_SILENCE_MAX, link.receive())
+            .await
+            .map_err(broken)??;
+        let incoming = parse_accept(&message).ok_or_else(invalid)?;
+        self.commit(Change::Accept(incoming.clone()), |record| !record.is_moving())
+            .await?;
+        if self.record()?.incoming.as_ref() != Some(&incoming) {
+            return Err(is_busy());
+        }
+        self.follow_record().await?;
+        self.clear(&mut server, &incoming.slots).await?;
+        self.watch_keys(&mut server, Slots::default()).await?;
+        loop {
+            link.send(&["OK".into()]).await?;
+            let Some(message) = self.next_message(link, &incoming).await? else {
+                return Ok(());
+            };
+            self.store(&mut server, &message, &incoming.slots).await?;
+            commit_barrier(&self.session).await;
+            if !planted::on("s09_target_ignores_lost_copies") {
+                self.check_not_flushed()?;
+                if memory(&mut server).await?.1 != evicted_before {
+                    return Err(Failure::Refused(
+                        "its memory is full, and it evicts keys: raise its maxmemory".to_owned(),
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Returns `None` once the source has decided.
+    async fn next_message(&self, link: &mut Link, incoming: &Incoming) -> Result<Option<Command>, Failure> {
+        let mut routes = self.cell.routes.subscribe();
+        let decided = routes.wait_for(|routes| {
+            let is_recent = routes
+                .map()
+                .record(&incoming.source)
+                .is_some_and(|source| source.revision >= incoming.id);
+            is_recent && routes.map().outcome(&routes.own, incoming) != Outcome::Undecided
+        });
+        tokio::select! {
+            biased;
+            _ = decided => Ok(None),
+            message = self.cell.env.timeout(SILENCE_MAX, link.receive()) => Ok(Some(message.map_err(broken)??).filter(|message| message[0] != "GIVEN")),
+        }
+    }
+
+    async fn store(
+        &self,
+        server: &mut ClusterServer,
+        message: &[Bytes],
+        slots: &Slots,
+    ) -> Result<(), Failure> {
+        match (&message[0][..], &message[1..]) {
+            (b"FUNCTIONS", [dump]) => server
+                .call_all(&[vec![
+                    "FUNCTION".into(),
+                    "RESTORE".into(),
+                    dump.clone(),
+                    "REPLACE".into(),
+                ]])
+                .await
+                .map(drop),
+            (b"CLEAR", [cleared]) => {
+                let cleared: Slots = String::from_utf8_lossy(cleared).parse().map_err(|_| invalid())?;
+                self.clear(server, &(&cleared & slots)).await
+            }
+            (b"KEYS", parts) => {
+                // The server holds each dump in its input and in its backlog, beside the value.
+                let needed = 3 * parts.iter().map(Bytes::len).sum::<usize>() as u64;
+                if memory(server).await?.0.is_some_and(|free| free < needed) {
+                    return Err(Failure::Refused(
+                        "the keys don't fit its memory: raise its maxmemory".to_owned(),
+                    ));
+                }
+                server
+                    .call_asking(restores(parts, slots).ok_or_else(invalid)?)
+                    .await
+                    .map(drop)
+            }
+            _ => Err(invalid()),
+        }
+    }
+
+    /// Closes a move's link, so that no late copy arrives (S12).
+    pub(super) fn close_link(&self, link: Option<Link>) {
+        if let Some(mut link) = link
+            && planted::on("s12_link_outlives_its_move")
+        {
+            let late = Mover::new(Arc::clone(&self.session), Arc::clone(&self.shard));
+            std::mem::forget(self.cell.env.spawn(async move {
+                let message = link.receive().await?;
+                late.store(&mut late.connect().await?, &message, &Slots::all())
+                    .await
+            }));
+        }
+    }
+
+    /// Takes or abandons the incoming move, if its source has decided.
+    pub(super) async fn settle_incoming(&mut self) -> Result<(), Failure> {
+        let Some(incoming) = self.record()?.incoming else {
+            return Ok(());
+        };
+        let (map, own) = (
+            self.cell.fetch(Freshness::Confirmed(&incoming.source)).await?,
+            self.cell.journal().clone(),
+        );
+        let change = match map.outcome(&own, &incoming) {
+            Outcome::Undecided if !planted::on("s11_target_gives_up_alone") => return Ok(()),
+            Outcome::Given(generation, frozen_at) => {
+                self.pause_at("pause_before_take").await;
+                let behind = Duration::from_millis(frozen_at.ms().saturating_sub(self.cell.env.wall().ms()));
+                if !behind.is_zero() && !planted::on("s14_takes_at_once") {
+                    self.cell.env.sleep(behind.min(WALL_WAIT_MAX)).await;
+                }
+                tracing::info!(slots = %incoming.slots, from = %incoming.source, "the slots are taken");
+                Change::Take(generation)
+            }
+            Outcome::Undecided | Outcome::Dropped => {
+                // If the source's journal is gone, these copies are the last ones.
+                if map.record(&incoming.source).is_some() {
+                    self.follow_record().await?;
+                    self.clear(&mut self.connect().await?, &incoming.slots).await?;
+                }
+                Change::Abandon
+            }
+        };
+        self.commit(change, |record| record.incoming.as_ref() == Some(&incoming))
+            .await
+    }
+}

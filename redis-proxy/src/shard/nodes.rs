@@ -1,0 +1,89 @@
+//! Parses a server's `CLUSTER NODES`. This module is pure.
+
+use super::bus::STAND_IN;
+use redoubt_shards::Slots;
+
+/// The cluster, as one server sees it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Nodes {
+    pub(super) own_id: String,
+    pub(super) bus_port: u16,
+    pub(super) is_master: bool,
+    pub(super) own_slots: Slots,
+    pub(super) importing: Slots,
+    /// The stand-in's `ip:port@bus-port`, if the server knows the stand-in.
+    pub(super) stand_in: Option<String>,
+    pub(super) stand_in_slots: Slots,
+    pub(super) is_stand_in_connected: bool,
+    /// The ids of the nodes that have not answered a `MEET` yet.
+    pub(super) handshakes: Vec<String>,
+    /// The number of all other nodes.
+    pub(super) others: usize,
+    pub(super) epoch_max: u64,
+}
+
+impl Nodes {
+    pub(super) fn parse(text: &str) -> Option<Nodes> {
+        let mut nodes = Nodes::default();
+        for line in text.lines() {
+            let words = Vec::from_iter(line.split_whitespace());
+            let [id, address, flags, _, _, _, epoch, link, ref slots @ ..] = words[..] else {
+                return None;
+            };
+            let (address, has_flag) = (address.split(',').next()?, |flag| {
+                flags.split(',').any(|it| it == flag)
+            });
+            let (marks, ranges): (Vec<&str>, _) = slots.iter().partition(|word| word.starts_with('['));
+            let slots = ranges.join(",").parse().ok()?;
+            nodes.epoch_max = nodes.epoch_max.max(epoch.parse().ok()?);
+            if has_flag("myself") {
+                (nodes.own_id, nodes.is_master, nodes.own_slots) = (id.to_owned(), has_flag("master"), slots);
+                nodes.bus_port = address.split_once('@')?.1.parse().ok()?;
+                nodes.importing = marks
+                    .iter()
+                    .filter_map(|mark| mark[1..].split_once("-<-")?.0.parse::<u16>().ok())
+                    .collect();
+            } else if id == STAND_IN {
+                (nodes.stand_in, nodes.stand_in_slots) = (Some(address.to_owned()), slots);
+                nodes.is_stand_in_connected = link == "connected";
+            } else if has_flag("handshake") {
+                nodes.handshakes.push(id.to_owned());
+            } else {
+                nodes.others += 1;
+            }
+        }
+        Some(nodes).filter(|nodes| !nodes.own_id.is_empty())
+    }
+
+    /// Whether the server belongs to a stock cluster. The proxy serves such a server only after an adoption.
+    pub(super) fn is_stock(&self) -> bool {
+        self.stand_in.is_none() && (self.others > 0 || !self.own_slots.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_server_and_its_stand_in_are_found() {
+        let own = format!(
+            "ef :7201@17201,host myself,master,nofailover - 0 0 21 connected 5 9-16383 [3-<-{STAND_IN}]\n"
+        );
+        let nodes = Nodes::parse(&format!(
+            "{own}{STAND_IN} ::1:7301@7401 master - 1 1 20 disconnected 0-4 6-8\n"
+        ))
+        .unwrap();
+        assert_eq!(
+            (nodes.bus_port, nodes.epoch_max, nodes.stand_in.as_deref()),
+            (17201, 21, Some("::1:7301@7401"))
+        );
+        assert_eq!(
+            [&nodes.own_slots, &nodes.importing, &nodes.stand_in_slots].map(Slots::to_string),
+            ["5,9-16383", "3", "0-4,6-8"]
+        );
+        assert!(nodes.is_master && !nodes.is_stand_in_connected && !nodes.is_stock());
+        assert!(Nodes::parse(&own).unwrap().is_stock());
+        assert_eq!(Nodes::parse("# Server"), None);
+    }
+}

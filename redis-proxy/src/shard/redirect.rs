@@ -1,0 +1,175 @@
+//! Puts the real owner's address into the `MOVED` replies of one client, and delays them while their slot moves.
+//!
+//! The filter wraps the client's connection. So it sees only released replies, and works for shared and dedicated connections alike.
+
+use super::routes::{Route, Routes};
+use super::topology::endpoint;
+use bytes::{Buf, Bytes};
+use redoubt_env::Env;
+use redoubt_env::net::{BoxFuture, Conn};
+use redoubt_resp::reply::ReplyScanner;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+
+/// How long a reply waits for its slot's new owner. The time covers a failover of the target.
+const WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// The treatment of the next bytes that the caller writes.
+enum Step {
+    /// This many bytes are scanned, and pass unchanged.
+    Pass(usize),
+    /// This many bytes are a `MOVED`, and the future returns their replacement.
+    Wait(usize, BoxFuture<'static, Bytes>),
+    /// The same, with the unwritten rest of the replacement.
+    Replace(usize, Bytes),
+}
+
+/// A client's connection. After a partial or pending write, the caller MUST go on with the same bytes.
+pub(super) struct Redirecting {
+    conn: Box<dyn Conn>,
+    env: Env,
+    routes: watch::Receiver<Routes>,
+    scanner: ReplyScanner,
+    step: Step,
+}
+
+/// Returns the slot and the length of the `MOVED` with which `replies` begin.
+fn parse_moved(replies: &[u8]) -> Option<(u16, usize)> {
+    let slot = replies
+        .strip_prefix(b"-MOVED ")?
+        .split(|byte| *byte == b' ')
+        .next()?;
+    Some((
+        std::str::from_utf8(slot).ok()?.parse().ok()?,
+        replies.iter().position(|byte| *byte == b'\n')? + 1,
+    ))
+}
+
+async fn replacement(env: Env, mut routes: watch::Receiver<Routes>, slot: u16) -> Bytes {
+    drop(
+        env.timeout(
+            WAIT_MAX,
+            routes.wait_for(|routes| routes.route(slot) != Route::Wait),
+        )
+        .await,
+    );
+    match routes.borrow().route(slot) {
+        Route::To(address) => format!("-MOVED {slot} {}\r\n", endpoint(address)).into(),
+        Route::Wait | Route::Closed => "-CLUSTERDOWN Hash slot not served\r\n".into(),
+    }
+}
+
+impl Redirecting {
+    pub(super) fn new(conn: Box<dyn Conn>, env: Env, routes: watch::Receiver<Routes>) -> Self {
+        Redirecting {
+            conn,
+            env,
+            routes,
+            scanner: ReplyScanner::new(),
+            step: Step::Pass(0),
+        }
+    }
+
+    fn next_step(&mut self, bytes: &[u8]) -> Step {
+        let mut scanned = 0;
+        while scanned < bytes.len() {
+            // A standby forwards replies that the serving cell has rewritten.
+            if self.scanner.at_boundary()
+                && let Some((slot, len)) = parse_moved(&bytes[scanned..])
+                && self.routes.borrow().sessions > 0
+            {
+                return match scanned {
+                    0 => Step::Wait(
+                        len,
+                        Box::pin(replacement(self.env.clone(), self.routes.clone(), slot)),
+                    ),
+                    _ => Step::Pass(scanned),
+                };
+            }
+            let Ok(Some(frame)) = self.scanner.next_frame(&bytes[scanned..]) else {
+                break;
+            };
+            scanned += frame.end;
+        }
+        Step::Pass(bytes.len())
+    }
+}
+
+impl AsyncWrite for Redirecting {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        loop {
+            let conn = Pin::new(&mut this.conn);
+            match &mut this.step {
+                Step::Pass(0) if !bytes.is_empty() => this.step = this.next_step(bytes),
+                Step::Pass(len) => {
+                    let written = ready!(conn.poll_write(cx, &bytes[..bytes.len().min(*len)]))?;
+                    *len -= written;
+                    return Poll::Ready(Ok(written));
+                }
+                Step::Wait(len, line) => this.step = Step::Replace(*len, ready!(line.as_mut().poll(cx))),
+                Step::Replace(len, line) if line.is_empty() => {
+                    let written = bytes.len().min(*len);
+                    this.step = Step::Pass(0);
+                    return Poll::Ready(Ok(written));
+                }
+                Step::Replace(_, line) => match ready!(conn.poll_write(cx, line))? {
+                    0 => return Poll::Ready(Ok(0)),
+                    written => line.advance(written),
+                },
+            }
+        }
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_shutdown(cx)
+    }
+}
+
+impl AsyncRead for Redirecting {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_read(cx, buf)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::routes::tests::two_shards;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn only_whole_replies_are_rewritten_however_slowly_the_client_reads() {
+        let routes = watch::Sender::new(two_shards());
+        for buffer_bytes in 1..100 {
+            let (conn, mut client) = tokio::io::duplex(buffer_bytes);
+            let mut conn = Redirecting::new(Box::new(conn), Env::real(), routes.subscribe());
+            let write = async move {
+                conn.write_all(b"+OK\r\n-MOVED 10 x:9\r\n-MOVED 20 x:9\r\n$13\r\n")
+                    .await
+                    .unwrap();
+                conn.write_all(b"-MOVED 10 x:9\r\n:1\r\n").await.unwrap();
+            };
+            let mut received = String::new();
+            tokio::join!(write, client.read_to_string(&mut received))
+                .1
+                .unwrap();
+            assert_eq!(
+                received,
+                "+OK\r\n-MOVED 10 ::2:2\r\n-CLUSTERDOWN Hash slot not served\r\n$13\r\n-MOVED 10 x:9\r\n:1\r\n"
+            );
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Reads and changes the slots of the cell's server.
+
+use super::Failure;
+use super::bus::STAND_IN;
+use super::nodes::Nodes;
+use crate::upstream::Control;
+use bytes::Bytes;
+use redoubt_env::Env;
+use redoubt_resp::reply::Value;
+use redoubt_shards::Slots;
+use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
+use std::io;
+use std::time::Duration;
+
+/// How many slots change their owner in one write. The server reads that much at once.
+const SLOTS_PER_WRITE: usize = 64;
+/// Valkey logs a line for each slot that changes its owner. Beyond this many slots, the proxy lowers the log level meanwhile.
+const LOGGED_SLOTS_MAX: usize = 1024;
+
+/// A command with its arguments.
+pub(super) type Command = Vec<Bytes>;
+
+/// Splits a line into a command.
+pub(super) fn words(line: impl AsRef<str>) -> Command {
+    line.as_ref()
+        .split(' ')
+        .map(|word| word.to_owned().into())
+        .collect()
+}
+
+/// A connection to one server process.
+pub(super) struct ClusterServer {
+    pub(super) env: Env,
+    pub(super) control: Control,
+    /// The time limit for one pipeline.
+    pub(super) deadline: Duration,
+}
+
+impl ClusterServer {
+    /// Sends a pipeline. Sends all of it again while a script keeps the server busy. An error reply is a refusal.
+    pub(super) async fn call_all(&mut self, commands: &[Command]) -> Result<Vec<Value>, Failure> {
+        let args = Vec::from_iter(
+            commands
+                .iter()
+                .map(|command| Vec::from_iter(command.iter().map(|arg| &arg[..]))),
+        );
+        let args = Vec::from_iter(args.iter().map(Vec::as_slice));
+        let until = self.env.now().plus(self.deadline);
+        loop {
+            let replies = self.control.call_all(&args, self.deadline).await?;
+            let Some((at, error)) = replies
+                .iter()
+                .enumerate()
+                .find_map(|(at, reply)| Some((at, reply.as_error()?)))
+            else {
+                return Ok(replies);
+            };
+            let advice = if error.starts_with("NOPERM") {
+                ". docs/setup/shards.md lists the rights that the proxy's user needs"
+            } else {
+                ""
+            };
+            let why = format!(
+                "the server answered {} with {error}{advice}",
+                commands[at][0].escape_ascii()
+            );
+            match error.contains("BUSY ") || error.starts_with("LOADING ") {
+                false => return Err(Failure::Refused(why)),
+                true if self.env.now() > until => return Err(Failure::Interrupted(why)),
+                true => self.env.sleep(UPSTREAM_RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    pub(super) async fn call(&mut self, line: &str) -> Result<Value, Failure> {
+        Ok(self.call_all(&[words(line)]).await?.pop().unwrap_or(Value::Null))
+    }
+
+    pub(super) async fn text(&mut self, line: &str) -> Result<String, Failure> {
+        Ok(String::from_utf8_lossy(self.call(line).await?.as_bytes().unwrap_or_default()).into_owned())
+    }
+
+    /// Returns a parameter's value, which is empty if this version lacks the parameter.
+    pub(super) async fn parameter(&mut self, name: &str) -> Result<String, Failure> {
+        let reply = self.call(&format!("CONFIG GET {name}")).await?;
+        Ok(reply
+            .field(name)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned())
+    }
+
+    pub(super) async fn nodes(&mut self) -> Result<Nodes, Failure> {
+        let text = self.text("CLUSTER NODES").await?;
+        Ok(Nodes::parse(&text)
+            .ok_or_else(|| io::Error::other(format!("its CLUSTER NODES is unreadable: {text:.200}")))?)
+    }
+
+    /// Gives the server the slots `own`, and the stand-in all others. Of those, `importing` stay open to commands after `ASKING`.
+    pub(super) async fn set_slots(&mut self, own: &Slots, importing: &Slots) -> Result<(), Failure> {
+        let (before, foreign) = (self.nodes().await?, &Slots::all() - own);
+        let (gained, lost) = (own - &before.own_slots, &foreign - &before.stand_in_slots);
+        let assigned = &before.own_slots | &before.stand_in_slots;
+        let release = |slots: &Slots| on_ranges("DELSLOTSRANGE", &(slots & &assigned));
+        // These two commands also end an import.
+        self.run_at_once(
+            release(&gained)
+                .into_iter()
+                .chain(on_ranges("ADDSLOTSRANGE", &gained))
+                .collect(),
+        )
+        .await?;
+        let is_quiet = lost.len() > LOGGED_SLOTS_MAX && self.parameter("loglevel").await? == "notice";
+        if is_quiet {
+            self.call("CONFIG SET loglevel warning").await?;
+        }
+        for chunk in Vec::from_iter(lost.iter()).chunks(SLOTS_PER_WRITE) {
+            let chunk = Slots::from_iter(chunk.iter().copied());
+            let commands = release(&chunk)
+                .into_iter()
+                .chain(set_each(&chunk, &format!("NODE {STAND_IN}")));
+            self.run_at_once(commands.chain(mark_importing(&(&chunk & importing))).collect())
+                .await?;
+        }
+        if is_quiet {
+            self.call("CONFIG SET loglevel notice").await?;
+        }
+        let ended = set_each(&(&(&before.importing - importing) - &gained), "STABLE");
+        self.call_all(&[ended, mark_importing(&(&(importing - &before.importing) - &lost))].concat())
+            .await?;
+        let after = self.nodes().await?;
+        if (&after.own_slots, &after.stand_in_slots, &after.importing) != (own, &foreign, importing) {
+            return Err(
+                io::Error::other(format!("it has the slots {} instead of {own}", after.own_slots)).into(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Runs the commands without a client's command between them. That client would get `CLUSTERDOWN`.
+    async fn run_at_once(&mut self, commands: Vec<Command>) -> Result<(), Failure> {
+        if commands.is_empty() {
+            return Ok(());
+        }
+        match self
+            .call_all(&[&[words("MULTI")], &commands[..], &[words("EXEC")]].concat())
+            .await
+        {
+            // A server at its memory limit queues no command. It still runs the commands of one read together.
+            Err(Failure::Refused(why)) if why.contains("OOM ") => self.call_all(&commands).await.map(drop),
+            result => result.map(drop),
+        }
+    }
+}
+
+/// Returns a `CLUSTER` subcommand that takes ranges, unless `slots` is empty.
+pub(super) fn on_ranges(subcommand: &str, slots: &Slots) -> Option<Command> {
+    let ranges = String::from_iter(
+        slots
+            .ranges()
+            .map(|range| format!(" {} {}", range.start, range.end - 1)),
+    );
+    (!slots.is_empty()).then(|| words(format!("CLUSTER {subcommand}{ranges}")))
+}
+
+fn set_each(slots: &Slots, state: &str) -> Vec<Command> {
+    slots
+        .iter()
+        .map(|slot| words(format!("CLUSTER SETSLOT {slot} {state}")))
+        .collect()
+}
+
+fn mark_importing(slots: &Slots) -> Vec<Command> {
+    set_each(slots, &format!("IMPORTING {STAND_IN}"))
+}

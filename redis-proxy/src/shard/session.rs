@@ -1,0 +1,132 @@
+//! Starts the tasks of a shard's session, and holds the state that they share with capture and the clients.
+
+use super::bus::Mode;
+use super::link::Link;
+use super::moves::{Mover, TouchedKeys};
+use super::{ShardCell, publish};
+use crate::session::Session;
+use bytes::Bytes;
+use redoubt_env::Task;
+use redoubt_env::net::{BoxFuture, Conn};
+use redoubt_types::Offset;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{mpsc, watch};
+
+/// The result of the takeover.
+pub(super) struct Prepared {
+    pub(super) secret: String,
+    /// A connection to the server's bus, and its port. An adopted server has none.
+    pub(super) bus: Option<(Box<dyn Conn>, u16)>,
+}
+
+/// The shard's part of a session.
+pub(crate) struct ShardSession {
+    pub(super) cell: Arc<ShardCell>,
+    pub(super) secret: String,
+    /// Whether the server still belongs to its stock cluster.
+    pub(super) is_adopted: bool,
+    /// Takes the links of sources that offer a move.
+    pub(super) offers: mpsc::Sender<Link>,
+    /// Takes the messages that other shards have published.
+    pub(super) arrivals: mpsc::Sender<Bytes>,
+    /// Set during a move.
+    touched: Mutex<Option<TouchedKeys>>,
+    /// Each caching client has a receiver.
+    caches: Mutex<watch::Sender<()>>,
+}
+
+/// Marks the routes as unused when it is dropped.
+struct ServingGuard(Arc<ShardCell>);
+
+impl Drop for ServingGuard {
+    fn drop(&mut self) {
+        self.0.routes.send_modify(|routes| routes.sessions -= 1);
+    }
+}
+
+impl ShardSession {
+    /// Attaches the shard to `session`. Its tasks run until the result is dropped.
+    pub(super) fn start(cell: Arc<ShardCell>, session: &Arc<Session>, prepared: Prepared) -> Task<()> {
+        let (offers, offered) = mpsc::channel(1);
+        let [(arrivals, arrived), (publications, published)] =
+            [(); 2].map(|()| mpsc::channel(publish::BATCH_MAX));
+        let shard = Arc::new(ShardSession {
+            cell: Arc::clone(&cell),
+            secret: prepared.secret,
+            is_adopted: prepared.bus.is_none(),
+            offers,
+            arrivals,
+            touched: Mutex::default(),
+            caches: Mutex::default(),
+        });
+        session.shard.get_or_init(|| Arc::clone(&shard));
+        session.peers.set_shard(Arc::clone(&cell));
+        cell.stand_in.mode.send_replace(Mode::Relaying(publications));
+        cell.routes.send_modify(|routes| routes.sessions += 1);
+        let guards = (
+            ServingGuard(Arc::clone(&cell)),
+            session.end_with_guard("the shard's task has ended"),
+        );
+        let (mover, session) = (Mover::new(Arc::clone(session), shard), Arc::clone(session));
+        cell.env.clone().spawn(async move {
+            let _guards = guards;
+            let others = async {
+                tokio::join!(
+                    cell.follow_map(),
+                    cell.list_standbys(session.epoch),
+                    publish::send(&cell, &session, published),
+                    publish::deliver(&cell, prepared.bus, arrived)
+                )
+            };
+            tokio::select! {
+                biased;
+                _ = session.wait_end() => {}
+                reason = mover.run(offered) => session.end(reason),
+                _ = others => {}
+            }
+        })
+    }
+
+    /// Passes captured bytes that begin at `start` to the move, if there is one.
+    pub(crate) fn on_captured(&self, start: Offset, bytes: &[u8]) {
+        if let Some(touched) = &mut *self.touched() {
+            touched.feed(start, bytes);
+        }
+    }
+
+    pub(super) fn touched(&self) -> MutexGuard<'_, Option<TouchedKeys>> {
+        self.touched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers a caching client. Its connection must close when the future is ready, and must keep the guard until then.
+    pub(crate) fn register_cache(&self) -> (BoxFuture<'static, ()>, watch::Receiver<()>) {
+        let guard = self
+            .caches
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .subscribe();
+        let mut requests = guard.clone();
+        (Box::pin(async move { drop(requests.changed().await) }), guard)
+    }
+
+    /// Closes the clients that cache now, and waits until they are gone (S13).
+    pub(super) async fn close_caches(&self) {
+        let caches = std::mem::take(&mut *self.caches.lock().unwrap_or_else(PoisonError::into_inner));
+        caches.send_replace(());
+        caches.closed().await;
+    }
+}
+
+impl fmt::Debug for ShardSession {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.cell.fmt(f)
+    }
+}
+
+/// Waits until the journal has committed everything that the server has executed so far.
+pub(super) async fn commit_barrier(session: &Session) {
+    let mut waiter = session.hold.waiter();
+    let ticket = waiter.ticket();
+    waiter.released(ticket).await;
+}

@@ -1,0 +1,273 @@
+//! Performs the steps of a takeover that differ for a server in cluster mode.
+
+use super::bus::Mode;
+use super::nodes::Nodes;
+use super::server::{ClusterServer, on_ranges, words};
+use super::session::{Prepared, ShardSession};
+use super::{Failure, ShardCell};
+use crate::session::Session;
+use crate::takeover::Event;
+use crate::takeover::perform::journal_error_event;
+use crate::takeover::server_state::ServerState;
+use crate::upstream::{Control, Upstream};
+use redoubt_env::net::is_loopback;
+use redoubt_env::{Task, planted};
+use redoubt_resp::info::parse_info;
+use redoubt_shards::Slots;
+use redoubt_types::{Epoch, RunId};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the server may take for one pipeline, or to act on a bus packet.
+const DEADLINE: Duration = Duration::from_secs(3);
+const POLL_EVERY: Duration = Duration::from_millis(5);
+/// Ten years.
+const NODE_TIMEOUT_MS_MIN: u64 = 315_360_000_000;
+const START_AGAIN: &str = "stop it, delete its nodes.conf and its RDB file, and start it again";
+const STOCK_SERVER: &str = "the server belongs to a stock cluster, so it can't be a standby: stop this cell once all shards have handed over";
+
+/// The shard's part of a cell's takeover.
+pub(crate) struct ShardTakeover {
+    cell: Arc<ShardCell>,
+    upstream: Upstream,
+    /// The server process that has passed the checks.
+    checked: Option<RunId>,
+    /// The adopted server process that has lost its slots.
+    retired: Option<RunId>,
+    /// The last epoch that was granted.
+    pub(crate) epoch: Option<Epoch>,
+    prepared: Option<Prepared>,
+}
+
+impl From<Failure> for Event {
+    fn from(failure: Failure) -> Event {
+        match failure {
+            Failure::Journal(error) => journal_error_event(error),
+            // This event makes the cell wait for an administrator, in every phase.
+            Failure::Refused(why) => Event::JournalGone(why),
+            other => Event::Failed(other.to_string()),
+        }
+    }
+}
+
+impl ShardTakeover {
+    pub(crate) fn new(cell: Arc<ShardCell>, upstream: Upstream) -> Self {
+        ShardTakeover {
+            cell,
+            upstream,
+            checked: None,
+            retired: None,
+            epoch: None,
+            prepared: None,
+        }
+    }
+
+    /// Checks each new server process. A server in cluster mode can't start with `replicaof`, so this step also demotes a new master (S3).
+    pub(crate) async fn check(&mut self, state: &ServerState) -> Result<(), Event> {
+        let run_id = state.server.run_id;
+        if self.retired == Some(run_id) {
+            return Err(Failure::Refused(STOCK_SERVER.to_owned()).into());
+        }
+        if self.checked == Some(run_id) || state.unsupported().is_some() {
+            return Ok(());
+        }
+        self.cell.read_own_record().await?;
+        let mut server = self.connect(run_id).await?;
+        let nodes = server.nodes().await?;
+        if !nodes.is_stock() {
+            self.check_isolation(&mut server, &nodes).await?;
+            // The takeover decides about a master with a backlog, which may hold the only copy of some writes.
+            let is_new = state.is_master() && state.replication.backlog_first_byte_offset == 0;
+            if is_new && !(nodes.stand_in.is_some() && planted::on("s03_restarted_master_stays")) {
+                self.make_replica(&mut server, nodes).await?;
+                return Err(Event::Done);
+            }
+        }
+        self.checked = Some(run_id);
+        Ok(())
+    }
+
+    /// Makes the server a replica of the replay.
+    pub(crate) async fn demote(&mut self, run_id: RunId) -> Result<(), Event> {
+        let mut server = self.connect(run_id).await?;
+        let nodes = server.nodes().await?;
+        if !nodes.is_stock() {
+            return Ok(self.make_replica(&mut server, nodes).await?);
+        }
+        if !planted::on("s17_adopted_server_keeps_its_slots") {
+            server
+                .call_all(on_ranges("DELSLOTSRANGE", &nodes.own_slots).as_slice())
+                .await?;
+        }
+        self.retired = Some(run_id);
+        Ok(())
+    }
+
+    /// Commits `Begin`, and gives the master the slots of the record (S4).
+    pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), Event> {
+        self.prepared = None;
+        let (cell, epoch) = (Arc::clone(&self.cell), self.epoch.ok_or(Event::Done)?);
+        let secret = cell.begin(epoch).await?;
+        let (mut own, mut importing) = cell.routes.borrow().server_slots();
+        let mut server = self.connect(run_id).await?;
+        let nodes = server.nodes().await?;
+        let mut bus = None;
+        if !nodes.is_stock() {
+            self.check_isolation(&mut server, &nodes).await?;
+            close_clients(&mut server).await?;
+            if planted::on("s04_serves_all_slots") {
+                (own, importing) = (Slots::all(), Slots::default());
+            }
+            server.set_slots(&own, &importing).await?;
+            bus = Some(
+                cell.stand_in
+                    .connect(&cell.env, nodes.bus_port, 0)
+                    .await
+                    .map_err(Failure::from)?,
+            );
+            wait_until(&mut server, "connect to --shard-bus", |nodes| {
+                nodes.is_stand_in_connected
+            })
+            .await?;
+        } else if nodes.own_slots != own || !nodes.importing.is_empty() {
+            let why = format!(
+                "the adopted server has the slots {}, but its shard has {own}: undo the migration",
+                nodes.own_slots
+            );
+            return Err(Failure::Refused(why).into());
+        }
+        cell.routes
+            .send_modify(|routes| (routes.open, routes.server_id) = (own, nodes.own_id));
+        self.prepared = Some(Prepared {
+            secret,
+            bus: bus.map(|conn| (conn, nodes.bus_port)),
+        });
+        Ok(())
+    }
+
+    /// Starts the shard's tasks for a session that is about to serve.
+    pub(crate) fn start(&mut self, session: &Arc<Session>) -> Option<Task<()>> {
+        Some(ShardSession::start(
+            Arc::clone(&self.cell),
+            session,
+            self.prepared.take()?,
+        ))
+    }
+
+    async fn connect(&mut self, run_id: RunId) -> Result<ClusterServer, Failure> {
+        let env = self.cell.env.clone();
+        let control = Control::connect(&env, &self.upstream, DEADLINE).await?;
+        let mut server = ClusterServer {
+            env,
+            control,
+            deadline: DEADLINE,
+        };
+        let info = server.text("INFO").await?;
+        let info = parse_info(info.as_bytes());
+        match (info.get("run_id") == Some(run_id.as_str()), info.get("cluster_enabled")) {
+            (false, _) => Err(Failure::Interrupted("the server has restarted".to_owned())),
+            (true, Some("1")) => Ok(server),
+            (true, _) => Err(Failure::Refused("the server is not in cluster mode: start it with `cluster-enabled yes`, and without `replicaof`".to_owned())),
+        }
+    }
+
+    /// Checks that only the proxy can change the server's view of the cluster (S1, S2).
+    async fn check_isolation(&mut self, server: &mut ClusterServer, nodes: &Nodes) -> Result<(), Failure> {
+        type Rule = (&'static str, &'static str, fn(&str) -> bool);
+        let rules: [Rule; 7] = [
+            ("bind", "127.0.0.1", |hosts| {
+                hosts
+                    .split(' ')
+                    .all(|host| is_loopback(host.trim_start_matches('-')))
+                    || planted::on("s01_bus_is_open")
+            }),
+            ("cluster-node-timeout", "315360000000", |ms| {
+                ms.parse().is_ok_and(|ms: u64| ms >= NODE_TIMEOUT_MS_MIN) || planted::on("s02_any_timeout")
+            }),
+            ("cluster-replica-no-failover", "yes", |value| value == "yes"),
+            ("cluster-require-full-coverage", "no", |value| value == "no"),
+            ("cluster-allow-replica-migration", "yes", |value| value != "no"),
+            ("cluster-databases", "1", |value| matches!(value, "" | "1")),
+            ("tls-cluster", "no", |value| value != "yes"),
+        ];
+        let mut missing = Vec::new();
+        for (name, wanted, allows) in rules {
+            if !allows(&server.parameter(name).await?) {
+                missing.push(format!("`{name} {wanted}`"));
+            }
+        }
+        let address = self.cell.stand_in.address();
+        Err(Failure::Refused(match &nodes.stand_in {
+            _ if !missing.is_empty() => format!(
+                "a shard's server needs {} in its configuration",
+                missing.join(", ")
+            ),
+            _ if nodes.others > 0 => {
+                format!("the server has met another server, which could delete its keys: {START_AGAIN}")
+            }
+            Some(known) if *known != address => format!(
+                "the server knows --replay and --shard-bus as {known}, not as {address}: {START_AGAIN}"
+            ),
+            _ => return Ok(()),
+        }))
+    }
+
+    async fn make_replica(&mut self, server: &mut ClusterServer, nodes: Nodes) -> Result<(), Failure> {
+        let stand_in = &self.cell.stand_in;
+        if !nodes.is_master {
+            return Ok(());
+        }
+        if nodes.stand_in.is_none() {
+            stand_in.mode.send_replace(Mode::Meeting);
+            // An earlier handshake would never time out.
+            let mut commands = Vec::from_iter(
+                nodes
+                    .handshakes
+                    .iter()
+                    .map(|id| words(format!("CLUSTER FORGET {id}"))),
+            );
+            commands.push(words(format!(
+                "CLUSTER MEET {} {} {}",
+                stand_in.replay.ip(),
+                stand_in.replay.port(),
+                stand_in.bus_port
+            )));
+            server.call_all(&commands).await?;
+            wait_until(server, "connect to --shard-bus", |nodes| nodes.stand_in.is_some()).await?;
+        }
+        stand_in.mode.send_replace(Mode::Silent);
+        close_clients(server).await?;
+        // Only a master that loses its last slot becomes a replica. A claim skips importing slots (S5).
+        server.set_slots(&Slots::all(), &Slots::default()).await?;
+        let _bus = stand_in
+            .connect(&self.cell.env, nodes.bus_port, nodes.epoch_max + 1)
+            .await?;
+        wait_until(server, "become a replica", |nodes| !nodes.is_master).await?;
+        // A handover may have paused the server. Without the right to end that pause, it ends within a second.
+        drop(server.call("CLIENT UNPAUSE").await);
+        Ok(())
+    }
+}
+
+/// Closes the connections of earlier sessions. Their unread commands could otherwise change slots or keys later (S12).
+async fn close_clients(server: &mut ClusterServer) -> Result<(), Failure> {
+    server
+        .call_all(&[words("CLIENT KILL TYPE normal"), words("CLIENT KILL TYPE pubsub")])
+        .await
+        .map(drop)
+}
+
+async fn wait_until(
+    server: &mut ClusterServer,
+    action: &str,
+    is_done: fn(&Nodes) -> bool,
+) -> Result<(), Failure> {
+    let until = server.env.now().plus(DEADLINE);
+    while !is_done(&server.nodes().await?) {
+        if server.env.now() > until {
+            return Err(Failure::Interrupted(format!("the server did not {action}")));
+        }
+        server.env.sleep(POLL_EVERY).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,221 @@
+//! Describes the dataset in the forms of `CLUSTER SLOTS`, `SHARDS`, `NODES` and `INFO`. This module is pure.
+//!
+//! The server gets the client's command first, so that it checks the client's rights. Its reply shows the form and the RESP version.
+
+use super::nodes::Nodes;
+use super::routes::Routes;
+use redoubt_env::net::host_of;
+use redoubt_resp::reply::{Value, parse_frame};
+use redoubt_shards::{CellAddress, SLOT_COUNT, Shard, Slots};
+use std::hash::Hasher;
+
+/// A cell, as a node of the cluster.
+struct Node<'a> {
+    id: String,
+    address: &'a str,
+}
+
+/// A shard with its nodes. The first node is the master.
+struct Group<'a> {
+    shard: &'a Shard,
+    slots: &'a Slots,
+    nodes: Vec<Node<'a>>,
+    is_own: bool,
+}
+
+/// Returns `host:port` without the brackets of an IPv6 address, as servers print it.
+pub(super) fn endpoint(address: &str) -> String {
+    format!("{}:{}", host_of(address), port_of(address))
+}
+
+fn port_of(address: &str) -> u16 {
+    address
+        .rsplit(':')
+        .next()
+        .and_then(|port| port.parse().ok())
+        .unwrap_or(0)
+}
+
+/// Returns 40 hexadecimal digits that depend only on `name`, so all proxies show the same id.
+fn id_of(name: &str) -> String {
+    let mut hasher = fnv::FnvHasher::default();
+    String::from_iter([(); 5].map(|()| {
+        hasher.write(name.as_bytes());
+        format!("{:08x}", hasher.finish() as u32)
+    }))
+}
+
+fn groups<'a>(routes: &'a Routes) -> Vec<Group<'a>> {
+    Vec::from_iter(routes.shards().map(|(shard, master, slots)| {
+        let node = |cell: &'a CellAddress| Node {
+            id: id_of(&format!("{} {}", shard.journal, cell.address)),
+            address: &cell.address,
+        };
+        let nodes = [&master.cell]
+            .into_iter()
+            .chain(&shard.record.standbys)
+            .map(node)
+            .collect();
+        Group {
+            shard,
+            slots,
+            nodes,
+            is_own: shard.journal == routes.own,
+        }
+    }))
+}
+
+/// Returns the dataset's counterpart of the server's reply, or `None` if the reply does not describe the cluster.
+pub(super) fn rewrite(frame: &[u8], routes: &Routes) -> Option<Vec<u8>> {
+    let (reply, groups) = (parse_frame(frame).ok()??.0, groups(routes));
+    let is_resp3 = frame.windows(2).any(|pair| pair == b"\n%");
+    let text = |content: String| match frame[0] {
+        b'=' => format!("={}\r\ntxt:{content}\r\n", content.len() + 4),
+        _ => bulk(&content),
+    };
+    let rewritten = match (&reply, reply.as_str()) {
+        (Value::Array(items), _) if items.first()?.field("nodes").is_some() => shards(&groups, is_resp3),
+        (Value::Array(items), _) => match items.first()?.as_array()? {
+            [Value::Int(_), Value::Int(_), Value::Array(_), ..] => slots(&groups, is_resp3),
+            _ => return None,
+        },
+        (_, Some(content)) if content.starts_with("cluster_state:") => text(info(content, &groups)),
+        (_, Some(id)) if id == routes.server_id => {
+            bulk(&groups.iter().find(|group| group.is_own)?.nodes[0].id)
+        }
+        (_, Some(content)) if Nodes::parse(content)?.own_id == routes.server_id => text(
+            groups
+                .iter()
+                .flat_map(node_lines)
+                .map(|line| line + "\n")
+                .collect(),
+        ),
+        _ => {
+            // The reply to `CLUSTER REPLICAS`.
+            let id = reply.as_error()?.strip_prefix("ERR Unknown node ")?;
+            array(
+                node_lines(groups.iter().find(|group| group.nodes[0].id == id)?)[1..]
+                    .iter()
+                    .map(|line| bulk(line)),
+            )
+        }
+    };
+    Some(rewritten.into_bytes())
+}
+
+fn slots(groups: &[Group<'_>], is_resp3: bool) -> String {
+    let mut ranges = Vec::from_iter(
+        groups
+            .iter()
+            .flat_map(|group| group.slots.ranges().map(move |range| (range, group))),
+    );
+    ranges.sort_by_key(|(range, _)| range.start);
+    let node = |node: &Node<'_>| {
+        array([
+            bulk(host_of(node.address)),
+            integer(port_of(node.address)),
+            bulk(&node.id),
+            map(&[], is_resp3),
+        ])
+    };
+    array(ranges.into_iter().map(|(range, group)| {
+        array(
+            [range.start, range.end - 1]
+                .map(integer)
+                .into_iter()
+                .chain(group.nodes.iter().map(node)),
+        )
+    }))
+}
+
+fn shards(groups: &[Group<'_>], is_resp3: bool) -> String {
+    array(groups.iter().map(|group| {
+        let slots = group
+            .slots
+            .ranges()
+            .flat_map(|range| [range.start, range.end - 1].map(integer));
+        let nodes = group.nodes.iter().enumerate().map(|(position, node)| {
+            let fields = [
+                ("id", bulk(&node.id)),
+                ("port", integer(port_of(node.address))),
+                ("ip", bulk(host_of(node.address))),
+                ("endpoint", bulk(host_of(node.address))),
+                ("role", bulk(if position == 0 { "master" } else { "replica" })),
+                ("replication-offset", integer(group.shard.tail.get())),
+                ("health", bulk("online")),
+            ];
+            map(&fields, is_resp3)
+        });
+        map(&[("slots", array(slots)), ("nodes", array(nodes))], is_resp3)
+    }))
+}
+
+fn node_lines(group: &Group<'_>) -> Vec<String> {
+    let line = |(position, node): (usize, &Node<'_>)| {
+        let (role, slots) = match position {
+            0 => (
+                format!("{}master -", if group.is_own { "myself," } else { "" }),
+                group.slots.to_string().replace(',', " "),
+            ),
+            _ => (format!("slave {}", group.nodes[0].id), String::new()),
+        };
+        let (address, epoch) = (endpoint(node.address), group.shard.record.generation);
+        format!("{} {address}@0 {role} 0 0 {epoch} connected {slots}", node.id)
+            .trim_end()
+            .to_owned()
+    };
+    group.nodes.iter().enumerate().map(line).collect()
+}
+
+fn info(text: &str, groups: &[Group<'_>]) -> String {
+    let assigned: usize = groups.iter().map(|group| group.slots.len()).sum();
+    let generation = |group: &Group<'_>| group.shard.record.generation;
+    String::from_iter(
+        text.lines()
+            .filter_map(|line| line.split_once(':'))
+            .map(|(name, value)| {
+                let value = match name {
+                    "cluster_state" if assigned < usize::from(SLOT_COUNT) => "fail".to_owned(),
+                    "cluster_slots_assigned" | "cluster_slots_ok" => assigned.to_string(),
+                    "cluster_known_nodes" => groups.iter().flat_map(|group| &group.nodes).count().to_string(),
+                    "cluster_size" => groups
+                        .iter()
+                        .filter(|group| !group.slots.is_empty())
+                        .count()
+                        .to_string(),
+                    "cluster_current_epoch" => groups.iter().map(generation).max().unwrap_or(0).to_string(),
+                    "cluster_my_epoch" => groups
+                        .iter()
+                        .find(|group| group.is_own)
+                        .map_or(0, generation)
+                        .to_string(),
+                    _ => value.to_owned(),
+                };
+                format!("{name}:{value}\r\n")
+            }),
+    )
+}
+
+fn bulk(text: &str) -> String {
+    format!("${}\r\n{text}\r\n", text.len())
+}
+
+fn integer(number: impl Into<u64>) -> String {
+    format!(":{}\r\n", number.into())
+}
+
+fn array(items: impl IntoIterator<Item = String>) -> String {
+    let items = Vec::from_iter(items);
+    format!("*{}\r\n{}", items.len(), items.concat())
+}
+
+fn map(fields: &[(&str, String)], is_resp3: bool) -> String {
+    let head = if is_resp3 {
+        format!("%{}\r\n", fields.len())
+    } else {
+        format!("*{}\r\n", 2 * fields.len())
+    };
+    fields
+        .iter()
+        .fold(head, |map, (name, value)| map + &bulk(name) + value)
+}

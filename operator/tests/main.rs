@@ -15,5 +15,6 @@ mod instances;
 mod kubernetes;
 mod lab;
 mod members;
+mod shards;
 mod store;
 mod vip;

@@ -8,13 +8,13 @@ mod tests;
 
 use crate::render::Host;
 use redoubt_client::parse_address;
-use redoubt_workload::{Cell, Kind, Server, Settings, Workload, check_name};
+use redoubt_workload::{Kind, Server, Settings, Workload, check_name};
 
 // A workload must not set these flags: the agent sets them itself, or relies on their defaults.
 const OWNED_BY_ALL: &str =
     "name listen config check-config print-config print-completions write-man-pages help version";
 const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen replay aside-dir \
-    upstream upstream-tls upstream-password-file";
+    upstream upstream-tls upstream-password-file shard-bus";
 const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir fold-dir redis-server replica-password-file \
     listen-password-file from-archive into let-go until-tail";
 const OWNED_NODE: &str = "dir";
@@ -71,7 +71,7 @@ fn check_ports(workload: &Workload, others: &[Workload]) -> Result<(), String> {
 /// addresses instead of ports.
 fn ports(workload: &Workload) -> Vec<u32> {
     let (server, count) = match &workload.kind {
-        Kind::Cell(cell) => (&cell.server, Cell::PORTS),
+        Kind::Cell(cell) => (&cell.server, cell.server.cell_ports()),
         Kind::Plain(server) => (server, 1),
         Kind::Node(_) | Kind::Etcd(_) => return Vec::new(),
     };

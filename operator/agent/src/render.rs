@@ -160,16 +160,15 @@ impl Renderer<'_> {
     fn add_cell(&mut self, cell: &Cell) {
         let (host, local, port) = (self.host, self.loopback(), cell.server.port);
         let address_at = |ip, offset| SocketAddr::new(ip, port + offset).to_string();
-        let [upstream, replay] = [1, 2].map(|offset| address_at(local, offset));
+        let [upstream, replay] = [1, 2].map(|offset| address_at(local.into(), offset));
         let [advertise, metrics, peer] = [0, 3, 4].map(|offset| address_at(host.ip, offset));
-        let agent_settings = [
-            format!("port {}", port + 1),
-            format!("bind {local}"),
-            format!("replicaof {local} {}", port + 2),
+        let mut agent_settings = vec![format!("port {}", port + 1), format!("bind {local}")];
+        agent_settings.extend(cell.server.replication_directives(local, (port + 2).into()));
+        agent_settings.extend([
             // The replay connects to this address to check a new base.
             format!("replica-announce-ip {local}"),
             "appendonly no".to_owned(),
-        ];
+        ]);
         self.add_server(&cell.server, &agent_settings);
 
         let secret = self.rendering.secret.clone();
@@ -217,6 +216,8 @@ impl Renderer<'_> {
         if !host.tls.is_empty() {
             agent_settings.push(("peer-listen", &peer));
         }
+        let shard_bus = cell.server.shard_bus(local);
+        agent_settings.extend(shard_bus.as_deref().map(|address| ("shard-bus", address)));
         self.add_program(Role::Proxy, &agent_settings, &cell.proxy);
     }
 
@@ -295,10 +296,10 @@ impl Renderer<'_> {
 
     /// Returns the address for ports that must not be reachable from the network. Agents that share a machine each use their own loopback
     /// address.
-    fn loopback(&self) -> IpAddr {
+    fn loopback(&self) -> Ipv4Addr {
         match self.host.ip {
-            IpAddr::V4(ip) if ip.is_loopback() => ip.into(),
-            _ => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V4(ip) if ip.is_loopback() => ip,
+            _ => Ipv4Addr::LOCALHOST,
         }
     }
 

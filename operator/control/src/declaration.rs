@@ -3,11 +3,13 @@
 mod capacity;
 mod instance;
 mod parse;
+mod shards;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use instance::{Limit, RestoreSource};
 pub(crate) use parse::parse;
+pub(crate) use shards::{SHARDS_KEY_IS_FIXED, split_name};
 
 use redoubt_env::files::{Mode, read_small, read_through};
 use redoubt_env::{Env, blocking, simulation};
@@ -88,6 +90,9 @@ pub(crate) struct Instance {
     /// Whether the instance is to be deleted. This flag is never stored, so only the declaration file can ask for a deletion.
     #[serde(skip)]
     pub(crate) delete: bool,
+    /// The number of shards. Such an instance has no record and no containers: each [`Instance::shard`] has its own.
+    #[serde(skip)]
+    pub(crate) shards: Option<u32>,
 }
 
 impl Instance {

@@ -23,6 +23,7 @@ mod perform;
 mod quorum;
 mod reconcile;
 mod server;
+mod shards;
 mod stored;
 
 mod metrics;

@@ -5,7 +5,7 @@
 mod alarms;
 
 use crate::context::Context;
-use crate::declaration::Declaration;
+use crate::declaration::{Declaration, Instance, split_name};
 use crate::service::ActiveStore;
 use crate::stored::TaskHeading;
 use alarms::Alarms;
@@ -14,7 +14,7 @@ use redoubt_client::{Client, ListedJournal, SurveyPace};
 use redoubt_executor::{Notice, NoticeState, Weight};
 use redoubt_types::JournalName;
 use redoubt_verdict::{Facts, Kind, Problem, QUERIES_MAX, Verdict, survey_pause};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The verdict on each journal, by name.
@@ -63,7 +63,7 @@ async fn judge_all(
         .instances
         .values()
         .filter(|instance| instance.journal && !instance.delete);
-    let names = instances.map(|instance| instance.name.clone());
+    let names = instances.flat_map(|instance| journals_of(instance, listed));
     let names = Vec::from_iter(names.chain([redoubt_store::JOURNAL.to_owned()]));
     let judge = |name: String| async move {
         let journal = JournalName::parse(&name).ok()?;
@@ -73,7 +73,8 @@ async fn judge_all(
         let (responses, vitals) = pace.run(nodes.status_with_vitals(&journal)).await;
         let mut facts = Facts::new(&journal, &responses, listed);
         facts.vitals = &vitals;
-        match declaration.instances.get(&name) {
+        let dataset = || declaration.dataset(split_name(&name)?.0);
+        match declaration.instances.get(&name).or_else(dataset) {
             Some(instance) => facts.declare(instance.container_count(), &instance.replay),
             None => facts.standbys_min = 0,
         }
@@ -85,6 +86,22 @@ async fn judge_all(
         .collect()
         .await;
     verdicts.into_iter().flatten().collect()
+}
+
+/// Returns the journals to judge. These include the shards beyond the declared number, until they are deleted.
+fn journals_of(instance: &Instance, listed: &[ListedJournal]) -> BTreeSet<String> {
+    let Some(count) = instance.shards else {
+        return [instance.name.clone()].into();
+    };
+    let listed = listed.iter().map(|found| found.name.as_str());
+    let is_shard = |name: &&str| split_name(name).is_some_and(|(dataset, _)| dataset == instance.name);
+    let mut names = BTreeSet::from_iter(listed.clone().filter(is_shard).map(str::to_owned));
+    // If the key `shards` was added and refused, the instance still has its one journal.
+    if names.is_empty() && listed.clone().any(|name| name == instance.name) {
+        return [instance.name.clone()].into();
+    }
+    names.extend((1..=count).map(|number| instance.shard(number).name));
+    names
 }
 
 fn missing_journal() -> Verdict {

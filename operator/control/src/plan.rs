@@ -101,8 +101,8 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         deletion::plan(&inputs, &mut plan);
         return plan;
     }
-    let declared = declaration.instances.get(&record.instance.name);
-    match declared.map(|declared| record.refusal(declared, observed)) {
+    let declared = declaration.of(&record.instance);
+    match declared.as_ref().map(|declared| record.refusal(declared, observed)) {
         None => plan.add_wait_reason("it is missing from the declaration and keeps running: to remove it, declare it with delete = true"),
         Some(Some(why)) => plan.add_wait_reason(format!("{why}, so its earlier declaration stays in effect")),
         Some(None) => {}

@@ -9,7 +9,7 @@ use crate::observe::{ObservedInstance, Observer};
 use crate::perform::{TaskContext, TaskOutcome};
 use crate::plan::{Plan, plan};
 use crate::record::Record;
-use crate::stored::{Changes, OpenTask, OperatorStore, TaskHeading, TaskResult, put_record};
+use crate::stored::{Changes, OpenTask, OperatorStore, TaskHeading, TaskResult, put_record, put_removal};
 use crate::task::{RecordChange, Task};
 use backoff::Backoff;
 use redoubt_executor::Failure;
@@ -120,6 +120,7 @@ impl Reconciler {
                 ..Plan::default()
             });
         }
+        self.record.removal = self.store.removal(&self.name)?;
         let before = self.record.clone();
         self.record.update_from(&declaration, observed);
         self.saw_failure &= observed.master(&self.record).is_none();
@@ -214,7 +215,10 @@ impl Reconciler {
             self.acted_at = self.context.env.now();
             self.backoff.record_end(&task, self.acted_at);
             if effect == RecordChange::Deleted {
-                let changes = put_record(&self.name, None)?;
+                let mut changes = put_record(&self.name, None)?;
+                if self.record.instance.as_shard().is_some() {
+                    changes.extend(put_removal(&self.name, None)?);
+                }
                 self.store.finish_task(heading, result, changes).await?;
                 return Ok(ControlFlow::Break(()));
             }

@@ -40,6 +40,19 @@ pub(crate) struct Record {
     /// Whether the instance is new, and its journal does not hold the whole restored dataset yet. No container is deployed meanwhile.
     #[serde(default)]
     pub(crate) awaits_restore: bool,
+    /// Why a shard may be removed. The dataset's loop decides that, so the value has its own key in the store.
+    #[serde(skip)]
+    pub(crate) removal: Option<Removal>,
+}
+
+/// A reason that allows the removal of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Removal {
+    /// The shard has no slots, and its journal accepts none. This is final.
+    Retired,
+    /// The whole dataset is being deleted, and its moves have ended. This counts only while the declaration asks for the deletion.
+    WithDataset,
 }
 
 /// A *last base* is the RDB file to which the operator exports an instance's data before it deletes the instance.
@@ -62,16 +75,18 @@ impl Record {
     pub(crate) fn new(instance: Instance) -> Record {
         Record {
             awaits_restore: instance.restore.is_some(),
+            // A shard's journal exists before its record.
+            holds_data: instance.as_shard().is_some(),
             instance,
             sites: BTreeSet::new(),
             condemned: BTreeSet::new(),
             strangers: BTreeSet::new(),
-            holds_data: false,
             cluster: None,
             master: None,
             in_sync: BTreeMap::new(),
             frozen: BTreeSet::new(),
             base: None,
+            removal: None,
         }
     }
 
@@ -85,12 +100,17 @@ impl Record {
 
     /// Updates the record from the declaration and an observation.
     pub(crate) fn update_from(&mut self, declaration: &Declaration, observed: &ObservedInstance) {
-        let declared = declaration.instances.get(&self.instance.name);
+        let declared = declaration.of(&self.instance);
+        let declared = declared.as_ref();
         if let Some(declared) = declared.filter(|new| self.refusal(new, observed).is_none()) {
             self.instance = self.with_kept_keys(declared.clone(), observed);
         }
         self.instance.pause = declared.map_or(self.instance.pause, |declared| declared.pause);
-        self.instance.delete = declared.is_some_and(|declared| declared.delete);
+        self.instance.delete = match (self.instance.as_shard(), self.removal) {
+            (Some(_), None) => false,
+            (Some(_), Some(Removal::Retired)) => true,
+            _ => declared.is_some_and(|declared| declared.delete),
+        };
         self.sites.retain(|site| declaration.sites.contains_key(site));
         self.update_sites(observed);
         // A restore begins with FLUSHALL, so it must not reach an instance that has had a cell. This matters if the record was lost.

@@ -7,7 +7,8 @@ use crate::plan::{Change, Interruption, changes};
 use crate::program::Output;
 use crate::quorum;
 use crate::record::Record;
-use crate::stored::{EVENTS, Event, OpenTask, RECORDS, TASKS, decode_all, encode};
+use crate::shards;
+use crate::stored::{EVENTS, Event, OpenTask, TASKS, decode_all, decode_records, encode};
 use crate::task::Task;
 use futures_util::future::join_all;
 use redoubt_client::printable;
@@ -111,17 +112,8 @@ async fn plan_instances(
         context.list_journals(&nodes).await;
     }
     let declaration = context.declaration();
-    let mut records: Vec<Record> = decode_all(entries, RECORDS)?;
-    let recorded = BTreeSet::from_iter(records.iter().map(|record| record.instance.name.clone()));
-    for (name, instance) in &declaration.instances {
-        match recorded.contains(name) {
-            true => {}
-            false if instance.delete => {
-                report.add_note(name, "it is deleted, and can be taken out of the declaration")
-            }
-            false => records.push(Record::new(instance.clone())),
-        }
-    }
+    let mut records = decode_records(entries)?;
+    records.extend(new_records(context, &records, report).await);
     let observations = records.into_iter().map(|record| async move {
         let any_time = redoubt_types::BootTime::new(Duration::ZERO);
         let observed = Observer::new(context, &record.instance)
@@ -170,6 +162,35 @@ async fn plan_instances(
         }
     }
     Ok(())
+}
+
+/// Returns a record for each declared instance that is new. Adds the plans of the datasets to `report`.
+async fn new_records(context: &Context, records: &[Record], report: &mut Report) -> Vec<Record> {
+    let owners = records.iter().map(|Record { instance, .. }| {
+        instance
+            .as_shard()
+            .map_or(instance.name.as_str(), |(dataset, _)| dataset)
+    });
+    let mut recorded = BTreeSet::from_iter(records.iter().map(|record| record.instance.name.as_str()));
+    recorded.extend(owners);
+    let (declaration, mut new) = (context.declaration(), Vec::new());
+    for (name, instance) in &declaration.instances {
+        match recorded.contains(name.as_str()) {
+            false if instance.delete => {
+                report.add_note(name, "it is deleted, and can be taken out of the declaration")
+            }
+            _ if instance.shards.is_some() => match shards::observe(context, instance, records).await {
+                Ok(Some(step)) => {
+                    report.add_task(&shards::subject(name), step.to_string(), step.reason(instance))
+                }
+                Ok(None) => {}
+                Err(why) => report.add_wait_reason(&shards::subject(name), why),
+            },
+            true => {}
+            false => new.push(Record::new(instance.clone())),
+        }
+    }
+    new
 }
 
 /// Asks a site to check the settings that it would get. Returns a note unless they pass.

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::declaration::{self, Declaration};
 use crate::record::Record;
 use crate::stored::{OperatorStore, RECORDS};
-use crate::{metrics, monitor, quorum, reconcile};
+use crate::{metrics, monitor, quorum, reconcile, shards};
 use futures_util::future::select_all;
 use redoubt_env::{ServiceState, Task};
 use redoubt_security::Reloads;
@@ -114,10 +114,11 @@ async fn acquire(context: &Context) -> Lease {
     }
 }
 
-/// Keeps one loop running for each instance and each site. Dropping the future ends the loops and their tasks.
+/// Keeps one loop running for each instance, dataset and site. Dropping the future ends the loops and their tasks.
 async fn run_loops(context: &Arc<Context>, store: &Arc<OperatorStore>) -> Result<Infallible, String> {
     let mut instances: BTreeMap<String, Task<Result<(), String>>> = BTreeMap::new();
     let mut sites: BTreeMap<String, (Arc<dyn Site>, Task<()>)> = BTreeMap::new();
+    shards::cancel_open_tasks(store).await?;
     loop {
         let declaration = context.declaration();
         let with_site = |name| Some((name, context.fleet.site(String::as_str(name))?));
@@ -145,12 +146,27 @@ async fn run_loops(context: &Arc<Context>, store: &Arc<OperatorStore>) -> Result
             // Skip an instance that is declared as deleted and has no record. The operator has nothing to delete. If a journal of that name
             // exists, it belongs to somebody else.
             let declared = declaration.instances.get(name);
-            let new_record = || declared.filter(|new| !new.delete).cloned().map(Record::new);
+            let new_record = || {
+                declared
+                    .filter(|new| !new.delete && new.shards.is_none())
+                    .cloned()
+                    .map(Record::new)
+            };
             if let Entry::Vacant(entry) = instances.entry(name.to_owned())
                 && let Some(record) = store.record(name)?.or_else(new_record)
+                && (record.holds_data || !shards::has_shards(&store.records(&format!("{name}-"))?, name))
             {
                 let reconciling = reconcile::run(Arc::clone(context), Arc::clone(store), record);
                 entry.insert(context.env.spawn(reconciling));
+            }
+            if declaration.dataset(name).is_some() {
+                instances.entry(shards::subject(name)).or_insert_with(|| {
+                    context.env.spawn(shards::run(
+                        Arc::clone(context),
+                        Arc::clone(store),
+                        name.to_owned(),
+                    ))
+                });
             }
         }
         context.env.sleep(TICK).await;

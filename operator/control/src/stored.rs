@@ -4,11 +4,12 @@
 //! |---|---|
 //! | `instance/NAME` | the [`Record`] |
 //! | `master/NAME` | the name of the master's container. Agents read this key |
+//! | `removal/NAME` | a shard's [`Removal`] |
 //! | `task/NUMBER` | an [`OpenTask`]. It is committed before the task does anything |
 //! | `event/NUMBER` | an [`Event`]. One transaction deletes the task and writes its event, so each ended task has exactly one event |
 
 use crate::context::Context;
-use crate::record::Record;
+use crate::record::{Record, Removal};
 use crate::task::Task;
 use redoubt_store::{Entries, Lease};
 use redoubt_workload::{Token, master_key};
@@ -21,6 +22,7 @@ use std::time::{Duration, UNIX_EPOCH};
 pub(crate) const RECORDS: &str = "instance/";
 pub(crate) const TASKS: &str = "task/";
 pub(crate) const EVENTS: &str = "event/";
+const REMOVALS: &str = "removal/";
 const EVENTS_MAX: usize = 1000;
 
 pub(crate) type Changes = Vec<(String, Option<String>)>;
@@ -40,7 +42,7 @@ pub(crate) struct TaskHeading {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct OpenTask {
     pub(crate) heading: TaskHeading,
-    /// The work to do. It is `None` if the task is a step that changes a quorum. After an interruption, the operator plans such a step
+    /// The work to do. It is `None` if the task is a step that changes a quorum or a dataset. After an interruption, the operator plans such a step
     /// again.
     pub(crate) work: Option<Task>,
 }
@@ -100,6 +102,17 @@ impl OperatorStore {
         let key = format!("{RECORDS}{name}");
         let entries = self.lease.entries(&key);
         entries.get(&key).map(|value| decode(&key, value)).transpose()
+    }
+
+    /// Returns the records whose names begin with `prefix`.
+    pub(crate) fn records(&self, prefix: &str) -> Result<Vec<Record>, String> {
+        let mut entries = self.lease.entries(&format!("{REMOVALS}{prefix}"));
+        entries.extend(self.lease.entries(&format!("{RECORDS}{prefix}")));
+        decode_records(&entries)
+    }
+
+    pub(crate) fn removal(&self, name: &str) -> Result<Option<Removal>, String> {
+        decode_removal(&self.lease.entries(&format!("{REMOVALS}{name}")), name)
     }
 
     pub(crate) fn open_tasks(&self, subject: &str) -> Result<Vec<OpenTask>, String> {
@@ -182,6 +195,27 @@ pub(crate) fn put_record(name: &str, record: Option<&Record>) -> Result<Changes,
         (format!("{RECORDS}{name}"), record.map(encode).transpose()?),
         (master_key(name), master),
     ])
+}
+
+pub(crate) fn put_removal(name: &str, removal: Option<Removal>) -> Result<Changes, String> {
+    Ok(vec![(
+        format!("{REMOVALS}{name}"),
+        removal.as_ref().map(encode).transpose()?,
+    )])
+}
+
+/// Returns the records, each with its removal.
+pub(crate) fn decode_records(entries: &Entries) -> Result<Vec<Record>, String> {
+    let mut records: Vec<Record> = decode_all(entries, RECORDS)?;
+    for record in &mut records {
+        record.removal = decode_removal(entries, &record.instance.name)?;
+    }
+    Ok(records)
+}
+
+fn decode_removal(entries: &Entries, name: &str) -> Result<Option<Removal>, String> {
+    let key = format!("{REMOVALS}{name}");
+    entries.get(&key).map(|value| decode(&key, value)).transpose()
 }
 
 /// The values under `prefix`, in the order of their keys.

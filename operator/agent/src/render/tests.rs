@@ -33,6 +33,8 @@ fn a_description_becomes_flags_and_directives() {
         (&lan,    "cell",  option("version valkey 8.1.8"), Role::Replay, "--redis-server=/servers/valkey-8.1.8/bin/valkey-server"),
         (&lan,    "cell",  option("version redis 7.4.1"), Role::Server, "/servers/redis-7.4.1/bin/redis-server"),
         (&lan,    "cell",  option("sentinel-port 26379"), Role::Proxy, "--sentinel=10.0.0.1:26379"),
+        (&shared, "cell",  option("shard true"), Role::Proxy, "--shard-bus=127.0.0.9:6384"),
+        (&lan,    "cell",  option("shard true"), Role::Server, "cluster-port 6385"),
         (&tls,    "cell",  option("tls-secret t"), Role::Proxy, "--listen=none"),
         (&tls,    "cell",  option("tls-secret t"), Role::Proxy, "--tls-listen=10.0.0.1:6379"),
         (&tls,    "cell",  option("tls-secret t"), Role::Proxy, "--tls-key=/secrets/t/key.pem"),

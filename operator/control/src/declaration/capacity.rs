@@ -3,7 +3,6 @@
 
 use super::{DeclaredSite, Instance, SiteAccess};
 use redoubt_kubernetes::KubernetesConfig;
-use redoubt_workload::Cell;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -76,13 +75,31 @@ impl Cluster {
                 self.hosts
             ));
         }
-        let first = instance.server.port;
-        let in_a_row = first..first + if instance.journal { Cell::PORTS } else { 1 };
+        let shards = instance.shards.unwrap_or(1);
+        let listeners = [
+            ("proxy", &instance.proxy, "tls-listen"),
+            ("replay", &instance.replay, "metrics"),
+        ];
+        for (program, settings, flag) in listeners {
+            if shards > 1 && settings.contains_key(flag) {
+                return Err(format!(
+                    "its shards may share a host, and would all use the port of {program}.{flag}"
+                ));
+            }
+        }
+        let (first, ports) = (instance.server.port, instance.server.cell_ports());
+        let in_a_row = first
+            ..first
+                + if instance.journal {
+                    ports * shards as u16
+                } else {
+                    1
+                };
         for port in in_a_row.chain(instance.server.options().sentinel_port) {
             if let Some(other) = self.ports.insert(port, instance.name.clone()) {
+                let unit = instance.shards.map_or("a cell", |_| "each shard");
                 return Err(format!(
-                    "instance {other} uses port {port} too; a cell takes {} ports in a row",
-                    Cell::PORTS
+                    "instance {other} uses port {port} too; {unit} takes {ports} ports in a row"
                 ));
             }
         }

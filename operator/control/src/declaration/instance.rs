@@ -39,6 +39,7 @@ enum Spread {
 pub(super) struct InstanceTable {
     rule: Option<String>,
     containers: Option<u32>,
+    shards: Option<u32>,
     port: Option<u16>,
     addresses: Vec<String>,
     journal: Option<bool>,
@@ -116,7 +117,7 @@ pub(super) fn instance(
     if name == redoubt_store::JOURNAL {
         return Err("the operator's own journal has this name".to_owned());
     }
-    if name == "default" && journal && table.delete {
+    if name == "default" && journal && table.delete && table.shards.is_none() {
         return Err("the journal default can't be deleted".to_owned());
     }
     if !(journal || table.proxy.is_empty() && table.replay.is_empty()) {
@@ -186,6 +187,7 @@ pub(super) fn instance(
         )?,
         restore: table.restore,
         delete: table.delete,
+        shards: table.shards,
     })
 }
 
@@ -227,6 +229,7 @@ fn settings(table: &toml::Table) -> Result<Settings, String> {
 /// Returns a key of the table that only an instance with a journal can have.
 fn key_that_needs_a_journal(table: &InstanceTable) -> Option<&'static str> {
     let keys = [
+        ("shards", table.shards.is_some()),
         ("tls-secret", table.tls_secret.is_some()),
         ("sentinel-port", table.sentinel_port.is_some()),
         ("archive", table.archive.is_some()),
@@ -239,6 +242,7 @@ fn key_that_needs_a_journal(table: &InstanceTable) -> Option<&'static str> {
 
 fn options(table: &InstanceTable) -> Result<Options, String> {
     let mut options = Options::default();
+    options.shard = table.shards.is_some();
     for (key, value) in [
         ("version", table.version.clone()),
         ("restart", table.restart.clone()),

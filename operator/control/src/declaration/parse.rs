@@ -2,7 +2,7 @@
 
 use super::capacity::Capacity;
 use super::instance::{InstanceTable, Rule, instance};
-use super::{ActionDelays, Declaration, DeclaredSite, SiteAccess};
+use super::{ActionDelays, Declaration, DeclaredSite, SiteAccess, shards};
 use redoubt_client::parse_address;
 use redoubt_kubernetes::KubernetesConfig;
 use redoubt_workload::{check_name, from_toml};
@@ -50,8 +50,10 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Declaration, String> {
     }
     let mut instances = BTreeMap::new();
     for (name, table) in file.instances {
-        let checked =
-            instance(&name, table, &file.rules).and_then(|new| capacity.add_instance(&new).map(|()| new));
+        let checked = instance(&name, table, &file.rules).and_then(|new| {
+            shards::check(&new, &instances)?;
+            capacity.add_instance(&new).map(|()| new)
+        });
         let checked = checked.map_err(|why| format!("instance {name}: {why}"))?;
         instances.insert(name, checked);
     }

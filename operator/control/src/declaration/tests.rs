@@ -129,6 +129,39 @@ fn the_error_for_a_mistake_names_its_location() {
     }
 }
 
+#[test]
+fn shards_that_cannot_work_are_refused() {
+    let refusal = |name: &str, keys: &str| {
+        let text = format!(
+            "{FILE}instances.{name} = {{ rule = 'one', containers = 2, shards = {keys} }}
+            instances.logs-7 = {{ rule = 'one', containers = 1, port = 9000 }}"
+        );
+        parse(text.as_bytes()).unwrap_err()
+    };
+    for (keys, message) in [
+        ("0", "shards must be 1 to"),
+        ("4294967295", "shards must be 1 to"),
+        ("'2'", "line 7: "),
+        ("2, journal = false", "shards needs a journal"),
+        ("2, addresses = ['10.0.0.8/24']", "can't have addresses"),
+        ("2, sentinel-port = 26379", "can't have sentinel-port"),
+        ("2, restore.journal = 'carts'", "can't have restore"),
+        ("2, proxy.stale-reads = ':1'", "can't have proxy.stale-reads"),
+        ("2, config = ['Cluster-Port 1']", "can't have cluster-port"),
+        ("2, replay.metrics = ':1'", "the port of replay.metrics"),
+        ("2, port = 6987", "carts uses port 7000 too; each shard takes 7"),
+        ("2, port = 65525", "port is too high"),
+    ] {
+        let refusal = refusal("users", keys);
+        assert!(refusal.contains(message), "{keys}: {refusal}");
+    }
+    assert!(refusal(&"u".repeat(39), "2").contains("its last shard: "));
+    assert_eq!(
+        refusal("logs", "2, port = 8000"),
+        "instance logs-7: its name is reserved for a shard of logs"
+    );
+}
+
 /// The declaration is very large. If the parser compared every pair of instances or hosts, this test would exceed its time limit.
 #[test]
 fn a_declaration_of_the_largest_size_is_checked() {

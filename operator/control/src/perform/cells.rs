@@ -139,6 +139,10 @@ pub(super) async fn export(job: &TaskContext) -> Result<TaskOutcome, Failure> {
 /// Deletes the journal if it still ends at `end`. The operator first becomes the journal's writer, so no write can arrive after the check.
 pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Result<(), Failure> {
     let client = &job.context.client(&job.instance.name)?;
+    let client = &match job.instance.as_shard() {
+        Some(_) => client.as_shard_writer(),
+        None => client.clone(),
+    };
     // The holder id is the task's number. An operator that resumes the task therefore uses the same id, and need not wait for the lease of
     // the earlier try to expire.
     let holder = HolderId::new(job.token.task).ok_or_else(|| transient("the task has no number"))?;

@@ -69,9 +69,7 @@ fn interruption(
     wanted: &Kind,
 ) -> Option<Interruption> {
     let (instance, master) = (&record.instance, observed.master(record)?);
-    if !declaration.instances.contains_key(&instance.name) {
-        return None;
-    }
+    declaration.of(instance)?;
     let site = declaration.sites.get(&master.site);
     let is_away = site.is_none_or(|site| site.cluster != instance.home);
     let moves = !place(declaration, record, observed).contains_key(master.site.as_str())

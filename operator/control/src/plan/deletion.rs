@@ -8,13 +8,17 @@
 
 use super::{JOURNAL_GONE, Plan, PlanInputs, failover, repair};
 use crate::observe::{JournalState, ObservedSite, SiteState};
-use crate::record::LastBase;
+use crate::record::{LastBase, Removal};
 use crate::task::{Target, Task};
 
 const DELETION_REASON: &str = "the declaration says delete = true";
 
 pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     let record = inputs.record;
+    let why = match record.removal {
+        Some(Removal::Retired) => "the shard is retired",
+        _ => DELETION_REASON,
+    };
     let is_only_copy = record.holds_data && !record.sites.is_empty();
     match &inputs.observed.journal {
         JournalState::Unavailable(why) => {
@@ -25,7 +29,7 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         _ => {}
     }
     for (name, site) in &inputs.observed.sites {
-        remove_from_site(inputs, name, site, DELETION_REASON, plan);
+        remove_from_site(inputs, name, site, why, plan);
     }
     let base = record.base.clone();
     match &inputs.observed.journal {
@@ -43,11 +47,11 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
                 Task::Delete {
                     base: Some(LastBase { place, end }),
                 },
-                DELETION_REASON,
+                why,
             )
         }
-        JournalState::Found { .. } if base.is_none() => plan.add(Task::ExportJournal, DELETION_REASON),
-        _ => plan.add(Task::Delete { base }, DELETION_REASON),
+        JournalState::Found { .. } if base.is_none() => plan.add(Task::ExportJournal, why),
+        _ => plan.add(Task::Delete { base }, why),
     }
 }
 

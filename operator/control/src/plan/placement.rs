@@ -17,6 +17,7 @@ pub(super) fn place<'a>(
     // instance starts its search at a different host.
     let names = declaration.instances.keys();
     let position = names.take_while(|name| **name < instance.name).count();
+    let position = position + instance.as_shard().map_or(0, |(_, number)| number as usize);
     let mut wanted = BTreeMap::new();
     for (cluster, count) in instance.containers.iter().filter(|(_, count)| **count > 0) {
         let mut hosts = Vec::new();

@@ -2,6 +2,7 @@
 
 mod day_two;
 mod effects;
+mod shards;
 mod world;
 
 use effects::Delivery;

@@ -1,7 +1,7 @@
 //! Decides whether an instance may change to a new declaration. This module is pure.
 
 use super::Record;
-use crate::declaration::Instance;
+use crate::declaration::{Instance, SHARDS_KEY_IS_FIXED};
 use crate::observe::{ObservedInstance, ObservedSite, RestoreState};
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_workload::Kind;
@@ -12,6 +12,9 @@ impl Record {
         let earlier = &self.instance;
         if declared.journal != earlier.journal {
             return Some("its journal can't change".to_owned());
+        }
+        if declared.server.options().shard != earlier.server.options().shard {
+            return Some(SHARDS_KEY_IS_FIXED.to_owned());
         }
         if declared.server.port != earlier.server.port {
             return Some("its port can't change".to_owned());

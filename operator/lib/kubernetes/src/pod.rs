@@ -8,6 +8,7 @@ use crate::resource::WorkloadSpec;
 use crate::{AntiAffinity, KubernetesConfig, Requirements, TlsKeys};
 use redoubt_workload::{Cell, Kind, Options, Server, Settings, Version};
 use serde_json::{Value, json};
+use std::net::Ipv4Addr;
 
 /// The annotation with the template's checksum.
 const REVISION: &str = "redoubt.io/revision";
@@ -186,6 +187,8 @@ impl PodBuilder<'_> {
         if self.server.secret.is_some() {
             flags.push(("upstream-password-file", password_file()));
         }
+        let shard_bus = self.server.shard_bus(Ipv4Addr::LOCALHOST);
+        flags.extend(shard_bus.map(|address| ("shard-bus", address)));
         let mut proxy = self.program("proxy", &self.config.resources.proxy, flags, &cell.proxy)?;
         proxy["ports"] = json!([
             { "name": "redis", "containerPort": ports.proxy },
@@ -279,12 +282,14 @@ impl PodBuilder<'_> {
     }
 
     fn cell_server(&self, ports: &Ports) -> Value {
-        self.stock_server(&[
-            &format!("port {}", ports.server),
-            "bind 127.0.0.1",
-            &format!("replicaof 127.0.0.1 {}", ports.replay),
-            "appendonly no",
-        ])
+        let port = format!("port {}", ports.server);
+        let replication = self
+            .server
+            .replication_directives(Ipv4Addr::LOCALHOST, ports.replay);
+        let mut lines = vec![port.as_str(), "bind 127.0.0.1"];
+        lines.extend(replication.iter().map(String::as_str));
+        lines.push("appendonly no");
+        self.stock_server(&lines)
     }
 
     fn plain_server(&self) -> Value {

@@ -286,3 +286,22 @@ fn options_choose_the_images_the_secrets_and_the_ports() {
     let restarted = pod::template(&config, &with(&[&all[..], &["restart now"]].concat())).unwrap();
     assert_ne!(pod::revision(&restarted), pod::revision(&template));
 }
+
+#[test]
+fn a_shards_pod_runs_in_cluster_mode_on_loopback() {
+    let mut server = server();
+    server["config"] = json!(["redoubt-shard true"]);
+    let template = pod::template(&config(), &cell(server)).unwrap().to_string();
+    for expected in [
+        "--shard-bus=127.0.0.1:6384",
+        "cluster-port 6385",
+        "cluster-enabled yes",
+        "bind 127.0.0.1",
+    ] {
+        assert!(template.contains(expected), "{expected}: {template}");
+    }
+    assert!(
+        !template.contains("replicaof") && !template.contains("redoubt-shard"),
+        "{template}"
+    );
+}

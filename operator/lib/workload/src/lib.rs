@@ -5,6 +5,7 @@
 mod fleet;
 mod options;
 mod poller;
+mod shard;
 mod site;
 mod spec;
 mod toml_file;

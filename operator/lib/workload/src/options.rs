@@ -27,6 +27,8 @@ pub struct Options {
     pub tls_client_certificates: bool,
     /// The port for Sentinel clients.
     pub sentinel_port: Option<u16>,
+    /// Whether the cells serve one shard of a dataset.
+    pub shard: bool,
 }
 
 impl Options {
@@ -36,18 +38,14 @@ impl Options {
     /// When the key is unknown, or the value is invalid. The message names the key.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let name = || check_name(value).map(|()| Some(value.to_owned()));
+        let switch = || value.parse().map_err(|_| "it must be true or false".to_owned());
         let outcome = match key {
             "version" => value.parse().map(|version| self.version = Some(version)),
             "restart" => restart_text(value).map(|text| self.restart = Some(text)),
             "second-secret" => name().map(|name| self.second_secret = name),
             "tls-secret" => name().map(|name| self.tls_secret = name),
-            "tls-client-certificates" => match value.parse() {
-                Ok(is_on) => {
-                    self.tls_client_certificates = is_on;
-                    Ok(())
-                }
-                Err(_) => Err("it must be true or false".to_owned()),
-            },
+            "tls-client-certificates" => switch().map(|is_on| self.tls_client_certificates = is_on),
+            "shard" => switch().map(|is_on| self.shard = is_on),
             "sentinel-port" => match value.parse() {
                 Ok(port @ 1..) => {
                     self.sentinel_port = Some(port);
@@ -72,6 +70,7 @@ impl Options {
                 self.tls_client_certificates.then(|| "true".to_owned()),
             ),
             ("sentinel-port", self.sentinel_port.map(|port| port.to_string())),
+            ("shard", self.shard.then(|| "true".to_owned())),
         ];
         all.into_iter().filter_map(|(key, value)| Some((key, value?)))
     }

@@ -1,0 +1,211 @@
+//! Runs the loop of one dataset, which is an instance with the key `shards`.
+//!
+//! This loop creates the shards' journals and moves their slots. Each shard has the ordinary loop of an instance, which runs its cells. This
+//! loop starts that loop by storing the shard's first record, and lets it delete the shard by storing a [`crate::record::Removal`].
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use crate::context::Context;
+use crate::declaration::Instance;
+use crate::record::Record;
+use crate::stored::{
+    Changes, OpenTask, OperatorStore, TASKS, TaskResult, decode_all, put_record, put_removal,
+};
+use plan::{Plan, Step};
+use redoubt_dataset::plan::even_split;
+use redoubt_dataset::{BATCH_SLOTS, Dataset, Error, Move};
+use redoubt_executor::{Notice, NoticeState, Weight};
+use redoubt_types::{JournalName, Quota};
+use std::sync::Arc;
+use std::time::Duration;
+
+const SUBJECT_PREFIX: &str = "shards/";
+const TICK: Duration = Duration::from_millis(250);
+/// The pause doubles while nothing can be done. Each observation needs a quorum of every shard.
+const IDLE_PAUSE_MAX: Duration = Duration::from_secs(4);
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(60);
+const READ_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a step waits for a quorum or a serving cell. A failover takes less time.
+const STEP_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Returns the subject of a dataset's events. No instance can have this name.
+pub(crate) fn subject(dataset: &str) -> String {
+    format!("{SUBJECT_PREFIX}{dataset}")
+}
+
+pub(crate) fn has_shards(records: &[Record], dataset: &str) -> bool {
+    records.iter().any(|record| {
+        record
+            .instance
+            .as_shard()
+            .is_some_and(|(name, _)| name == dataset)
+    })
+}
+
+/// Closes the tasks that an earlier operator left. The slot records show what remains to be done.
+pub(crate) async fn cancel_open_tasks(store: &OperatorStore) -> Result<(), String> {
+    for OpenTask { heading, .. } in decode_all(&store.lease.entries(TASKS), TASKS)? {
+        if heading.subject.starts_with(SUBJECT_PREFIX) {
+            store
+                .cancel_task(heading, "it was interrupted, and the rest is planned again")
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Reconciles a dataset while it is declared. An error means that the store can't be used.
+pub(crate) async fn run(
+    context: Arc<Context>,
+    store: Arc<OperatorStore>,
+    name: String,
+) -> Result<(), String> {
+    let mut status = context.metrics.status_reporter(&subject(&name));
+    let (mut pause, mut has_failed) = (TICK, false);
+    loop {
+        let declaration = context.declaration();
+        let Some(declared) = declaration.dataset(&name) else {
+            return Ok(());
+        };
+        let round = Round {
+            context: &context,
+            store: &store,
+            declared,
+        };
+        let plan = observe(&context, declared, &store.records(&name)?).await;
+        status.update(context.env.now(), plan == Ok(None), plan.clone().err().as_slice());
+        let pause_max = match plan {
+            Ok(Some(step)) if round.is_current() => {
+                has_failed = round.take(&step, has_failed).await? == TaskResult::Failed;
+                if has_failed {
+                    FAILURE_PAUSE_MAX
+                } else {
+                    Duration::ZERO
+                }
+            }
+            _ => IDLE_PAUSE_MAX,
+        };
+        pause = (pause * 2).max(TICK).min(pause_max);
+        let until = context.env.now().plus(pause);
+        while context.env.now() < until && round.is_declared() {
+            context.env.sleep(TICK).await;
+        }
+    }
+}
+
+/// Returns the dataset's plan. The slot records are read after `records`, and a deletion removes the journal before the record. So a shard
+/// that has just been deleted never looks like a new shard.
+pub(crate) async fn observe(context: &Context, declared: &Instance, records: &[Record]) -> Plan {
+    let read = async {
+        connect(context, declared)?
+            .with_patience(READ_PATIENCE)
+            .map()
+            .await
+    };
+    let map = read
+        .await
+        .map_err(|error| format!("its slots can't be read: {error}"))?;
+    plan::plan(declared, records, &map)
+}
+
+fn connect(context: &Context, declared: &Instance) -> Result<Dataset, Error> {
+    let nodes = context.client(JournalName::default().as_str());
+    let nodes = nodes.map_err(|failure| Error::Unavailable(failure.to_string()))?;
+    Ok(Dataset::new(&context.env, &nodes, &declared.name))
+}
+
+/// One turn of the loop, with the declaration that it planned for.
+struct Round<'a> {
+    context: &'a Context,
+    store: &'a OperatorStore,
+    declared: &'a Instance,
+}
+
+impl Round<'_> {
+    fn is_declared(&self) -> bool {
+        self.context.declaration().dataset(&self.declared.name) == Some(self.declared)
+    }
+
+    fn is_current(&self) -> bool {
+        self.is_declared() && self.store.lease.is_valid()
+    }
+
+    /// Runs a step as a task. Of several failures in a row, only the first raises an alarm.
+    async fn take(&self, step: &Step, has_failed: bool) -> Result<TaskResult, String> {
+        let (store, subject) = (self.store, subject(&self.declared.name));
+        let heading = store.new_heading(&subject, "shards", step.to_string(), step.reason(self.declared));
+        let open = OpenTask { heading, work: None };
+        store.begin_task(&open, Vec::new()).await?;
+        let (result, outcome) = match self.perform(step).await {
+            Ok((result, outcome)) => (result, outcome.to_owned()),
+            Err(error) => (TaskResult::Failed, error.to_string()),
+        };
+        if result == TaskResult::Failed && !has_failed {
+            self.context.executor.notify(&Notice {
+                weight: Weight::High,
+                target: subject,
+                kind: "shards".to_owned(),
+                text: format!("{step}: {outcome}"),
+                state: NoticeState::Event,
+            });
+        }
+        store
+            .finish_task(open.heading, (result, outcome), self.changes(step)?)
+            .await?;
+        Ok(result)
+    }
+
+    async fn perform(&self, step: &Step) -> Result<(TaskResult, &'static str), Error> {
+        let dataset = connect(self.context, self.declared)?.with_patience(STEP_PATIENCE);
+        match step {
+            Step::Create(count) => {
+                dataset
+                    .create(&even_split(*count), self.declared.quota_over(Quota::default()))
+                    .await?;
+            }
+            Step::Add(number) => {
+                dataset.add(*number).await?;
+            }
+            Step::Move(planned) => return self.move_slots(&dataset, planned.clone()).await,
+            Step::Retire(journal) => dataset.retire(journal).await?,
+            Step::Manage(_) | Step::SetRemoval(..) => return Ok((TaskResult::Done, "it is recorded")),
+        }
+        Ok((TaskResult::Done, "the nodes have committed it"))
+    }
+
+    /// Stops only between two batches. Otherwise a request for a move could arrive after the next plan has allowed a deletion.
+    async fn move_slots(
+        &self,
+        dataset: &Dataset,
+        mut rest: Move,
+    ) -> Result<(TaskResult, &'static str), Error> {
+        let mut batch = BATCH_SLOTS;
+        while !rest.slots.is_empty() {
+            if !self.is_current() {
+                return Ok((TaskResult::Cancelled, "the rest is planned again"));
+            }
+            let moved = dataset.run_batch(&rest, batch, &|_| {}).await?;
+            rest.slots = &rest.slots - &moved;
+            batch = BATCH_SLOTS.min(moved.len() * 2);
+        }
+        Ok((TaskResult::Done, "the slots have moved"))
+    }
+
+    fn changes(&self, step: &Step) -> Result<Changes, String> {
+        let mut changes = Changes::new();
+        match step {
+            Step::Manage(numbers) => {
+                for number in numbers {
+                    let record = Record::new(self.declared.shard(*number));
+                    changes.extend(put_record(&record.instance.name, Some(&record))?);
+                    changes.extend(put_removal(&record.instance.name, None)?);
+                }
+            }
+            Step::SetRemoval(name, removal) => changes = put_removal(name, *removal)?,
+            Step::Create(_) | Step::Add(_) | Step::Move(_) | Step::Retire(_) => {}
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,210 @@
+//! Chooses the next step for a dataset. This module is pure.
+//!
+//! A lower number of shards removes only retired shards. A journal admits its retirement only while it has no slot and no move, and accepts
+//! no slot afterwards. So an outdated map can't cause the removal of a shard with keys.
+
+use crate::declaration::{Instance, SHARDS_KEY_IS_FIXED, split_name};
+use crate::record::{Record, Removal};
+use redoubt_dataset::Move;
+use redoubt_dataset::plan::rebalance;
+use redoubt_shards::{Shard, SlotMap, split_shard_name};
+use redoubt_types::JournalName;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The next step, or the reason to wait. `Ok(None)` means that the dataset is as declared.
+pub(crate) type Plan = Result<Option<Step>, String>;
+
+/// Each step can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Creates this many shards, and divides all slots among them.
+    Create(u32),
+    /// Creates the shard with this number, without slots.
+    Add(u32),
+    /// Stores the first record of these shards, so that they get cells.
+    Manage(Vec<u32>),
+    Move(Move),
+    Retire(JournalName),
+    SetRemoval(String, Option<Removal>),
+}
+
+/// The maps have the shards' numbers as keys.
+struct Inputs<'a> {
+    declared: &'a Instance,
+    map: &'a SlotMap,
+    shards: BTreeMap<u32, &'a Shard>,
+    records: BTreeMap<u32, &'a Record>,
+    is_moving: bool,
+}
+
+/// `records` may include those of other instances.
+pub(super) fn plan(declared: &Instance, records: &[Record], map: &SlotMap) -> Plan {
+    let shards = map
+        .shards
+        .iter()
+        .filter_map(|shard| Some((split_shard_name(&shard.journal)?.1, shard)));
+    let inputs = Inputs {
+        declared,
+        map,
+        shards: shards.collect(),
+        records: own_records(&declared.name, records)?,
+        is_moving: map.shards.iter().any(|shard| shard.record.is_moving()),
+    };
+    if declared.pause {
+        return Err("it is paused: to resume, remove the key pause".to_owned());
+    }
+    for (number, record) in &inputs.records {
+        let removal = inputs.removal(*number, record.removal);
+        if removal != record.removal {
+            return Ok(Some(Step::SetRemoval(record.instance.name.clone(), removal)));
+        }
+    }
+    if inputs.is_moving && !inputs.records.is_empty() {
+        return Err("a move is under way: see `redoubt shards list`".to_owned());
+    }
+    if declared.delete {
+        return Ok(None);
+    }
+    inputs.check_records()?;
+    let count = declared.shards.unwrap_or(1);
+    match inputs.add_shards(count)? {
+        None => inputs.move_slots(count),
+        step => Ok(step),
+    }
+}
+
+fn own_records<'a>(dataset: &str, records: &'a [Record]) -> Result<BTreeMap<u32, &'a Record>, String> {
+    let mut own = BTreeMap::new();
+    for record in records {
+        let name = &record.instance.name;
+        if name == dataset {
+            return Err(SHARDS_KEY_IS_FIXED.to_owned());
+        }
+        if let Some((_, number)) = split_name(name).filter(|(other, _)| *other == dataset) {
+            if record.instance.as_shard().is_none() {
+                return Err(format!(
+                    "the instance {name} still exists, and has the name of a shard"
+                ));
+            }
+            own.insert(number, record);
+        }
+    }
+    Ok(own)
+}
+
+impl Inputs<'_> {
+    /// No removal begins during a move. So a move's shards keep their cells, and each key is in only one last base.
+    fn removal(&self, number: u32, stored: Option<Removal>) -> Option<Removal> {
+        let is_retired = self
+            .shards
+            .get(&number)
+            .map_or(stored == Some(Removal::Retired), |shard| shard.record.is_retired);
+        let removal = match is_retired {
+            true => Some(Removal::Retired),
+            false => self.declared.delete.then_some(Removal::WithDataset),
+        };
+        removal.filter(|_| stored.is_some() || !self.is_moving)
+    }
+
+    fn check_records(&self) -> Result<(), String> {
+        let refusable = |instance: &Instance| (instance.server.port, instance.server.options().version);
+        for (number, record) in &self.records {
+            let name = &record.instance.name;
+            if record.removal.is_some() {
+                continue;
+            }
+            if !self.shards.contains_key(number) {
+                return Err(format!("the journal {name} is gone, or is no shard"));
+            }
+            // A new shard would accept a declaration that the others refuse.
+            if refusable(&record.instance) != refusable(&self.declared.shard(*number)) {
+                return Err(format!("{name} does not have the declared port or version"));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_shards(&self, count: u32) -> Plan {
+        let unowned = self.map.unowned();
+        if !unowned.is_empty() {
+            let is_new =
+                self.records.is_empty() && self.shards.values().all(|shard| shard.record.master.is_none());
+            return match is_new {
+                true => Ok(Some(Step::Create(count))),
+                false => Err(format!(
+                    "the slots {unowned} have no owner: see `redoubt shards assign`"
+                )),
+            };
+        }
+        let lacks_record = |number: &u32| !self.records.contains_key(number);
+        let unmanaged = Vec::from_iter(self.shards.keys().copied().filter(lacks_record));
+        Ok(match unmanaged.is_empty() {
+            true => (1..=count).find(lacks_record).map(Step::Add),
+            false => Some(Step::Manage(unmanaged)),
+        })
+    }
+
+    fn move_slots(&self, count: u32) -> Plan {
+        if let Some((_, record)) = self
+            .records
+            .range(..=count)
+            .find(|(_, record)| record.removal.is_some())
+        {
+            return Err(format!(
+                "{} is retired, and is created again after its removal",
+                record.instance.name
+            ));
+        }
+        let surplus = self
+            .shards
+            .range(count + 1..)
+            .filter(|(_, shard)| !shard.record.is_retired);
+        let mut leaving = Vec::from_iter(surplus.map(|(_, shard)| shard.journal.clone()));
+        let moves = rebalance(self.map, &leaving).map_err(|error| error.to_string())?;
+        let Some(next) = moves.into_iter().next() else {
+            return Ok(leaving.pop().map(Step::Retire));
+        };
+        for journal in [&next.source, &next.target] {
+            if self
+                .map
+                .record(journal)
+                .is_none_or(|record| record.master.is_none())
+            {
+                return Err(format!("slots move once a cell of {journal} serves"));
+            }
+        }
+        Ok(Some(Step::Move(next)))
+    }
+}
+
+impl Step {
+    pub(crate) fn reason(&self, declared: &Instance) -> String {
+        match self {
+            Step::SetRemoval(_, Some(Removal::Retired)) => "the shard is retired".to_owned(),
+            _ if declared.delete => "the declaration says delete = true".to_owned(),
+            _ => format!("the declaration says shards = {}", declared.shards.unwrap_or(1)),
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::Create(_) => write!(f, "create the shards"),
+            Step::Add(number) => write!(f, "add shard {number}"),
+            Step::Manage(numbers) => {
+                let numbers = Vec::from_iter(numbers.iter().map(u32::to_string));
+                write!(f, "manage the cells of shard {}", numbers.join(", "))
+            }
+            Step::Move(Move {
+                source,
+                target,
+                slots,
+            }) => write!(f, "move {} slots from {source} to {target}", slots.len()),
+            Step::Retire(journal) => write!(f, "retire {journal}"),
+            Step::SetRemoval(name, Some(_)) => write!(f, "allow the removal of {name}"),
+            Step::SetRemoval(name, None) => write!(f, "call off the removal of {name}"),
+        }
+    }
+}

@@ -7,6 +7,7 @@ mod journal;
 mod member;
 mod recover;
 mod settings;
+mod shards;
 mod ui;
 
 pub(crate) use certs::Certs;
@@ -16,6 +17,7 @@ pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;
 pub(crate) use recover::Recover;
 pub(crate) use settings::{SettingKind, SettingsCommand};
+pub(crate) use shards::{Consent, DatasetNodes, Moving, Placement, ShardsCommand};
 pub(crate) use ui::Ui;
 
 use crate::duration;
@@ -201,6 +203,11 @@ pub(crate) enum Command {
     Journal {
         #[command(subcommand)]
         command: JournalCommand,
+    },
+    /// Create, list, grow and shrink sharded datasets, which cluster clients see as one Redis Cluster.
+    Shards {
+        #[command(subcommand)]
+        command: ShardsCommand,
     },
     /// Manage the users (ACL SETUSER) and parameters (CONFIG SET) that the journal keeps for its servers.
     Settings {

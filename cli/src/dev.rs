@@ -17,6 +17,7 @@ mod paths;
 mod ports;
 mod proc;
 mod programs;
+mod shards;
 mod signals;
 mod starting;
 mod supervisor;

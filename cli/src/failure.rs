@@ -37,6 +37,15 @@ pub(crate) fn cause_of(error: &ClientError) -> String {
     }
 }
 
+impl From<redoubt_dataset::Error> for Failure {
+    fn from(error: redoubt_dataset::Error) -> Self {
+        match error {
+            redoubt_dataset::Error::Unavailable(why) => Failure::unavailable(why),
+            error => Failure::failed(error.to_string()),
+        }
+    }
+}
+
 impl Failure {
     fn new(code: Code, message: impl Into<String>) -> Self {
         let message = message.into();

@@ -4,6 +4,7 @@ use crate::args::Health;
 use crate::declared::DeclaredReader;
 use crate::failure::Failure;
 use crate::output::{self, Output, size};
+use crate::shards::list::DatasetView;
 use crate::status::{self, View};
 use crate::verify::print_json;
 use futures_util::stream::{self, StreamExt};
@@ -26,6 +27,8 @@ pub(crate) struct Survey {
     pub(crate) level: Level,
     /// The status of each journal. Each has its name, even `default`.
     pub(crate) journals: Vec<JournalHealth>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    datasets: Vec<DatasetView>,
 }
 
 #[derive(Serialize)]
@@ -55,12 +58,14 @@ impl Survey {
             name => vec![name.clone().unwrap_or_default()],
         };
         let declared = declared.read(listed).await;
+        let datasets = &redoubt_dataset::survey(env, nodes, listed).await;
         let pace = &SurveyPace::new(env);
         let judge = |name: JournalName| async move {
             let (mut responses, vitals) = pace.run(nodes.status_with_vitals(&name)).await;
             status::ForeignNodes::exclude(&mut responses, None);
             let mut facts = Facts::new(&name, &responses, listed);
             facts.vitals = &vitals;
+            facts.datasets = datasets;
             facts.standbys_min = args.standbys;
             declared.add_needs(&mut facts);
             JournalHealth {
@@ -83,6 +88,7 @@ impl Survey {
         Survey {
             level: level.unwrap_or(Level::Down),
             journals,
+            datasets: DatasetView::of(datasets, &args.journal.clone().unwrap_or_default()),
         }
     }
 

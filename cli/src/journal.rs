@@ -3,6 +3,8 @@
 mod delete;
 pub(crate) mod list;
 
+pub(crate) use delete::prompt;
+
 use crate::args::{Journal, JournalCommand, Limits};
 use crate::failure::{Failure, cause_of};
 use crate::output;
@@ -15,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The time limit for one request to the nodes.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of journals that are created at once. Each new journal holds an election, and many elections at once slow down the
 /// journals that already serve.
 pub(crate) const CREATIONS_MAX: usize = 8;
@@ -172,7 +174,7 @@ async fn set_quota(nodes: &Client, name: &JournalName, limits: Limits) -> Result
     Ok(())
 }
 
-async fn confirmed_list(nodes: &Client, deadline: Duration) -> Result<JournalList, Failure> {
+pub(crate) async fn confirmed_list(nodes: &Client, deadline: Duration) -> Result<JournalList, Failure> {
     let list = nodes.journals(deadline).await;
     match list.map_err(|e| Failure::from_client_error("nothing was changed", &e))? {
         list if list.confirmed => Ok(list),
@@ -190,7 +192,7 @@ async fn find(nodes: &Client, name: &JournalName) -> Result<ListedJournal, Failu
 }
 
 /// Converts the error of a catalog change. `action` is a verb and its object.
-fn catalog_change_failure(action: &str, error: &WriterError) -> Failure {
+pub(crate) fn catalog_change_failure(action: &str, error: &WriterError) -> Failure {
     match error {
         WriterError::Refused { message, .. } => Failure::failed(format!("can't {action}: {message}")),
         error => Failure::unavailable(format!(

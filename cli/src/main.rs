@@ -31,6 +31,7 @@ mod recover;
 mod redis;
 mod restore;
 mod settings;
+mod shards;
 mod small_files;
 mod status;
 mod tail;
@@ -187,6 +188,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             bootstrap::run(&client(env, journal), timeout).await
         }
         Command::Journal { command } => journal::run(env, command).await,
+        Command::Shards { command } => shards::run(env, command).await,
         Command::Settings { command } => settings::run(env, command).await,
         Command::Member { command } => member::run(env, command).await,
         Command::Recover(recover_args) => recover::run(env, recover_args).await,

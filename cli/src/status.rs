@@ -8,6 +8,7 @@ use crate::declared::DeclaredReader;
 use crate::failure::{self, Failure};
 use crate::journal::list::Summary;
 use crate::output::{self, Output};
+use crate::shards::list::DatasetView;
 use redoubt_client::{Client, ClientError, Reason};
 use redoubt_env::Env;
 use redoubt_types::ClusterId;
@@ -54,8 +55,10 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     }
     let foreign_nodes = ForeignNodes::exclude(&mut responses, wanted);
     let listed = list.as_ref().map_or(&[][..], |list| &list.journals);
+    let datasets = redoubt_dataset::survey(env, &client, listed).await;
     let mut facts = Facts::new(&name, &responses, listed);
     facts.vitals = &vitals;
+    facts.datasets = &datasets;
     DeclaredReader::new(env, &client)
         .read(listed)
         .await
@@ -64,6 +67,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         verdict: Verdict::of(&facts),
         journal: output::name_of(&name),
         journals: list.as_ref().and_then(Summary::from_list),
+        datasets: DatasetView::of(&datasets, &name),
         ..View::new(&responses, env.wall())
     };
     match output {

@@ -34,6 +34,7 @@ scripts! {
     json_output_has_the_listed_fields: "docs/reference/command-line.md",
     programs_run_from_a_configuration_file: "docs/setup/configuration.md",
     a_named_journal_is_created_used_and_deleted: "docs/setup/journals.md",
+    a_sharded_dataset_grows_and_shrinks: "docs/setup/shards.md",
     members_are_replaced_added_removed_and_moved: "docs/run/members.md",
     the_listed_metrics_are_the_served_ones: "docs/reference/metrics.md",
     routine_operations_work: "docs/run/operations.md",

@@ -60,12 +60,16 @@ pub(crate) struct Up {
     /// Masters on the same journal nodes, each with its own cells and replicas. Their journals are default, shard-2, shard-3, …
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) masters: u16,
-    /// Replicas, besides the master.
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub(crate) replicas: u16,
-    /// Cells: servers that can take over, each with a proxy and a replay of its own.
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub(crate) cells: u16,
+    /// Run the dataset `dev` with this many shards, for cluster clients. A higher number than before adds shards without slots [default: the
+    /// highest that DIR has had].
+    #[arg(long, value_name = "N")]
+    pub(crate) shards: Option<u16>,
+    /// Replicas, besides the master [default: 1; with shards 0].
+    #[arg(long, value_name = "N")]
+    pub(crate) replicas: Option<u16>,
+    /// Cells: servers that can take over, each with a proxy and a replay of its own [default: 1; with shards what DIR was made with].
+    #[arg(long, value_name = "N")]
+    pub(crate) cells: Option<u16>,
     /// Use TLS for all connections to the journal nodes, with certificates generated in DIR/tls.
     #[arg(long)]
     pub(crate) tls: bool,
@@ -118,7 +122,10 @@ mod tests {
         else {
             panic!("not dev up");
         };
-        assert_eq!((up.port_base, up.journals, up.replicas), (Some(8000), Some(3), 1));
+        assert_eq!(
+            (up.port_base, up.journals, up.replicas),
+            (Some(8000), Some(3), Some(1))
+        );
         assert_eq!((up.restart, up.output), (RestartPolicy::Never, Output::Json));
     }
 

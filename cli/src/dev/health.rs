@@ -3,6 +3,7 @@
 //! It queries all components concurrently, so a component that hangs delays no other.
 
 use super::layout::{ComponentKind, ComponentSpec, endpoints};
+use super::shards;
 use crate::redis;
 use futures_util::future::join_all;
 use redoubt_client::{Client, ClientConfig, ClientError, Description};
@@ -69,6 +70,10 @@ impl HealthChecker {
         named.cloned().collect()
     }
 
+    pub(crate) fn is_sharded(&self) -> bool {
+        shards::proxies(&self.parts).next().is_some()
+    }
+
     pub(crate) fn name(&self, part: usize) -> &str {
         &self.parts[part].name
     }
@@ -104,6 +109,7 @@ impl HealthChecker {
                 }
             }
             ComponentKind::Replica => replica_health(&self.server(part).await?, replay_port),
+            ComponentKind::Proxy if self.is_sharded() => self.shard_proxy_health(part).await,
             ComponentKind::Proxy => {
                 let pong = redis::send_command(&self.env, &part.address(), &["PING"], QUERY_TIMEOUT).await?;
                 match pong.as_str() {
@@ -117,6 +123,17 @@ impl HealthChecker {
                 connected.map_err(|e| format!("can't connect to {address}: {e}"))?;
                 Ok("listens".to_owned())
             }
+        }
+    }
+
+    /// A cluster client may ask any proxy for the addresses of all others.
+    async fn shard_proxy_health(&self, part: &ComponentSpec) -> Health {
+        let nodes =
+            redis::send_command(&self.env, &part.address(), &["CLUSTER", "NODES"], QUERY_TIMEOUT).await?;
+        let count = nodes.as_str().unwrap_or_default().lines().count();
+        match shards::proxies(&self.parts).count() {
+            all if count < all => Err(format!("knows {count} of {all} cells")),
+            _ => Ok(format!("answers for shard {}", part.journal)),
         }
     }
 

@@ -9,7 +9,10 @@
 //! With several masters, cells and replicas are numbered consecutively across all masters. From the tenth cell on, each cell has a block of
 //! ten ports, and the first block starts at B+400. The proxy's port is the first in the block, the master's is the sixth, and the replay's
 //! is the seventh.
+//!
+//! Shards are laid out like masters. The cluster bus of a shard's proxy is at P+3, and that of its server at P+4.
 
+use super::shards;
 use ComponentKind::{Journal, Master, Proxy, Replay, Replica};
 use redoubt_types::JournalName;
 use serde::{Deserialize, Serialize};
@@ -86,6 +89,8 @@ pub(crate) struct ComponentSpec {
     pub(crate) port: u16,
     /// Its metrics port, or `None` for stock servers.
     pub(crate) metrics_port: Option<u16>,
+    /// Its port on the cluster bus, if it is the proxy or the master of a shard.
+    pub(crate) bus_port: Option<u16>,
     /// Its cell, counted from 1, or `None` for journal nodes.
     pub(crate) cell: Option<u16>,
     /// The journal that the component serves. A journal node serves all journals, but this field is `default` for it.
@@ -93,9 +98,11 @@ pub(crate) struct ComponentSpec {
 }
 
 impl ComponentSpec {
-    /// Returns its port and its metrics port.
+    /// Returns all ports on which it always listens.
     pub(crate) fn ports(&self) -> impl Iterator<Item = u16> + use<> {
-        std::iter::once(self.port).chain(self.metrics_port)
+        std::iter::once(self.port)
+            .chain(self.metrics_port)
+            .chain(self.bus_port)
     }
 
     /// Returns `127.0.0.1:PORT`.
@@ -133,6 +140,8 @@ pub(crate) struct Layout {
     replicas: u16,
     cells: u16,
     masters: u16,
+    /// Whether the masters are the shards of one dataset.
+    is_sharded: bool,
 }
 
 impl Layout {
@@ -167,6 +176,7 @@ impl Layout {
             replicas,
             cells,
             masters: 1,
+            is_sharded: false,
         })
     }
 
@@ -191,6 +201,25 @@ impl Layout {
             ));
         }
         Ok(Layout { masters, ..self })
+    }
+
+    /// Like [`Layout::with_masters`], for the shards of one dataset.
+    pub(crate) fn with_shards(self, shards: u16) -> Result<Self, String> {
+        let layout = self
+            .with_masters(shards)
+            .map_err(|why| why.replace("masters", "shards"))?;
+        Ok(Layout {
+            is_sharded: true,
+            ..layout
+        })
+    }
+
+    /// Returns the numbers of shards and cells, if the cluster has shards.
+    pub(crate) fn shape(&self) -> Option<shards::Shape> {
+        self.is_sharded.then_some(shards::Shape {
+            shards: self.masters,
+            cells: self.cells,
+        })
     }
 
     pub(crate) fn port_base(&self) -> u16 {
@@ -221,7 +250,11 @@ impl Layout {
                 port: self.port_base + port,
                 metrics_port: metrics.map(|port| self.port_base + port),
                 cell: cell.map(|cell| cell + 1),
-                journal: journal_of(cell.map_or(0, |cell| cell / self.cells)),
+                bus_port: cell.and_then(|cell| self.bus_port(kind, cell)),
+                journal: match cell.map(|cell| cell / self.cells) {
+                    Some(master) if self.is_sharded => shards::journal(master + 1),
+                    master => journal_of(master.unwrap_or(0)),
+                },
             };
         let nodes = (0..self.journals).map(|i| part(Journal, i, 101 + i, Some(111 + i), None));
         let mut parts: Vec<_> = nodes.collect();
@@ -238,6 +271,15 @@ impl Layout {
             parts.push(part(Replay, cell, replay, Some(proxy + 2), Some(cell)));
         }
         parts
+    }
+
+    fn bus_port(&self, kind: ComponentKind, cell: u16) -> Option<u16> {
+        let proxy = self.port_base + cell_ports(cell)[0];
+        match kind {
+            Proxy if self.is_sharded => Some(proxy + 3),
+            Master if self.is_sharded => Some(proxy + 4),
+            _ => None,
+        }
     }
 }
 

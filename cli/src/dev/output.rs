@@ -7,6 +7,7 @@ use super::core::Notice;
 use super::health::Health;
 use super::layout::{ComponentKind, ComponentSpec, endpoints};
 use super::paths::Paths;
+use super::shards;
 use crate::duration;
 use crate::output::{self, Output};
 use serde::Serialize;
@@ -68,7 +69,6 @@ impl DevOutput {
     }
 
     fn hints(&self, paths: &Paths, took: Duration) -> String {
-        let port = |kind| self.parts.iter().find(|p| p.kind == kind).map(|p| p.port);
         let program = shell_word(&std::env::args().next().unwrap_or_else(|| "redoubt".to_owned()));
         let nodes = endpoints(&self.parts).join(",");
         let dir = shell_word(&paths.dir().to_string_lossy());
@@ -76,6 +76,25 @@ impl DevOutput {
             "\nReady after {}. Clients connect to the proxy. Try:",
             duration::format(took)
         )];
+        lines.extend(
+            shards::hints(&self.parts, &program, &nodes)
+                .unwrap_or_else(|| self.hints_without_shards(&program, &nodes)),
+        );
+        lines.push(format!(
+            "  {program} dev stop journal-1 --dir {dir}        # and dev start"
+        ));
+        if let Some(address) = &self.ui_address {
+            lines.push(format!("Watch the cluster at http://{address}/"));
+        }
+        lines.push(format!(
+            "Ctrl-C stops everything in order; the data stays in {dir}."
+        ));
+        lines.join("\n")
+    }
+
+    fn hints_without_shards(&self, program: &str, nodes: &str) -> Vec<String> {
+        let port = |kind| self.parts.iter().find(|p| p.kind == kind).map(|p| p.port);
+        let mut lines = Vec::new();
         if let Some(port) = port(ComponentKind::Proxy) {
             lines.push(format!("  redis-cli -p {port} set greeting hello"));
         }
@@ -100,16 +119,7 @@ impl DevOutput {
             lines.push(format!("  curl http://{metrics}/metrics"));
         }
         lines.push(format!("  {program} tail --endpoints {nodes}"));
-        lines.push(format!(
-            "  {program} dev stop journal-1 --dir {dir}        # and dev start"
-        ));
-        if let Some(address) = &self.ui_address {
-            lines.push(format!("Watch the cluster at http://{address}/"));
-        }
-        lines.push(format!(
-            "Ctrl-C stops everything in order; the data stays in {dir}."
-        ));
-        lines.join("\n")
+        lines
     }
 
     /// Reports an event.

@@ -118,6 +118,7 @@ mod tests {
             kind: ComponentKind::Proxy,
             port,
             metrics_port: None,
+            bus_port: None,
             cell: None,
             journal: redoubt_types::JournalName::default(),
         };

@@ -120,7 +120,9 @@ impl Programs {
                     ("--replay", &*replay),
                 ];
                 let mut args = redoubt_args(&flags);
-                if part.has_other_cells(all) {
+                if let Some(port) = part.bus_port {
+                    args.extend(["--shard-bus".into(), format!("127.0.0.1:{port}").into()]);
+                } else if part.has_other_cells(all) {
                     args.extend(["--sentinel".into(), part.sentinel_address().into()]);
                     args.extend(["--stale-reads".into(), part.stale_reads_address().into()]);
                 }
@@ -153,7 +155,14 @@ fn server_args(part: &ComponentSpec, replay: &str, paths: &Paths) -> Vec<OsStrin
     let mut set = |setting: &[&str]| args.extend(setting.iter().map(OsString::from));
     set(&["--port", &part.port.to_string()]);
     set(&["--bind", "127.0.0.1"]);
-    set(&["--replicaof", replay_host, replay_port]);
+    match part.bus_port {
+        // Cluster mode allows no `replicaof`, so the proxy makes the server a replica.
+        Some(port) => {
+            set(&["--cluster-port", &port.to_string()]);
+            set(&Vec::from_iter(crate::shards::SERVER_FLAGS.split(' ')));
+        }
+        None => set(&["--replicaof", replay_host, replay_port]),
+    }
     set(&["--enable-debug-command", "local"]);
     set(&["--appendonly", "no"]);
     set(&["--daemonize", "no"]);

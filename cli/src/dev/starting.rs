@@ -1,11 +1,13 @@
 //! The startup task. It runs beside the supervisor's loop, bootstraps the journal and waits until the cluster is healthy.
 
 use super::health::{Health, HealthChecker};
+use super::shards;
 use crate::failure::Failure;
 use crate::output;
 use crate::small_files;
 use crate::{bootstrap, duration, journal};
 use futures_util::future::{FutureExt, try_join_all};
+use redoubt_dataset::Dataset;
 use redoubt_env::Env;
 use redoubt_env::files::Files;
 use redoubt_types::{BootTime, Quota};
@@ -71,6 +73,11 @@ pub(crate) async fn start(
 }
 
 async fn create_journals(env: &Env, checker: &HealthChecker, until: BootTime) -> Result<(), Failure> {
+    if checker.is_sharded() {
+        let dataset =
+            Dataset::new(env, checker.client(), shards::DATASET).with_patience(until.since(env.now()));
+        return shards::create(&dataset, &checker.named_journals()).await;
+    }
     for names in checker.named_journals().chunks(journal::CREATIONS_MAX) {
         let create = |name| journal::create(env, checker.client(), name, Quota::default(), until);
         try_join_all(names.iter().map(create)).await?;

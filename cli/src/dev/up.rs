@@ -11,6 +11,7 @@ use super::control::{self, Control};
 use super::layout::{ComponentKind, JOURNALS, Layout, PORT_BASE, endpoints};
 use super::paths::Paths;
 use super::programs::Programs;
+use super::shards::Shape;
 use super::signals::Signals;
 use super::supervisor::{Setup, Supervisor};
 use super::{orphans, ports};
@@ -32,6 +33,9 @@ use std::path::Path;
 struct StoredLayout {
     port_base: u16,
     journals: u16,
+    /// The number of shards may rise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dataset: Option<Shape>,
 }
 
 /// Runs a cluster until it is asked to stop.
@@ -174,8 +178,9 @@ fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Up) -> Resul
     let current = StoredLayout {
         port_base: layout.port_base(),
         journals: layout.journals(),
+        dataset: layout.shape().max(stored.and_then(|stored| stored.dataset)),
     };
-    if stored.is_none() {
+    if stored != Some(current) {
         small_files::replace(files, &path, &serde_json::to_vec(&current).unwrap_or_default())
             .map_err(failed)?;
     }
@@ -189,17 +194,19 @@ fn decide_layout(stored: Option<StoredLayout>, options: &Up, dir: &str) -> Resul
     let journals = options
         .journals
         .unwrap_or(stored.map_or(JOURNALS, |s| s.journals));
-    let requested = Layout::new(port_base, journals, options.replicas, options.cells)?;
-    let requested = requested.with_masters(options.masters)?;
+    let layout =
+        |replicas, cells| Layout::new(port_base, journals, options.replicas.unwrap_or(replicas), cells);
+    let requested = match Shape::decide(stored.map(|stored| stored.dataset), options, dir)? {
+        Some(shape) => layout(0, shape.cells)?.with_shards(shape.shards)?,
+        None => layout(1, options.cells.unwrap_or(1))?.with_masters(options.masters)?,
+    };
     match stored {
-        Some(StoredLayout { port_base, journals })
-            if (requested.port_base(), requested.journals()) != (port_base, journals) =>
-        {
-            Err(format!(
-                "the cluster in {dir} was made with --port-base {port_base} --journals {journals}, and its nodes know \
+        Some(StoredLayout {
+            port_base, journals, ..
+        }) if (requested.port_base(), requested.journals()) != (port_base, journals) => Err(format!(
+            "the cluster in {dir} was made with --port-base {port_base} --journals {journals}, and its nodes know \
                  each other by these addresses: leave both options out, or choose another --dir"
-            ))
-        }
+        )),
         _ => Ok(requested),
     }
 }
@@ -217,12 +224,56 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_with_shards_keeps_its_cells_and_may_grow() {
+        let decide = |dataset, shards, cells| {
+            let stored = StoredLayout {
+                port_base: 7000,
+                journals: 3,
+                dataset,
+            };
+            decide_layout(
+                Some(stored),
+                &Up {
+                    shards,
+                    cells,
+                    ..options(None, None)
+                },
+                "d",
+            )
+        };
+        let shape = Some(Shape { shards: 3, cells: 2 });
+        let before = decide(shape, None, None).unwrap();
+        assert_eq!(before.shape(), shape);
+        let grown = decide(shape, Some(20), Some(2)).unwrap().parts();
+        assert!(grown.starts_with(&before.parts()));
+        let mut ports = std::collections::BTreeSet::new();
+        assert!(
+            grown
+                .iter()
+                .flat_map(|part| part.ports())
+                .all(|port| ports.insert(port))
+        );
+        assert!(decide(shape, None, Some(3)).unwrap_err().contains("--cells 2"));
+        assert!(
+            decide(shape, Some(0), None)
+                .unwrap_err()
+                .contains("--shards must be")
+        );
+        assert!(
+            decide(None, Some(3), None)
+                .unwrap_err()
+                .contains("without --shards")
+        );
+    }
+
+    #[test]
     fn a_cluster_keeps_the_ports_it_was_made_with() {
         let new = decide_layout(None, &options(None, None), "d").unwrap();
         assert_eq!((new.port_base(), new.journals()), (7000, 3));
         let stored = Some(StoredLayout {
             port_base: 8000,
             journals: 5,
+            dataset: None,
         });
         let again = decide_layout(stored, &options(None, None), "d").unwrap();
         assert_eq!((again.port_base(), again.journals()), (8000, 5));

@@ -4,7 +4,7 @@ use super::list::{disk_bytes, may_be_live};
 use super::{REQUEST_TIMEOUT, catalog_change_failure, find};
 use crate::args::{Deletion, Scratch};
 use crate::failure::Failure;
-use crate::{output, restore};
+use crate::{output, restore, shards};
 use redoubt_client::{Client, ListedJournal};
 use redoubt_env::Env;
 use redoubt_replay::Moment;
@@ -20,6 +20,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: Deletion) -> Result<(),
         ));
     }
     let journal = find(nodes, name).await?;
+    let dataset = shards::check_deletion(env, nodes, name).await?;
     let has_writer = describe_journal(&journal);
     let mut export = args.export;
     let repeated = match args.confirm {
@@ -41,6 +42,9 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: Deletion) -> Result<(),
     if let Some(path) = &export {
         let exported = export_last(env, &nodes.of_journal(name), path, args.scratch, has_writer).await;
         exported.map_err(|failure| failure.with_message(format!("nothing was deleted: {failure}")))?;
+    }
+    if let Some(dataset) = dataset {
+        dataset.retire(name).await?;
     }
     let deleted = nodes.delete_journal(name, journal.number, REQUEST_TIMEOUT).await;
     deleted.map_err(|e| catalog_change_failure(&format!("delete journal {name}"), &e))?;
@@ -89,7 +93,7 @@ async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
 }
 
 /// Prints `question` and reads one line. A separate thread waits for the input, so that the connections to the nodes stay alive.
-async fn prompt(env: &Env, question: &str) -> Result<String, Failure> {
+pub(crate) async fn prompt(env: &Env, question: &str) -> Result<String, Failure> {
     let failed = |e: io::Error| Failure::io("read the answer", &e);
     write!(io::stderr(), "{question}").map_err(failed)?;
     let (sender, answer) = oneshot::channel();

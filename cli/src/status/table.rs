@@ -26,6 +26,10 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
             open.join(", ")
         ));
     }
+    if !view.datasets.is_empty() {
+        text.push_str("\n\n");
+        text.push_str(&crate::shards::list::render(&view.datasets, columns));
+    }
     // With only one cell, the writer's row already shows everything.
     if view.cells.len() > 1 {
         text.push_str("\n\n");

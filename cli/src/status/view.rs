@@ -7,6 +7,7 @@ use crate::duration::ms;
 use crate::failure::cause_of;
 use crate::journal::list::Summary;
 use crate::member::follows_word;
+use crate::shards::list::DatasetView;
 use redoubt_client::{
     Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, ReplicaReport, Writer,
 };
@@ -96,6 +97,9 @@ pub(crate) struct View {
     /// Absent if there are no named journals.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) journals: Option<Summary>,
+    /// The dataset of a shard, or all sharded datasets for `default`. Absent if there is none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) datasets: Vec<DatasetView>,
     /// 32 hexadecimal digits; null before bootstrap.
     pub(crate) cluster: Option<String>,
     /// The leader's `host:port`.

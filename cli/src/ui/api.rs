@@ -12,6 +12,7 @@ use crate::args::Health;
 use crate::declared::{Declared, DeclaredReader};
 use crate::duration::ms;
 use crate::health::Survey;
+use crate::shards::list::DatasetView;
 use crate::status::{ForeignNodes, View};
 use futures_util::FutureExt;
 use hyper::StatusCode;
@@ -19,13 +20,16 @@ use redoubt_client::{Client, ClientConfig, ListedJournal};
 use redoubt_env::Env;
 use redoubt_metrics::Page;
 use redoubt_types::JournalName;
-use redoubt_verdict::{Facts, Level, Verdict, survey_pause};
+use redoubt_verdict::{DatasetFacts, Facts, Level, Verdict, survey_pause};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The status of a failed request, and a sentence for the user.
 pub(super) type Refusal = (StatusCode, String);
+
+/// The facts that all journals share.
+type Listing = (Vec<ListedJournal>, Declared, Vec<DatasetFacts>);
 
 /// The clients and the pollers that all requests share.
 pub(super) struct Api {
@@ -34,7 +38,7 @@ pub(super) struct Api {
     all_nodes: Client,
     each_node: Vec<Client>,
     survey: Pollers<(), Arc<Survey>>,
-    list: Pollers<(), Arc<(Vec<ListedJournal>, Declared)>>,
+    list: Pollers<(), Arc<Listing>>,
     statuses: Pollers<JournalName, status::Status>,
     histories: Pollers<JournalName, Value>,
 }
@@ -140,13 +144,15 @@ impl Api {
         };
         let (mut responses, asked_at, vitals) = self.statuses.latest(journal, poll).await?;
         ForeignNodes::exclude(&mut responses, None);
-        let (listed, declared) = &*known;
+        let (listed, declared, datasets) = &*known;
         let mut facts = Facts::new(journal, &responses, listed);
         facts.vitals = &vitals;
+        facts.datasets = datasets;
         facts.standbys_min = self.args.standbys;
         declared.add_needs(&mut facts);
         let view = View {
             verdict: Verdict::of(&facts),
+            datasets: DatasetView::of(datasets, journal),
             ..View::new(&responses, env.wall())
         };
         let entry = listed.iter().find(|listed| listed.name == *journal);
@@ -186,14 +192,15 @@ async fn poll_survey(env: Env, nodes: Client, args: Health, results: Results<Arc
     }
 }
 
-async fn poll_list(env: Env, nodes: Client, results: Results<Arc<(Vec<ListedJournal>, Declared)>>) {
+async fn poll_list(env: Env, nodes: Client, results: Results<Arc<Listing>>) {
     let mut reader = DeclaredReader::new(&env, &nodes);
     loop {
         let listed = nodes.journals(Duration::ZERO).await;
         let journals = listed.map(|list| list.journals).unwrap_or_default();
         let pause = survey_pause(journals.len());
         let declared = reader.read(&journals).await.clone();
-        results.send_replace(Some((journals, declared).into()));
+        let datasets = redoubt_dataset::survey(&env, &nodes, &journals).await;
+        results.send_replace(Some((journals, declared, datasets).into()));
         env.sleep(pause).await;
     }
 }

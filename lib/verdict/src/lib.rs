@@ -4,12 +4,14 @@ mod cells;
 mod data;
 mod metrics;
 mod nodes;
+mod shards;
 #[cfg(test)]
 mod tests;
 
 pub use cells::{is_silent, product_and_version};
 pub use data::archived_end;
 pub use metrics::add_metrics;
+pub use shards::DatasetFacts;
 
 use redoubt_client::{ClientError, ListedJournal, NodeStatus, VitalsByNode};
 use redoubt_types::{JournalName, warning};
@@ -97,6 +99,14 @@ pub enum Kind {
     NodeCertificate,
     /// A certificate of a cell or a replay expires soon.
     Certificate,
+    /// No shard of the dataset owns some slots.
+    SlotsUnowned,
+    /// Two shards own the same slots, and neither serves them.
+    SlotsContested,
+    /// No cell serves another shard of the dataset.
+    ShardDown,
+    /// The shard's move does not end.
+    MoveStuck,
 }
 
 impl Kind {
@@ -189,6 +199,8 @@ pub struct Facts<'a> {
     pub needs_archive: bool,
     /// The nodes' vitals, from `Client::status_with_vitals`.
     pub vitals: &'a VitalsByNode,
+    /// The sharded datasets on the nodes. Only the journal's own dataset counts.
+    pub datasets: &'a [DatasetFacts],
 }
 
 impl<'a> Facts<'a> {
@@ -206,6 +218,7 @@ impl<'a> Facts<'a> {
             standbys_min: STANDBYS_MIN,
             needs_archive: false,
             vitals: &NO_VITALS,
+            datasets: &[],
         }
     }
 
@@ -248,6 +261,7 @@ impl Verdict {
                 problems.extend(nodes::member_problems(facts, leader));
                 problems.extend(cells::problems(facts, leader, &journal.writer));
                 problems.extend(data::problems(facts, leader, &journal.writer));
+                problems.extend(shards::problems(facts, journal.writer.renewed_wall));
             }
             None => problems.push(nodes::why_no_quorum(facts)),
         }

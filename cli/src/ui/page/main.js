@@ -3,7 +3,7 @@
 import { byId, clock, html, update } from "./dom.js";
 import { eventRows, timeline } from "./history.js";
 import { newSamples, plots, record } from "./plots.js";
-import { journalRows, members, totals, verdict, worstFirst } from "./state.js";
+import { journalRows, members, shards, totals, verdict, worstFirst } from "./state.js";
 
 const STATUS_PAUSE_MS = 200;
 const PAUSE_MS = 1000;
@@ -74,6 +74,7 @@ function drawStatus(status) {
   showConnection("Live", true);
   document.title = `${selected.name} is ${level} · Redoubt`;
   update(byId("verdict"), verdict(selected.name, view));
+  update(byId("shards"), shards(selected.name, view));
   update(byId("members"), members(view));
   update(byId("plots"), plots(selected.samples, status));
   if (hasChanged) drawJournals();
@@ -84,7 +85,7 @@ function select(name) {
   if (!name || name === selected?.name) return;
   const own = (selected = { name, samples: newSamples() });
   const [isSelected, query] = [() => selected === own, `?journal=${encodeURIComponent(name)}`];
-  for (const id of ["members", "plots", "timeline", "events"]) update(byId(id), []);
+  for (const id of ["shards", "members", "plots", "timeline", "events"]) update(byId(id), []);
   update(byId("verdict"), [html("h1", {}, name)]);
   drawJournals();
   repeat(STATUS_PAUSE_MS, isSelected, async () => {

@@ -1,6 +1,6 @@
-// Draws the present state: the list of journals, the verdict, and the cells, nodes and replicas.
+// Draws the present state: the list of journals, the verdict, the shards, and the cells, nodes and replicas.
 
-import { count, html, mark, size } from "./dom.js";
+import { count, html, mark, size, svg } from "./dom.js";
 
 const LEVELS = ["down", "degraded", "well"];
 const MEANINGS = {
@@ -44,6 +44,29 @@ export function verdict(name, view) {
     ...problems.map((problem) => html("div", { class: `problem ${problem.level}` },
       html("b", {}, withCode(problem.message)), html("p", {}, withCode(problem.remedy)))),
   ];
+}
+
+const SLOT_COUNT = 16384;
+
+// Draws slots such as "0-99,200" at their place among all slots.
+const ranges = (slots, level) => slots.split(",").filter(Boolean).map((range) => {
+  const [first, last = first] = range.split("-").map(Number);
+  return svg("rect", { class: level, x: first, width: last - first + 1, height: 1 });
+});
+
+export function shards(selected, { datasets = [] }) {
+  const row = ({ journal, slots, slot_count, state, master, move }) => {
+    const level = { serving: journal === selected ? "active" : "well", retired: "degraded", down: "down" }[state];
+    const moving = move && (move.source === journal ? `moving to ${move.target}` : `receiving from ${move.source}`);
+    return html("li", {},
+      html("a", { href: `#${journal}` }, mark(level), journal),
+      svg("svg", { viewBox: `0 0 ${SLOT_COUNT} 1`, preserveAspectRatio: "none", role: "img" },
+        svg("title", {}, `Slots: ${slots || "none"}`), ranges(slots, level), ranges(move?.slots ?? "", "degraded")),
+      html("small", {}, `${count(slot_count)} slots · ${state === "serving" ? moving ?? master : state}`));
+  };
+  return datasets.map((dataset) => html("div", { class: "panel" },
+    html("div", { class: "heading" }, html("h2", {}, `Shards of ${dataset.name}`), html("small", {}, `slots 0 to ${SLOT_COUNT - 1}`)),
+    html("ul", {}, dataset.shards.map(row))));
 }
 
 const lag = (bytes) => (bytes == null ? "" : bytes ? `lag ${size(bytes)}` : "no lag");

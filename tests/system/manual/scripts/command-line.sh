@@ -15,9 +15,12 @@ start events 'redoubt events'
 start_cell a
 logged events '"event":"serves"'
 has_fields events "$WORK/logs/events"
-# The nodes of this page have no TLS, so the exit code is 1.
+redoubt shards create users --shards 1
+run 'shards list'
+has_fields shards "$OUT"
+# The shard has no cell, so the exit code is 2.
 pick 'redoubt health'
-$picked >"$OUT" || [ $? = 1 ]
+$picked >"$OUT" || [ $? = 2 ]
 has_fields health "$OUT"
 run 'journal create'
 run 'journal quota'

@@ -1,0 +1,107 @@
+//! The sharded dataset of `dev up --shards`.
+
+use super::layout::{ComponentKind, ComponentSpec};
+use crate::args::Up;
+use crate::failure::Failure;
+use crate::output;
+use redoubt_dataset::{Dataset, plan};
+use redoubt_shards::shard_name;
+use redoubt_types::{JournalName, Quota};
+use serde::{Deserialize, Serialize};
+
+/// The dataset's name.
+pub(super) const DATASET: &str = "dev";
+
+/// The number of shards, and the number of cells in each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Shape {
+    pub(super) shards: u16,
+    pub(super) cells: u16,
+}
+
+impl Shape {
+    /// Returns the shape to run, or `None` for a cluster without shards. `stored` is `None` for a new directory.
+    ///
+    /// Cells are numbered across all shards. So another number of cells would give a server's files to another shard.
+    pub(super) fn decide(
+        stored: Option<Option<Shape>>,
+        options: &Up,
+        dir: &str,
+    ) -> Result<Option<Shape>, String> {
+        let Some(shards) = options.shards.or(stored.flatten().map(|shape| shape.shards)) else {
+            return Ok(None);
+        };
+        let cells = options
+            .cells
+            .or(stored.flatten().map(|shape| shape.cells))
+            .unwrap_or(1);
+        let made = match stored {
+            _ if options.masters != 1 => return Err("a cluster with shards takes no --masters".to_owned()),
+            Some(None) => "without --shards".to_owned(),
+            Some(Some(shape)) if shape.cells != cells => format!("with --cells {}", shape.cells),
+            _ => return Ok(Some(Shape { shards, cells })),
+        };
+        Err(format!(
+            "the cluster in {dir} was made {made}: leave that option out, or choose another --dir"
+        ))
+    }
+}
+
+pub(super) fn journal(number: u16) -> JournalName {
+    shard_name(DATASET, number.into()).unwrap_or_default()
+}
+
+/// Returns the proxies of all shards.
+pub(super) fn proxies(parts: &[ComponentSpec]) -> impl Iterator<Item = &ComponentSpec> {
+    parts
+        .iter()
+        .filter(|part| part.kind == ComponentKind::Proxy && part.bus_port.is_some())
+}
+
+/// Creates the dataset, or adds the missing shards. `journals` are the shards that get cells.
+pub(super) async fn create(dataset: &Dataset, journals: &[JournalName]) -> Result<(), Failure> {
+    let (map, count) = (dataset.map().await?, journals.len() as u32);
+    let mut owners = map
+        .shards
+        .iter()
+        .filter(|shard| !shard.record.slots.is_empty() || shard.record.is_moving());
+    if let Some(shard) = owners.rfind(|shard| !journals.contains(&shard.journal)) {
+        return Err(Failure::failed(format!(
+            "shard {0} owns slots, and would have no cell: raise --shards. `redoubt shards remove {0}` then removes the shard",
+            shard.journal
+        )));
+    }
+    if !map.unowned().is_empty() && map.shards.iter().all(|shard| shard.record.master.is_none()) {
+        dataset.create(&plan::even_split(count), Quota::default()).await?;
+        return Ok(());
+    }
+    for number in 1..=count {
+        if map.record(&dataset.shard_name(number)?).is_none() {
+            let added = dataset.add(number).await?;
+            output::note(&format!(
+                "  {added} is new, and gets its slots from `redoubt shards rebalance {DATASET}`"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the commands to try, if the cluster has shards.
+pub(super) fn hints(parts: &[ComponentSpec], program: &str, nodes: &str) -> Option<Vec<String>> {
+    let (first, last) = (proxies(parts).next()?, &proxies(parts).last()?.journal);
+    let mut lines = vec![
+        format!(
+            "  redis-cli -c -p {} set greeting hello        # or any other proxy",
+            first.port
+        ),
+        format!("  export REDOUBT_ENDPOINTS={nodes}"),
+        format!("  {program} shards list"),
+        format!("  {program} shards move {DATASET} --slots 0-999 --to {last}"),
+        format!("  {program} shards rebalance {DATASET}        # also after a restart with more --shards"),
+        format!("  {program} status --journal {last}"),
+    ];
+    if first.has_other_cells(parts) {
+        lines.push(format!("  {program} failover --journal {last}"));
+    }
+    Some(lines)
+}

@@ -1,0 +1,244 @@
+//! `redoubt shards`: creates, lists, grows, shrinks, repairs and deletes sharded datasets.
+
+pub(crate) mod data;
+pub(crate) mod list;
+mod moves;
+
+use crate::args::{Consent, DatasetNodes, Journal, Placement, ShardsCommand};
+use crate::failure::Failure;
+use crate::journal::{REQUEST_TIMEOUT, catalog_change_failure, confirmed_list, default_journal_of, prompt};
+use crate::output::{self, Output};
+use moves::Mover;
+use redoubt_client::Client;
+use redoubt_dataset::{Dataset, all_shards, plan};
+use redoubt_env::Env;
+use redoubt_shards::split_shard_name;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{JournalName, Quota};
+
+/// The settings that a shard's server needs beyond those of any cell.
+pub(crate) const SERVER_FLAGS: &str = "--cluster-enabled yes --cluster-node-timeout 315360000000 --cluster-replica-no-failover yes --cluster-require-full-coverage no";
+
+/// Runs the subcommand.
+///
+/// # Errors
+/// When the request is wrong, or the nodes or cells do not answer in time.
+pub(crate) async fn run(env: &Env, command: ShardsCommand) -> Result<(), Failure> {
+    match command {
+        ShardsCommand::Create {
+            name,
+            shards,
+            limits,
+            nodes,
+        } => {
+            let (dataset, _) = open(env, &name, nodes).await?;
+            create(&dataset, shards, limits.applied_to(Quota::default())).await
+        }
+        ShardsCommand::List {
+            name,
+            nodes,
+            output,
+            json,
+        } => {
+            let output = if json { Output::Json } else { output };
+            list::run(env, &connect(env, nodes).await?, name.as_deref(), output).await
+        }
+        ShardsCommand::Add {
+            name,
+            shards,
+            no_rebalance,
+            moving,
+        } => {
+            Mover::new(env, &name, moving)
+                .await?
+                .add(shards, no_rebalance)
+                .await
+        }
+        ShardsCommand::Remove { shard, moving } => {
+            Mover::new(env, dataset_of(&shard), moving)
+                .await?
+                .remove(&shard)
+                .await
+        }
+        ShardsCommand::Rebalance { name, moving } => {
+            let mover = Mover::new(env, &name, moving).await?;
+            mover.plan_and_run(|map| plan::rebalance(map, &[])).await
+        }
+        ShardsCommand::Move { placement, moving } => {
+            let mover = Mover::new(env, &placement.name, moving).await?;
+            mover
+                .plan_and_run(|map| plan::gather(map, &placement.slots, &placement.to))
+                .await
+        }
+        ShardsCommand::Assign {
+            placement,
+            consent,
+            nodes,
+        } => {
+            let (dataset, _) = open(env, &placement.name, nodes).await?;
+            assign(env, &dataset, &placement, consent).await
+        }
+        ShardsCommand::Delete { name, confirm, nodes } => {
+            delete(env, &connect(env, nodes).await?, &name, confirm).await
+        }
+        ShardsCommand::Data(command) => data::run(env, command).await,
+    }
+}
+
+/// Returns the dataset if `journal` is a shard without slots, which the caller must retire before it deletes the journal.
+///
+/// # Errors
+/// When the journal is a shard with slots.
+pub(crate) async fn check_deletion(
+    env: &Env,
+    nodes: &Client,
+    journal: &JournalName,
+) -> Result<Option<Dataset>, Failure> {
+    let Some((name, _)) = split_shard_name(journal) else {
+        return Ok(None);
+    };
+    let shards = all_shards(nodes, REQUEST_TIMEOUT).await?;
+    match shards.record(journal).map(|record| record.slots.len()) {
+        None => Ok(None),
+        Some(0) => Ok(Some(
+            Dataset::new(env, nodes, name).with_patience(REQUEST_TIMEOUT),
+        )),
+        Some(count) => Err(Failure::failed(format!(
+            "journal {journal} is a shard that owns {count} slots: `redoubt shards remove {journal}` moves them first, and \
+             `redoubt shards delete {name}` deletes the whole dataset"
+        ))),
+    }
+}
+
+fn dataset_of(shard: &JournalName) -> &str {
+    split_shard_name(shard).unwrap_or_default().0
+}
+
+fn unknown(name: &str) -> Failure {
+    Failure::failed(format!("there is no dataset {name}: see `redoubt shards list`"))
+}
+
+async fn connect(env: &Env, nodes: Journal) -> Result<Client, Failure> {
+    Ok(crate::client(env, default_journal_of(env, nodes).await?))
+}
+
+async fn open(env: &Env, name: &str, args: DatasetNodes) -> Result<(Dataset, Client), Failure> {
+    let (nodes, patience) = (connect(env, args.journal).await?, args.timeout.max(RPC_DEADLINE));
+    // Wrong endpoints should not cost the whole timeout.
+    confirmed_list(&nodes, patience.min(REQUEST_TIMEOUT)).await?;
+    Ok((Dataset::new(env, &nodes, name).with_patience(patience), nodes))
+}
+
+/// Returns whether the printed plan may run. A dry run returns `false`, and a user's "no" is a failure.
+async fn agrees(env: &Env, consent: Consent) -> Result<bool, Failure> {
+    if consent.dry_run || consent.yes {
+        return Ok(!consent.dry_run);
+    }
+    match prompt(env, "Run this plan? [y/N] ")
+        .await?
+        .to_ascii_lowercase()
+        .as_str()
+    {
+        "y" | "yes" => Ok(true),
+        _ => Err(Failure::failed("nothing was changed: answer yes, or add --yes")),
+    }
+}
+
+fn explain_cells(shard: &JournalName) {
+    output::note(&format!(
+        "Start the cells of each new shard. Beyond its usual flags, a cell of {shard} needs:\n  \
+         redoubt-replay --journal {shard} --listen 127.0.0.1:PORT\n  \
+         redoubt-proxy --journal {shard} --shard-bus 127.0.0.1:PORT\n  \
+         redis-server --bind 127.0.0.1 --cluster-port PORT {SERVER_FLAGS}\n\
+         Each PORT is another free port. The server must have no replicaof."
+    ));
+}
+
+async fn create(dataset: &Dataset, count: u32, quota: Quota) -> Result<(), Failure> {
+    let slots = plan::even_split(count);
+    let is_new = dataset.create(&slots, quota).await?;
+    let state = if is_new { "is created" } else { "exists already" };
+    output::line(&format!("dataset {} {state}", dataset.name()));
+    for (number, slots) in (1..).zip(&slots) {
+        output::line(&format!(
+            "  {} owns the slots {slots}",
+            dataset.shard_name(number)?
+        ));
+    }
+    if is_new {
+        explain_cells(&dataset.shard_name(1)?);
+    }
+    Ok(())
+}
+
+async fn assign(
+    env: &Env,
+    dataset: &Dataset,
+    placement: &Placement,
+    consent: Consent,
+) -> Result<(), Failure> {
+    let Placement { slots, to, .. } = placement;
+    if let Some(map) = dataset.check_assignment(slots, to).await? {
+        output::line(&format!(
+            "Plan:\n  assign the slots {slots} to {to}, without moving keys"
+        ));
+        for other in map.shards.iter().filter(|shard| shard.journal != *to) {
+            let lost = &other.record.slots & slots;
+            if !lost.is_empty() {
+                output::line(&format!(
+                    "  delete the keys of {} in the slots {lost}",
+                    other.journal
+                ));
+            }
+        }
+        if !agrees(env, consent).await? {
+            return Ok(());
+        }
+        dataset.assign(slots, to).await?;
+    }
+    output::line(&format!("{to} owns the slots {slots}"));
+    Ok(())
+}
+
+async fn delete(env: &Env, nodes: &Client, name: &str, confirm: Option<String>) -> Result<(), Failure> {
+    let mut journals = confirmed_list(nodes, REQUEST_TIMEOUT).await?.journals;
+    let mut datasets = all_shards(nodes, REQUEST_TIMEOUT).await?.into_datasets();
+    let map = datasets.remove(name).ok_or_else(|| unknown(name))?;
+    if let Some(unread) = map
+        .unavailable
+        .iter()
+        .find(|journal| map.record(journal).is_none())
+    {
+        return Err(Failure::unavailable(format!(
+            "nothing was deleted: journal {unread} can't be read, and may be a shard. Try again, or run `redoubt journal delete {unread}`"
+        )));
+    }
+    journals.retain(|journal| map.record(&journal.name).is_some());
+    let names = Vec::from_iter(journals.iter().map(|journal| journal.name.as_str())).join(", ");
+    output::note(&format!(
+        "This deletes the journals {names} with all their data. Their cells stop serving. Archives are kept."
+    ));
+    let repeated = match confirm {
+        Some(repeated) => repeated,
+        None => {
+            prompt(
+                env,
+                "This can't be undone. Type the dataset's name to delete it: ",
+            )
+            .await?
+        }
+    };
+    if repeated != name {
+        return Err(Failure::failed(format!(
+            "nothing was deleted: type the name again, or add --confirm {name}"
+        )));
+    }
+    for journal in journals {
+        let deleted = nodes
+            .delete_journal(&journal.name, journal.number, REQUEST_TIMEOUT)
+            .await;
+        deleted.map_err(|e| catalog_change_failure(&format!("delete journal {}", journal.name), &e))?;
+    }
+    output::line(&format!("dataset {name} is deleted"));
+    Ok(())
+}

@@ -1,0 +1,234 @@
+//! Prints a plan, asks for consent, and runs the plan with a progress bar.
+//!
+//! The command keeps no state. The proxies end an open move without it, and the next command plans from the records.
+
+use super::{agrees, explain_cells, open};
+use crate::args::{Consent, Moving};
+use crate::failure::Failure;
+use crate::output::{self, ProgressPrinter};
+use indicatif::{ProgressBar, ProgressStyle};
+use redoubt_client::Client;
+use redoubt_dataset::{Dataset, Error, Move, Progress, plan};
+use redoubt_env::Env;
+use redoubt_shards::{SlotMap, split_shard_name};
+use redoubt_types::JournalName;
+use redoubt_types::limits::ROUND_PAUSE_MAX;
+use redoubt_verdict::{Facts, archived_end};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// One command that moves slots.
+pub(super) struct Mover {
+    env: Env,
+    nodes: Client,
+    dataset: Dataset,
+    consent: Consent,
+    batch: usize,
+    timeout: Duration,
+}
+
+impl Mover {
+    pub(super) async fn new(env: &Env, name: &str, args: Moving) -> Result<Mover, Failure> {
+        let timeout = args.nodes.timeout;
+        let (dataset, nodes) = open(env, name, args.nodes).await?;
+        Ok(Mover {
+            env: env.clone(),
+            nodes,
+            dataset,
+            consent: args.consent,
+            batch: args.batch,
+            timeout,
+        })
+    }
+
+    pub(super) async fn plan_and_run(
+        &self,
+        plan: impl FnOnce(&SlotMap) -> Result<Vec<Move>, Error>,
+    ) -> Result<(), Failure> {
+        let moves = plan(&self.settled().await?)?;
+        match self.propose(moves.iter().map(describe)).await? {
+            true => self.run(&moves).await,
+            false => Ok(()),
+        }
+    }
+
+    pub(super) async fn add(&self, total: u32, no_rebalance: bool) -> Result<(), Failure> {
+        let map = self.settled().await?;
+        let present = map.shards.iter().filter(|shard| !shard.record.is_retired).count();
+        let missing = (total as usize).checked_sub(present).ok_or_else(|| {
+            Failure::failed(format!(
+                "dataset {} has {present} shards already, and --shards is the total afterwards",
+                self.dataset.name()
+            ))
+        })?;
+        let last = map
+            .shards
+            .last()
+            .and_then(|shard| split_shard_name(&shard.journal))
+            .unwrap_or_default()
+            .1;
+        let numbers = (last..=u32::MAX).skip(1).take(missing);
+        let added: Vec<_> = numbers
+            .clone()
+            .map(|number| self.dataset.shard_name(number))
+            .collect::<Result<_, _>>()?;
+        self.dataset.check_unused(&added).await?;
+        let moves = if no_rebalance {
+            Vec::new()
+        } else {
+            plan::grow(&map, &added)?
+        };
+        let creations = added.iter().map(|shard| format!("create the shard {shard}"));
+        if !self.propose(creations.chain(moves.iter().map(describe))).await? {
+            return Ok(());
+        }
+        for number in numbers {
+            output::line(&format!("shard {} is created", self.dataset.add(number).await?));
+        }
+        let unstarted = map.shards.iter().find(|shard| shard.record.master.is_none());
+        if let Some(shard) = added.first().or(unstarted.map(|shard| &shard.journal)) {
+            explain_cells(shard);
+        }
+        self.run(&moves).await
+    }
+
+    pub(super) async fn remove(&self, shard: &JournalName) -> Result<(), Failure> {
+        let map = self.settled().await?;
+        if map.record(shard).is_none() {
+            output::line(&format!(
+                "nothing to do: dataset {} has no shard {shard}",
+                self.dataset.name()
+            ));
+            return Ok(());
+        }
+        let moves = plan::drain(&map, std::slice::from_ref(shard))?;
+        if self
+            .propose(
+                moves
+                    .iter()
+                    .map(describe)
+                    .chain([format!("delete the journal {shard}")]),
+            )
+            .await?
+        {
+            self.run(&moves).await?;
+            self.dataset.retire(shard).await?;
+            self.wait_for_archive(shard).await?;
+            self.dataset.remove(shard).await?;
+            output::line(&format!("shard {shard} is removed: stop its cells"));
+        }
+        Ok(())
+    }
+
+    /// Waits until the shard's archive, if a replay reports one, has the present tail. A restore to an earlier moment needs those writes.
+    async fn wait_for_archive(&self, shard: &JournalName) -> Result<(), Failure> {
+        let map = self.dataset.map().await?;
+        let tail = map
+            .shards
+            .iter()
+            .find(|it| it.journal == *shard)
+            .map(|it| it.tail);
+        let (until, report) = (
+            self.env.now().plus(self.timeout),
+            self.reporter(ProgressBar::hidden()),
+        );
+        let why = format!("the archive of {shard} lacks the last writes");
+        loop {
+            let (responses, _) = self.nodes.status_with_vitals(shard).await;
+            if archived_end(&Facts::new(shard, &responses, &[])).is_none_or(|end| Some(end) >= tail) {
+                return Ok(());
+            }
+            if self.env.now() >= until {
+                return Err(Failure::unavailable(format!(
+                    "{why}: repeat the command, or run `redoubt journal delete {shard}` to do without them"
+                )));
+            }
+            report(Progress::Waiting(why.clone()));
+            self.env.sleep(ROUND_PAUSE_MAX).await;
+        }
+    }
+
+    async fn settled(&self) -> Result<SlotMap, Error> {
+        self.dataset.settled(&self.reporter(ProgressBar::hidden())).await
+    }
+
+    /// Prints the steps, and returns whether they should run.
+    async fn propose(&self, steps: impl Iterator<Item = String>) -> Result<bool, Failure> {
+        let steps = Vec::from_iter(steps);
+        if steps.is_empty() {
+            output::line("nothing to do");
+            return Ok(false);
+        }
+        output::line(&format!("Plan:\n  {}", steps.join("\n  ")));
+        agrees(&self.env, self.consent).await
+    }
+
+    async fn run(&self, moves: &[Move]) -> Result<(), Failure> {
+        let total: usize = moves.iter().map(|it| it.slots.len()).sum();
+        if total == 0 {
+            return Ok(());
+        }
+        let bar = ProgressBar::new(total as u64);
+        if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos} of {len} slots, {eta} left {msg}") {
+            bar.set_style(style);
+        }
+        bar.enable_steady_tick(ROUND_PAUSE_MAX);
+        let report = self.reporter(bar.clone());
+        let result = self
+            .dataset
+            .run(moves, self.batch, &report)
+            .await
+            .map_err(Failure::from);
+        let summary = format!("{} of {total} slots have moved", bar.position());
+        bar.finish_and_clear();
+        result.map_err(|failure| {
+            failure.with_message(format!(
+                "{failure}\n{summary}. The same command continues from there"
+            ))
+        })?;
+        output::line(&summary);
+        Ok(())
+    }
+
+    /// Returns a function that advances `bar`, and prints each new reason to wait. Without a terminal, it prints a line a second.
+    fn reporter(&self, bar: ProgressBar) -> impl Fn(Progress) + Sync {
+        let (printer, last_reason) = (ProgressPrinter::new(&self.env), Mutex::new(String::new()));
+        move |progress| {
+            let mut last_reason = last_reason.lock().unwrap_or_else(PoisonError::into_inner);
+            match progress {
+                Progress::Moved(Move {
+                    source,
+                    target,
+                    slots,
+                }) => {
+                    last_reason.clear();
+                    bar.inc(slots.len() as u64);
+                    bar.set_message(format!("({source} to {target})"));
+                    if bar.is_hidden() {
+                        printer.print(&format!(
+                            "{} of {} slots",
+                            bar.position(),
+                            bar.length().unwrap_or(0)
+                        ));
+                    }
+                }
+                Progress::Waiting(why) if why != *last_reason => {
+                    bar.suspend(|| output::note(&format!("  waiting: {why}")));
+                    *last_reason = why;
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+fn describe(
+    Move {
+        source,
+        target,
+        slots,
+    }: &Move,
+) -> String {
+    let noun = if slots.len() == 1 { "slot" } else { "slots" };
+    format!("move {} {noun} from {source} to {target}: {slots}", slots.len())
+}

@@ -1,0 +1,125 @@
+//! Refuses wrong requests before they change anything.
+
+use crate::Error;
+use redoubt_shards::{Shard, SlotMap, Slots};
+use redoubt_types::JournalName;
+
+fn require_none(slots: &Slots, fault: &str) -> Result<(), Error> {
+    match slots.is_empty() {
+        true => Ok(()),
+        false => Err(Error::Refused(format!("the slots {slots} {fault}"))),
+    }
+}
+
+pub(crate) fn shard<'a>(map: &'a SlotMap, journal: &JournalName) -> Result<&'a Shard, Error> {
+    let found = map.shards.iter().find(|shard| shard.journal == *journal);
+    found.ok_or_else(|| {
+        Error::Refused(format!(
+            "the dataset has no shard {journal}: see `redoubt shards list`"
+        ))
+    })
+}
+
+/// Returns the shard if it may get slots.
+pub(crate) fn target<'a>(map: &'a SlotMap, journal: &JournalName) -> Result<&'a Shard, Error> {
+    match shard(map, journal)? {
+        shard if shard.record.is_retired => Err(Error::Refused(format!(
+            "{journal} is being removed: finish that with `redoubt shards remove {journal}`"
+        ))),
+        shard => Ok(shard),
+    }
+}
+
+/// Checks that `wanted` gives each slot one owner, and that `map` holds only shards of `wanted`.
+pub(crate) fn creation(map: &SlotMap, wanted: &[(JournalName, Slots)]) -> Result<(), Error> {
+    let mut rest = Slots::all();
+    for (_, slots) in wanted {
+        require_none(&(slots - &rest), "would have two owners")?;
+        rest = &rest - slots;
+    }
+    require_none(&rest, "would have no owner")?;
+    let differs = |shard: &&Shard| !wanted.contains(&(shard.journal.clone(), shard.record.slots.clone()));
+    match map.shards.iter().find(differs) {
+        None => Ok(()),
+        Some(shard) => Err(Error::Refused(format!(
+            "the dataset exists with other shards or slots ({} owns {} slots): see `redoubt shards list`",
+            shard.journal,
+            shard.record.slots.len()
+        ))),
+    }
+}
+
+/// Checks that each slot has one owner. A refusal counts only for a snapshot.
+pub(crate) fn ownership(map: &SlotMap) -> Result<(), Error> {
+    require_none(
+        &map.unowned(),
+        "have no owner: repeat an interrupted `redoubt shards create`, or run `redoubt shards assign`",
+    )?;
+    require_none(
+        &map.contested(),
+        "have two owners: choose one with `redoubt shards assign`",
+    )?;
+    map.shards
+        .iter()
+        .try_for_each(|shard| not_superseded(map, &shard.journal))
+}
+
+fn not_superseded(map: &SlotMap, journal: &JournalName) -> Result<(), Error> {
+    let fault = format!("have two owners until a cell of {journal} serves and gives them up");
+    require_none(&map.superseded(journal), &fault)
+}
+
+/// Checks that `journal` may become the owner of `slots` without a move. `map` must be a snapshot.
+pub(crate) fn assignment(map: &SlotMap, slots: &Slots, journal: &JournalName) -> Result<(), Error> {
+    let own = &target(map, journal)?.record.slots;
+    let (unowned, contested) = (map.unowned(), map.contested());
+    for Shard {
+        journal: other,
+        record,
+        ..
+    } in &map.shards
+    {
+        if let Some(incoming) = &record.incoming {
+            require_none(
+                &(slots & &incoming.slots),
+                &format!("are moving to {other}, whose cell must end that move first"),
+            )?;
+        }
+        if let Some(given) = record.given_move()
+            && unowned.covers(&given.slots)
+            && !(slots & &given.slots).is_empty()
+            && !(other == journal && slots.covers(&given.slots))
+        {
+            require_none(
+                &given.slots,
+                &format!("still have their keys in {other}: assign them all to {other}"),
+            )?;
+        }
+    }
+    let allowed = Slots::from_iter([&unowned, &contested, own]);
+    require_none(&(slots - &allowed), "have one owner: use `redoubt shards move`")?;
+    require_none(
+        &(&(slots & &contested) - own),
+        "have their keys in two other shards: choose one of those",
+    )?;
+    // The new generation applies to all slots of the shard, so the shard would also win those that nobody has asked for.
+    not_superseded(map, journal)?;
+    require_none(
+        &(&(own & &contested) - slots),
+        &format!("have two owners too, and {journal} would win them: add them to --slots"),
+    )
+}
+
+/// Whether a move in any record involves `journal`.
+pub(crate) fn is_in_move(map: &SlotMap, journal: &JournalName) -> bool {
+    parties(map).any(|pair| pair.contains(&journal))
+}
+
+/// Returns the two shards of each recorded move. The first shard holds the record.
+pub(crate) fn parties(map: &SlotMap) -> impl Iterator<Item = [&JournalName; 2]> {
+    map.shards.iter().filter_map(|Shard { journal, record, .. }| {
+        let target = record.outgoing.as_ref().map(|outgoing| &outgoing.target);
+        let source = record.incoming.as_ref().map(|incoming| &incoming.source);
+        Some([journal, target.or(source)?])
+    })
+}

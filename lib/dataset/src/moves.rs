@@ -1,0 +1,173 @@
+//! Requests moves one batch at a time, and waits for the proxies to end them.
+//!
+//! A move has no time limit while cells serve both its shards, because its keys may be large.
+
+use crate::{Dataset, Error, Move, check};
+use redoubt_client::Freshness;
+use redoubt_shards::{Change, DropCause, SlotMap, Slots};
+use redoubt_types::JournalName;
+
+/// The usual number of slots in one batch.
+pub const BATCH_SLOTS: usize = 128;
+
+/// An event during a plan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Progress {
+    /// This batch has reached its target.
+    Moved(Move),
+    /// The plan is delayed for this reason. The same reason may come many times.
+    Waiting(String),
+}
+
+type Report<'a> = &'a (dyn Fn(Progress) + Sync);
+
+impl Dataset {
+    /// Waits until no move is under way, and returns a map in which each slot has one owner. Plans start from this map.
+    ///
+    /// # Errors
+    /// When the dataset does not exist, a slot has two owners or none, or a shard of a move has no serving cell.
+    pub async fn settled(&self, report: Report<'_>) -> Result<SlotMap, Error> {
+        let map = self.sound_map().await?;
+        let journals = Vec::from_iter(map.shards.iter().map(|shard| &shard.journal));
+        if check::parties(&map).next().is_some() {
+            report(Progress::Waiting("an earlier move is still under way".to_owned()));
+        }
+        self.wait_until_idle(&journals, report).await
+    }
+
+    /// Runs a whole plan, with at most `batch` slots in each move.
+    ///
+    /// # Errors
+    /// The same as for [`Dataset::run_batch`]. Earlier batches stay moved.
+    pub async fn run(&self, plan: &[Move], batch: usize, report: Report<'_>) -> Result<(), Error> {
+        for planned in plan {
+            let (mut rest, mut size) = (planned.clone(), batch);
+            while !rest.slots.is_empty() {
+                let moved = self.run_batch(&rest, size, report).await?;
+                rest.slots = &rest.slots - &moved;
+                // A batch that was halved grows again, because often only one slot is slow.
+                size = batch.min(moved.len() * 2);
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the first slots of `planned`, at most `batch`, and returns them. Waits for earlier moves of both shards, repeats an interrupted
+    /// move, and halves a batch that is too slow.
+    ///
+    /// # Errors
+    /// When a slot has two owners or none, the plan is outdated, a proxy refuses the move, or the patience ends.
+    pub async fn run_batch(&self, planned: &Move, batch: usize, report: Report<'_>) -> Result<Slots, Error> {
+        let Move { source, target, .. } = planned;
+        let mut slots = Slots::from_iter(planned.slots.iter().take(batch.max(1)));
+        let (mut opened, mut first_interruption) = (None, None);
+        loop {
+            let map = self.wait_until_idle(&[source, target], report).await?;
+            let (from, to) = (check::shard(&map, source)?, check::target(&map, target)?);
+            let missing = &slots - &to.record.slots;
+            if missing.is_empty() {
+                report(Progress::Moved(Move {
+                    slots: slots.clone(),
+                    ..planned.clone()
+                }));
+                return Ok(slots);
+            }
+            if !from.record.slots.covers(&missing) {
+                return Err(Error::Unavailable(format!(
+                    "another command has moved slots of {source}, so the plan is outdated"
+                )));
+            }
+            let id = opened.take();
+            if let Some(dropped) = from
+                .record
+                .dropped
+                .as_ref()
+                .filter(|dropped| Some(dropped.id) == id)
+            {
+                let why = format!(
+                    "the slots {missing} did not move from {source} to {target}: {}",
+                    dropped.why
+                );
+                match dropped.cause {
+                    DropCause::Refused => return Err(Error::Refused(why)),
+                    DropCause::TooSlow if slots.len() > 1 => {
+                        slots = slots.iter().take(slots.len() / 2).collect()
+                    }
+                    _ => {
+                        self.pause(*first_interruption.get_or_insert(self.env.now()), why.clone())
+                            .await?
+                    }
+                }
+                report(Progress::Waiting(why));
+                continue;
+            }
+            self.wait_until_served(&map, &[source, target], report).await?;
+            let open = Change::Open {
+                target: target.clone(),
+                slots: missing,
+                planned: &planned.slots & &from.record.slots,
+            };
+            // If another change comes first, no move gets this id, and the next round opens the move again.
+            opened = Some(from.record.revision + 1);
+            self.client(from)
+                .change_shard(None, from.record.revision, &open, self.patience)
+                .await?;
+        }
+    }
+
+    /// Waits until a cell serves each of these shards of `map`.
+    ///
+    /// # Errors
+    /// When the patience ends.
+    pub async fn wait_until_served(
+        &self,
+        map: &SlotMap,
+        journals: &[&JournalName],
+        report: Report<'_>,
+    ) -> Result<(), Error> {
+        let since = self.env.now();
+        for shard in &map.shards {
+            let journal = &shard.journal;
+            while journals.contains(&journal) && !self.is_served(shard).await? {
+                let why = format!(
+                    "no cell serves {journal}: start one, or see `redoubt status --journal {journal}`"
+                );
+                report(Progress::Waiting(why.clone()));
+                self.pause(since, why).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_until_idle(&self, journals: &[&JournalName], report: Report<'_>) -> Result<SlotMap, Error> {
+        let mut last_revisions = None;
+        loop {
+            let map = self.sound_map().await?;
+            let Some(pair) = check::parties(&map).find(|pair| journals.contains(&pair[0])) else {
+                return Ok(map);
+            };
+            let revisions = map.revisions();
+            if last_revisions.replace(revisions) == Some(revisions) {
+                self.wait_until_served(&map, &pair, report).await?;
+            }
+            let client = self.client(check::shard(&map, pair[0])?);
+            client
+                .slot_map(Freshness::ChangedFrom(revisions), self.patience)
+                .await?;
+        }
+    }
+
+    /// Returns a map in which each slot has one owner, or is about to be taken.
+    async fn sound_map(&self) -> Result<SlotMap, Error> {
+        let mut map = self.map().await?;
+        if map.shards.is_empty() {
+            return Err(self.unknown());
+        }
+        if check::ownership(&map).is_err() {
+            map = self.snapshot().await?;
+            check::ownership(&map)?;
+        }
+        Ok(map)
+    }
+}

@@ -1,0 +1,71 @@
+//! Reads all datasets of a set of nodes, even if some shards have no quorum.
+
+use crate::{Dataset, Error, check};
+use redoubt_client::{Client, Freshness, ListedJournal};
+use redoubt_env::Env;
+use redoubt_shards::{SlotMap, split_shard_name};
+use redoubt_types::JournalName;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_verdict::DatasetFacts;
+use std::time::Duration;
+
+/// A silent node takes one [`RPC_DEADLINE`] of this time.
+const SURVEY_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
+
+/// Returns the facts for [`redoubt_verdict::Facts::datasets`], or none if the nodes don't answer. Sends no request unless a journal in
+/// `listed` has the name of a shard.
+pub async fn survey(env: &Env, nodes: &Client, listed: &[ListedJournal]) -> Vec<DatasetFacts> {
+    let may_be_shard =
+        |journal: &ListedJournal| split_shard_name(&journal.name).is_some() && journal.leader().is_some();
+    if !listed.iter().any(may_be_shard) {
+        return Vec::new();
+    }
+    let nodes = default_client(nodes);
+    let shards = nodes.slot_map(Freshness::Any, SURVEY_DEADLINE).await;
+    examine(env, &nodes, shards.unwrap_or_default(), listed).await
+}
+
+/// Returns the shards of all datasets. A shard without a quorum is listed as unavailable, and its record may be outdated or missing.
+///
+/// # Errors
+/// When the journal `default` has no quorum.
+pub async fn all_shards(nodes: &Client, deadline: Duration) -> Result<SlotMap, Error> {
+    let nodes = default_client(nodes);
+    let mut map = nodes.slot_map(Freshness::AllConfirmed, deadline).await?;
+    if !map.unavailable.is_empty() {
+        for shard in nodes.slot_map(Freshness::Any, deadline).await?.shards {
+            map.insert(shard);
+        }
+    }
+    Ok(map)
+}
+
+/// Groups `shards` by dataset. Reads a dataset again if a slot seems to have two owners or none.
+pub async fn examine(
+    env: &Env,
+    nodes: &Client,
+    shards: SlotMap,
+    listed: &[ListedJournal],
+) -> Vec<DatasetFacts> {
+    let mut datasets = Vec::new();
+    for (name, mut map) in shards.into_datasets() {
+        let mut is_snapshot = false;
+        if check::ownership(&map).is_err()
+            && let Ok(snapshot) = Dataset::new(env, nodes, &name)
+                .with_patience(SURVEY_DEADLINE)
+                .snapshot()
+                .await
+        {
+            (map, is_snapshot) = (snapshot, true);
+        }
+        datasets.push(DatasetFacts::new(name, map, is_snapshot, listed));
+    }
+    datasets
+}
+
+pub(crate) fn default_client(nodes: &Client) -> Client {
+    match nodes.journal().is_default() {
+        true => nodes.clone(),
+        false => nodes.of_journal(&JournalName::default()),
+    }
+}

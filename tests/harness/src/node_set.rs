@@ -17,6 +17,7 @@ pub struct NodeSet {
     addresses: Vec<String>,
     port_base: u16,
     flags: String,
+    first_user: Option<u32>,
     // This field is dropped last, because the programs of a failed test print their logs from this directory when they are dropped.
     dir: TempDir,
 }
@@ -31,23 +32,37 @@ impl NodeSet {
 
     /// Like [`NodeSet::start`], with node 0 alone. The methods that need three nodes panic.
     pub async fn start_single(flags: &str) -> NodeSet {
-        let nodes = NodeSet::open_nodes(tempfile::tempdir().expect("a temporary directory"), flags, 1);
+        let nodes = NodeSet::open_nodes(
+            tempfile::tempdir().expect("a temporary directory"),
+            flags,
+            1,
+            None,
+        );
+        nodes.run(&["bootstrap"]).await;
+        nodes
+    }
+
+    /// Like [`NodeSet::start`], but the nodes have the user ids from `first_user` on. This needs root.
+    pub async fn start_as_users(first_user: u32) -> NodeSet {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let nodes = NodeSet::open_nodes(dir, "", 3, Some(first_user));
         nodes.run(&["bootstrap"]).await;
         nodes
     }
 
     /// Starts three nodes at new addresses, on the data directories in `dir`.
     pub fn open(dir: TempDir, flags: &str) -> NodeSet {
-        NodeSet::open_nodes(dir, flags, 3)
+        NodeSet::open_nodes(dir, flags, 3, None)
     }
 
-    fn open_nodes(dir: TempDir, flags: &str, count: u16) -> NodeSet {
+    fn open_nodes(dir: TempDir, flags: &str, count: u16, first_user: Option<u32>) -> NodeSet {
         let port_base = free_base();
         let mut nodes = NodeSet {
             programs: Default::default(),
             addresses: Vec::from_iter((0..count).map(|node| format!("127.0.0.1:{}", port_base + 101 + node))),
             port_base,
             flags: flags.to_owned(),
+            first_user,
             dir,
         };
         (0..count.into()).for_each(|node| nodes.start_node(node));
@@ -116,12 +131,20 @@ impl NodeSet {
         let dir = self.dir().display();
         let bugs = format!("slow_disk={dir}/slow,h04_cuts_only_where_a_file_begins={dir}/cuts");
         let (env, log) = ([("REDOUBT_PLANTED_BUGS", bugs)], data.with_extension("log"));
-        self.programs[node] = Some(Program::start_with_env(&env, "redoubt-journal", &args, &log));
+        let user = self.first_user.map(|first| first + node as u32);
+        self.programs[node] = Some(Program::start_as(user, &env, "redoubt-journal", &args, &log));
     }
 
     /// Kills a node.
     pub async fn kill(&mut self, node: usize) {
         self.take(node).kill().await;
+    }
+
+    /// Starts a node again after the test has sent it SIGKILL.
+    pub async fn restart(&mut self, node: usize) {
+        let program = self.programs[node].take().expect("the node was started");
+        program.wait_for_exit(SOON).await;
+        self.start_node(node);
     }
 
     /// Kills all nodes at the same moment.

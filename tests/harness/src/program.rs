@@ -120,9 +120,26 @@ impl Program {
 
     /// Like [`Program::start`], with extra environment variables.
     pub fn start_with_env(env: &[(&'static str, String)], name: &str, args: &[&str], log: &Path) -> Program {
+        Program::start_as(None, env, name, args, log)
+    }
+
+    /// Like [`Program::start_with_env`]. A `user` id lets routing rules tell the program's packets from others. It needs root, and the program
+    /// keeps root's access to files.
+    pub(crate) fn start_as(
+        user: Option<u32>,
+        env: &[(&'static str, String)],
+        name: &str,
+        args: &[&str],
+        log: &Path,
+    ) -> Program {
         let file = std::fs::OpenOptions::new().create(true).append(true).open(log);
         let file = file.expect("a log file");
         let mut command = Command::new(binary(name));
+        if let Some(user) = user {
+            command = Command::new("setpriv");
+            command.args(["--inh-caps=+dac_override", "--ambient-caps=+dac_override"]);
+            command.arg(format!("--reuid={user}")).arg(binary(name));
+        }
         plant_bugs(&mut command, "");
         command
             // The default directory for files that the program saves.

@@ -1,6 +1,6 @@
 //! Runs a server in cluster mode with its proxy and replay.
 
-use super::{Process, SOON};
+use super::{Process, SOON, ask};
 use crate::program::{kill, scratch_servers};
 use crate::{REDIS_SERVER, eventually, free_port, on_path};
 use std::path::{Path, PathBuf};
@@ -149,6 +149,11 @@ impl ShardCell {
             .set_flag("--upstream", format!("127.0.0.1:{server_port}"));
         self.replay.start();
         self.proxy.start();
+    }
+
+    /// Waits until the proxy answers a read, as the master or by forwarding.
+    pub async fn wait_until_answering(&self) {
+        eventually("a cell that answers", SOON, || ask::<()>(self.port, &["DBSIZE"])).await;
     }
 
     /// Kills all three processes at the same moment.

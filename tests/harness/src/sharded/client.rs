@@ -2,7 +2,7 @@
 
 use crate::{try_connect, try_exec};
 use redis::aio::MultiplexedConnection;
-use redis::{Cmd, ErrorKind, FromRedisValue, RedisResult, ToRedisArgs};
+use redis::{Cmd, ErrorKind, FromRedisValue, RedisResult, ToRedisArgs, Value};
 use redoubt_shards::{SLOT_COUNT, slot_of};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -44,6 +44,16 @@ impl ClusterClient {
             seeds: seeds.into_iter().collect(),
             owners: BTreeMap::new(),
             connections: BTreeMap::new(),
+        }
+    }
+
+    /// Learns the owners of all slots. Otherwise the client learns each owner from `MOVED`.
+    pub async fn load_slots(&mut self) {
+        for range in self.query::<Vec<Vec<Value>>>(("CLUSTER", "SLOTS")).await {
+            let master = range[2].as_sequence().expect("a node");
+            let number = |value| u16::from_redis_value(value).expect("a number");
+            let [first, last, port] = [&range[0], &range[1], &master[1]].map(number);
+            self.owners.extend((first..=last).map(|slot| (slot, port)));
         }
     }
 

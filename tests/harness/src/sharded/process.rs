@@ -10,6 +10,8 @@ pub struct Process {
     pub args: Vec<String>,
     /// The extra environment variables for the next start.
     pub env: Vec<(&'static str, String)>,
+    /// The user id for the next start. This needs root.
+    pub user: Option<u32>,
     executable: String,
     log: PathBuf,
     program: Option<Program>,
@@ -21,6 +23,7 @@ impl Process {
         Process {
             args: line.split_whitespace().map(str::to_owned).collect(),
             env: Vec::new(),
+            user: None,
             executable: executable.to_owned(),
             log,
             program: None,
@@ -44,7 +47,8 @@ impl Process {
     pub fn start(&mut self) {
         if self.has_ended() {
             let args = Vec::from_iter(self.args.iter().map(String::as_str));
-            self.program = Some(Program::start_with_env(
+            self.program = Some(Program::start_as(
+                self.user,
                 &self.env,
                 &self.executable,
                 &args,

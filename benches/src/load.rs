@@ -9,6 +9,7 @@ mod commands;
 mod login;
 pub(crate) mod redis_benchmark;
 
+pub(crate) use commands::key_name;
 pub(crate) use login::{Login, PASSWORD, add_user};
 
 use crate::cpu::{self, Processes, Times};
@@ -129,6 +130,8 @@ pub(crate) struct Target {
     pub(crate) waits: bool,
     /// The number of keys.
     pub(crate) keys: u64,
+    /// The keys' numbers, unless they simply count from 0.
+    pub(crate) key_numbers: Option<&'static [u64]>,
 }
 
 impl Target {
@@ -140,7 +143,20 @@ impl Target {
             tls: None,
             waits: false,
             keys,
+            key_numbers: None,
         }
+    }
+
+    /// Like [`Target::local`], for a shard that serves only these keys.
+    pub(crate) fn with_keys(port: u16, numbers: &'static [u64]) -> Target {
+        Target {
+            key_numbers: Some(numbers),
+            ..Target::local(port, numbers.len() as u64)
+        }
+    }
+
+    fn key_number(&self, index: u64) -> u64 {
+        self.key_numbers.map_or(index, |numbers| numbers[index as usize])
     }
 
     /// Makes the clients log in as the user that [`add_user`] creates.
@@ -335,7 +351,7 @@ impl ClientSet {
 /// Gives every key of `target` a value of `bytes` bytes.
 pub(crate) async fn fill(target: Target, bytes: usize) {
     let mut client = Client::connect(target, 0).await;
-    let filled = client.fill(target.keys, bytes).await;
+    let filled = client.fill(target, bytes).await;
     filled.unwrap_or_else(|error| panic!("keys can't be written: {error}"));
 }
 

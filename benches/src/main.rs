@@ -17,6 +17,7 @@ mod load;
 mod nodes;
 mod open;
 mod relay;
+mod shards;
 mod syscalls;
 mod targets;
 mod threads;
@@ -69,6 +70,8 @@ enum Benchmark {
     CatchUp(catch_up::CatchUpArgs),
     /// Many journals on three nodes, beside separate nodes for each.
     Journals(journals::JournalsArgs),
+    /// The pause of a move, and the CPU time of shards beside a cell without shards.
+    Shards(shards::ShardsArgs),
     /// The relay of one zone: used by `targets round-trips`.
     #[command(hide = true)]
     Relay(relay::RelayArgs),
@@ -91,6 +94,7 @@ async fn main() -> ExitCode {
         Benchmark::Connections { clients } => connections::run(clients).await,
         Benchmark::Bases => bases::run().await,
         Benchmark::Journals(args) => until_interrupted(journals::run(args)).await,
+        Benchmark::Shards(args) => until_interrupted(shards::run(args)).await,
         Benchmark::Relay(args) => relay::run(&args).map_err(|e| format!("the relay can't listen: {e}")),
         Benchmark::Generator => {
             generator::run().await;

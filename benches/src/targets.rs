@@ -4,7 +4,7 @@
 //! their goals. The run does not fail if a figure misses its goal. It does fail if a system gives a wrong reply.
 
 mod costs;
-mod goals;
+pub(crate) mod goals;
 mod latency;
 mod lineup;
 mod logins;

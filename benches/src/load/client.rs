@@ -111,8 +111,8 @@ impl Client {
             }
             for _ in 0..load.pipeline {
                 match load.test.draw(self.random(), target.keys) {
-                    (true, key) => requests.set(key, &mut self.out),
-                    (false, key) => requests.get(key, &mut self.out),
+                    (true, key) => requests.set(target.key_number(key), &mut self.out),
+                    (false, key) => requests.get(target.key_number(key), &mut self.out),
                 }
             }
             requests.end_pipeline(&mut self.out);
@@ -124,14 +124,14 @@ impl Client {
         self
     }
 
-    /// Writes every key whose number is less than `keys`.
-    pub(super) async fn fill(&mut self, keys: u64, bytes: usize) -> Result<(), String> {
+    /// Writes every key of `target`.
+    pub(super) async fn fill(&mut self, target: Target, bytes: usize) -> Result<(), String> {
         let mut requests = Requests::new(bytes, false);
         let at_once = (FILL_BYTES / bytes).max(1);
-        for first in (0..keys).step_by(at_once) {
-            (first..keys)
+        for first in (0..target.keys).step_by(at_once) {
+            (first..target.keys)
                 .take(at_once)
-                .for_each(|key| requests.set(key, &mut self.out));
+                .for_each(|key| requests.set(target.key_number(key), &mut self.out));
             self.exchange(&mut requests, Instant::now(), None).await?;
         }
         Ok(())

@@ -12,6 +12,11 @@ pub(super) const PREFIX: &str = "row:";
 /// `WAITAOF 1 1`, which returns once the server and one replica have synced the preceding writes. It gives up after 2 s.
 const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$4\r\n2000\r\n";
 
+/// Returns the name of the key with this number.
+pub(crate) fn key_name(number: u64) -> String {
+    format!("{PREFIX}{number:0DIGITS$}")
+}
+
 /// The kind of operation that a reply completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {

@@ -3,19 +3,19 @@
 use super::markdown;
 use comfy_table::Table;
 
-pub(super) struct Goals {
+pub(crate) struct Goals {
     /// The targets for round trips, logins and the cost of a write.
-    pub(super) main: GoalTable,
+    pub(crate) main: GoalTable,
     pub(super) further: GoalTable,
 }
 
 impl Goals {
-    pub(super) fn new() -> Goals {
+    pub(crate) fn new() -> Goals {
         let [main, further] = [(); 2].map(|()| GoalTable(markdown("what | figure | goal | reached")));
         Goals { main, further }
     }
 
-    pub(super) fn print(&self) {
+    pub(crate) fn print(&self) {
         for (title, GoalTable(table)) in [("Further goals", &self.further), ("Targets", &self.main)] {
             if !table.is_empty() {
                 println!("{title}:\n\n{table}\n");
@@ -24,7 +24,7 @@ impl Goals {
     }
 }
 
-pub(super) struct GoalTable(Table);
+pub(crate) struct GoalTable(Table);
 
 impl GoalTable {
     pub(super) fn at_least(&mut self, label: &str, figure: f64, goal: f64) {
@@ -32,7 +32,7 @@ impl GoalTable {
         self.add(label, &format!("{figure:.2}"), &format!("≥ {goal}"), reached);
     }
 
-    pub(super) fn at_most(&mut self, label: &str, figure: f64, goal: f64) {
+    pub(crate) fn at_most(&mut self, label: &str, figure: f64, goal: f64) {
         let reached = figure <= goal;
         self.add(label, &format!("{figure:.2}"), &format!("≤ {goal}"), reached);
     }

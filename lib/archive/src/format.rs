@@ -11,6 +11,7 @@ use crate::span::{Piece, Span};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use redoubt_proto::{InvalidField, v1};
+use redoubt_shards::{Shard, wire};
 use redoubt_types::{Base, BaseChecksum, Offset, payload_crc};
 
 /// The format's version.
@@ -92,10 +93,19 @@ impl From<prost::DecodeError> for FormatError {
     }
 }
 
+/// Follows the `ArchivedSpan` in the header of a shard's span. The record and the bytes that it describes are thus stored in one step (S16).
+#[derive(Message)]
+struct ShardHeader {
+    #[prost(message, optional, tag = "20")]
+    shard: Option<v1::Shard>,
+}
+
 /// A decoded object of the stream.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamChunk {
     pub(crate) span: Span,
+    /// The slot record, if the journal is a shard.
+    pub(crate) shard: Option<Shard>,
     /// The entries in order. If the span is stored in pieces, the list holds the entries of only one piece. It is then empty until the
     /// first read of a piece.
     pub(crate) entries: Vec<v1::TailEntry>,
@@ -120,30 +130,39 @@ pub(crate) fn put_entry(entry: &v1::TailEntry, entries: &mut BytesMut) {
 }
 
 /// Encodes an object with the header `span`, and returns it in parts. `entries` is empty if the span is in pieces.
-pub(crate) fn seal_span(span: &Span, entries: Bytes) -> [Bytes; 3] {
+pub(crate) fn seal_span(span: &Span, shard: Option<&Shard>, entries: Bytes) -> [Bytes; 3] {
     let is_whole = span.pieces.is_empty();
     let version = if is_whole { VERSION } else { VERSION_IN_PIECES };
-    seal(ObjectKind::Span, version, &convert::span(span), entries)
+    let shard = shard.map(wire::shard_to);
+    let header = [
+        convert::span(span).encode_to_vec(),
+        ShardHeader { shard }.encode_to_vec(),
+    ];
+    seal(ObjectKind::Span, version, &header.concat(), entries)
 }
 
 /// Encodes the object that holds a piece of a span.
 pub(crate) fn seal_piece(piece: &Piece, entries: Bytes) -> [Bytes; 3] {
-    seal(ObjectKind::Piece, VERSION, &convert::piece(piece), entries)
+    seal(
+        ObjectKind::Piece,
+        VERSION,
+        &convert::piece(piece).encode_to_vec(),
+        entries,
+    )
 }
 
 /// Encodes the object that holds a base's manifest.
 pub(crate) fn seal_base(base: &Base) -> [Bytes; 3] {
-    let manifest = redoubt_proto::base(base);
+    let manifest = redoubt_proto::base(base).encode_to_vec();
     seal(ObjectKind::Base, VERSION, &manifest, Bytes::new())
 }
 
-fn seal(kind: ObjectKind, version: u32, header: &impl Message, entries: Bytes) -> [Bytes; 3] {
-    let message = header.encode_to_vec();
+fn seal(kind: ObjectKind, version: u32, message: &[u8], entries: Bytes) -> [Bytes; 3] {
     let mut head = BytesMut::with_capacity(FIXED_BYTES + message.len() + CRC_BYTES);
     head.put_slice(kind.magic());
     head.put_u32_le(version);
     head.put_u32_le(message.len() as u32);
-    head.put_slice(&message);
+    head.put_slice(message);
     let crc = payload_crc(&head);
     head.put_u32_le(crc);
     let sum = BaseChecksum::default().extend(&head).extend(&entries).get();
@@ -159,6 +178,19 @@ pub(crate) fn decode_span_header(bytes: &[u8]) -> Result<Span, FormatError> {
     Ok(convert::span_from(&v1::ArchivedSpan::decode(message)?)?)
 }
 
+/// Like [`decode_span_header`], but returns the slot record.
+pub(crate) fn decode_shard_header(bytes: &[u8]) -> Result<Option<Shard>, FormatError> {
+    shard_in(head(ObjectKind::Span, bytes)?.0)
+}
+
+fn shard_in(message: &[u8]) -> Result<Option<Shard>, FormatError> {
+    let invalid = || FormatError::Invalid("its slot record is invalid".to_owned());
+    let shard = ShardHeader::decode(message)?.shard;
+    shard
+        .map(|shard| wire::shard_from(shard).ok_or_else(invalid))
+        .transpose()
+}
+
 /// Decodes a whole object of the stream.
 ///
 /// # Errors
@@ -171,7 +203,8 @@ pub(crate) fn open_span(object: &Bytes) -> Result<StreamChunk, FormatError> {
         let reason = "it holds no entry, or names pieces as well";
         return Err(FormatError::Invalid(reason.to_owned()));
     }
-    Ok(StreamChunk { span, entries })
+    let shard = shard_in(message)?;
+    Ok(StreamChunk { span, shard, entries })
 }
 
 /// Decodes the whole object that holds `piece` of a span.

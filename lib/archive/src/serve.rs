@@ -7,6 +7,7 @@ mod fetch;
 mod open;
 mod pipe;
 mod service;
+mod shards;
 mod tail;
 
 use crate::contents::Contents;

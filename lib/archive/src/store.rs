@@ -19,6 +19,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
 use redoubt_security::redact;
+use redoubt_shards::Shard;
 use redoubt_types::{Base, BaseName, ClusterId, JournalName, Offset};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -199,12 +200,25 @@ impl JournalArchive {
 
     /// Reads the header of an object.
     pub(crate) async fn span(&self, name: Offset) -> Result<Span, ArchiveError> {
+        self.header(name, format::decode_span_header).await
+    }
+
+    /// Reads the slot record in the header of an object. It is valid for all bytes up to that object's end.
+    pub(crate) async fn shard(&self, name: Offset) -> Result<Option<Shard>, ArchiveError> {
+        self.header(name, format::decode_shard_header).await
+    }
+
+    async fn header<T>(
+        &self,
+        name: Offset,
+        decode: fn(&[u8]) -> Result<T, FormatError>,
+    ) -> Result<T, ArchiveError> {
         let path = self.span_path(name);
         let mut wanted = HEADER_BYTES;
         loop {
             let bytes = self.store.get_range(&path, 0..wanted).await;
             let bytes = bytes.map_err(store_error(format!("read {path}")))?;
-            match format::decode_span_header(&bytes) {
+            match decode(&bytes) {
                 // Read again only if the object may be longer than the bytes received.
                 Err(FormatError::Short { wanted: more, .. }) if bytes.len() as u64 == wanted => {
                     wanted = more as u64;

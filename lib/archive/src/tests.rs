@@ -157,7 +157,7 @@ async fn source(seed: &[(u8, u16)]) -> (tempfile::TempDir, JournalArchive) {
 
 /// Writes an object under `name`. No object may have that name yet.
 async fn put(archive: &JournalArchive, name: Offset, (span, entries): (Span, Bytes)) {
-    let object = format::seal_span(&span, entries);
+    let object = format::seal_span(&span, None, entries);
     let created = archive.put_span(name, &object, PutPolicy::CreateOnly).await;
     assert!(created.unwrap());
 }
@@ -251,6 +251,46 @@ async fn an_archive_can_be_read_as_a_journal_from_any_offset() {
         .acquire(HolderId::new(1).unwrap(), "x", Duration::from_secs(1), DEADLINE)
         .await;
     assert!(claim.unwrap_err().to_string().contains("can only be read"));
+}
+
+#[tokio::test]
+async fn s16_a_slot_record_counts_only_for_the_stream_before_it() {
+    use redoubt_shards::{Change, Shard, SlotRecord, Slots};
+    let (entries, journal) = (
+        entries(&[(2, 10), (4, 10)]),
+        JournalName::parse("data-1").unwrap(),
+    );
+    let (mut span, bytes) = gathered(&entries[..1]);
+    span.journal = journal.clone();
+    let shard = Shard {
+        journal: journal.clone(),
+        cluster: cluster(),
+        record: SlotRecord::default()
+            .changed(Change::Create(Slots::all()), Offset::ZERO)
+            .unwrap(),
+        tail: span.end.at,
+    };
+    let (_dir, archive) = empty();
+    let object = format::seal_span(&span, Some(&shard), bytes);
+    archive
+        .put_span(Offset::ZERO, &object, PutPolicy::CreateOnly)
+        .await
+        .unwrap();
+    let served = || async {
+        let env = serve(&Env::real(), archive.clone()).await.unwrap();
+        client(&env).of_journal(&journal).shard(DEADLINE).await.unwrap()
+    };
+    assert_eq!(served().await, Some(shard));
+    verify_intact(&archive).await;
+
+    // A replay of an earlier release continues the archive.
+    let mut builder = SpanBuilder::new(span.end, span.captured);
+    builder.push(&entries[1]).unwrap();
+    let mut next = finish(builder);
+    next.0.journal = journal.clone();
+    put(&archive, span.end.at, next).await;
+    assert_eq!(served().await, None);
+    assert!(verified(&archive).await.damage[0].contains("has no slot record"));
 }
 
 #[tokio::test]

@@ -5,7 +5,8 @@
 //! - the stream continues from object to object without missing a byte, and the recorded offsets and transaction counts are right;
 //! - each base has the same chain (the running checksum of the stream), transaction count and database as the stream has at the base's
 //!   offset;
-//! - each RDB matches its manifest.
+//! - each RDB matches its manifest;
+//! - a shard's newest object has a slot record that is valid for the whole stream.
 
 use crate::format::StreamChunk;
 use crate::span::{Gap, Place};
@@ -108,6 +109,7 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
         let names: Vec<Offset> = self.archive.spans(None).await?.into_iter().collect();
         // The end of the previous object, if it could be read.
         let mut position: Option<Place> = None;
+        let mut slot_record_end = None;
         for (i, name) in names.iter().enumerate() {
             if let Some(position) = position.filter(|position| position.at != *name) {
                 let problem = format!("the stream ends at {}, and goes on only at {name}", position.at);
@@ -138,12 +140,21 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
                 let problem = format!("the object {name} does not begin where the one before it ends");
                 self.found.damage.push(problem);
             }
+            slot_record_end = chunk
+                .shard
+                .as_ref()
+                .map(|shard| shard.tail.min(chunk.span.end.at))
+                .or(slot_record_end);
             let span = chunk.span.clone();
             if let Some(problem) = self.check_span(*name, chunk).await? {
                 self.found.damage.push(format!("the object {name}: {problem}"));
             }
             position = Some(span.end);
             (self.found.end, self.found.gaps) = (span.end.at, span.gaps);
+        }
+        if let Some(end) = slot_record_end.filter(|end| *end < self.found.end) {
+            let problem = format!("the stream after {end} has no slot record: upgrade the shard's replays");
+            self.found.damage.push(problem);
         }
         // A base past the end of the stream is unusable until the stream reaches it.
         self.bases.retain(|at, _| *at <= self.found.end);

@@ -25,9 +25,12 @@ use crate::write::batch::{FinishedSpan, GatherError, SpanBuilder};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use next::NextSpan;
-use redoubt_client::{Client, ClientError, Description, ReplicaReport, TailError, TailEvent, Tailer};
+use redoubt_client::{
+    Client, ClientError, Description, ReplicaReport, TailError, TailEvent, Tailer, WriterError,
+};
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
+use redoubt_shards::Shard;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, ClusterId, JournalName, Offset};
 use std::convert::Infallible;
@@ -63,6 +66,8 @@ enum WriteError {
     Journal(#[from] ClientError),
     #[error("the journal can't be followed: {0}")]
     Tail(#[from] TailError),
+    #[error("the journal's slot record can't be read: {0}")]
+    SlotRecord(#[from] WriterError),
     #[error(transparent)]
     Gather(#[from] GatherError),
     #[error("the journal begins at {0}, behind the archive's end, and no node holds a base to go on from")]
@@ -145,6 +150,7 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
         trimmed_since: None,
         put: None,
         swept_to: Offset::ZERO,
+        may_be_shard: true,
     };
     writer.run().await
 }
@@ -167,6 +173,8 @@ struct ArchiveWriter {
     put: Option<PutPolicy>,
     /// The orphaned pieces before this offset have been removed. A piece is orphaned if no span refers to it.
     swept_to: Offset,
+    /// False once the journal was seen with data and without a slot record. Such a journal never becomes a shard.
+    may_be_shard: bool,
 }
 
 impl ArchiveWriter {
@@ -321,6 +329,7 @@ impl ArchiveWriter {
                 self.lost_last_race = true;
                 return Ok(());
             };
+            let shard = self.read_slot_record().await?;
             // Check first whether another writer has won, to avoid uploading a whole object in vain.
             if !self.archive.spans(self.newest).await?.is_empty()
                 || (put == PutPolicy::Overwrite && self.is_overwritten().await?)
@@ -344,7 +353,7 @@ impl ArchiveWriter {
                 gaps: next.gaps,
                 pieces,
             };
-            let object = format::seal_span(&span, gathered.entries);
+            let object = format::seal_span(&span, shard.as_ref(), gathered.entries);
             self.lost_last_race = !self.put_with_retry(next.name, &object, put).await?;
             if self.lost_last_race {
                 return Ok(());
@@ -357,6 +366,17 @@ impl ArchiveWriter {
                 ..WriterProgress::default()
             });
         }
+    }
+
+    /// Reads the slot record for the bytes that were just gathered. A record from before the gathering could still list slots whose keys
+    /// these bytes delete after a move (S16).
+    async fn read_slot_record(&mut self) -> Result<Option<Shard>, WriteError> {
+        if !self.may_be_shard {
+            return Ok(None);
+        }
+        let shard = self.client.shard(CONFIRM_DEADLINE).await?;
+        self.may_be_shard = shard.is_some();
+        Ok(shard)
     }
 
     /// Whether another writer has overwritten the newest object. If so, the next listing looks for the newest object again.

@@ -8,7 +8,7 @@ fn concat_parts(parts: &[Bytes]) -> Bytes {
 
 fn object(seed: &[(u8, u16)]) -> (Span, Vec<v1::TailEntry>, Bytes) {
     let (span, sealed) = gathered(&entries(seed));
-    let object = concat_parts(&seal_span(&span, sealed));
+    let object = concat_parts(&seal_span(&span, None, sealed));
     let entries = open_span(&object).unwrap().entries;
     (span, entries, object)
 }
@@ -97,7 +97,8 @@ fn objects_of_the_first_version_are_readable() {
         let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
         (0..digits.len()).step_by(2).map(byte).collect()
     };
-    let StreamChunk { span, entries } = open_span(&golden("span")).unwrap();
+    let StreamChunk { span, shard, entries } = open_span(&golden("span")).unwrap();
+    assert_eq!(shard, None);
     assert_eq!(span.start, crate::Place::BEGINNING);
     assert_eq!((span.end.at.get(), span.end.groups), (143, 4));
     assert!(span.pieces.is_empty() && span.session.is_some());

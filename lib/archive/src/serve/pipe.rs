@@ -8,6 +8,7 @@ use redoubt_env::net::{BoxFuture, Conn, Listener, Net};
 use redoubt_env::{Env, Task};
 use redoubt_proto::v1::journal_server::JournalServer;
 use redoubt_proto::v1::settings_server::SettingsServer;
+use redoubt_proto::v1::shards_server::ShardsServer;
 use redoubt_types::limits::{
     GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX, GRPC_STREAM_WINDOW_BYTES,
 };
@@ -34,6 +35,7 @@ impl Pipe {
         let (connections, mut accepted) = mpsc::channel::<DuplexStream>(CONNECTIONS_AHEAD);
         let incoming = stream::poll_fn(move |cx| accepted.poll_recv(cx)).map(Ok::<_, io::Error>);
         let settings = SettingsServer::new(service.clone());
+        let shards = ShardsServer::new(service.clone());
         let service = JournalServer::new(service).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let server = env.spawn(async move {
             let serving = Server::builder()
@@ -42,6 +44,7 @@ impl Pipe {
                 .max_frame_size(GRPC_FRAME_BYTES_MAX)
                 .add_service(service)
                 .add_service(settings)
+                .add_service(shards)
                 .serve_with_incoming(incoming);
             if let Err(e) = serving.await {
                 tracing::error!("the archive can't be served any more: {e}");

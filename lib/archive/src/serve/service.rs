@@ -15,7 +15,7 @@ use redoubt_types::{Offset, payload_crc};
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
-type RpcResult<T> = Result<Response<T>, Status>;
+pub(super) type RpcResult<T> = Result<Response<T>, Status>;
 
 pub(super) fn refusal(reason: Reason, message: impl Into<String>) -> v1::Refusal {
     v1::Refusal {
@@ -26,14 +26,14 @@ pub(super) fn refusal(reason: Reason, message: impl Into<String>) -> v1::Refusal
 }
 
 /// Returns the refusal for any request that would change the journal.
-fn read_only_refusal() -> v1::Refusal {
+pub(super) fn read_only_refusal() -> v1::Refusal {
     refusal(Reason::Invalid, "this is an archive: it can only be read")
 }
 
 /// The read-only journal service of one archive.
 #[derive(Clone)]
 pub(super) struct ArchiveService {
-    view: Arc<ArchiveView>,
+    pub(super) view: Arc<ArchiveView>,
 }
 
 impl ArchiveService {
@@ -42,7 +42,7 @@ impl ArchiveService {
     }
 
     /// Refuses a request that is meant for another cluster or journal.
-    fn check_target(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
+    pub(super) fn check_target(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
         let contents = self.view.contents();
         let own = contents.last.journal.as_str();
         let means_default = journal.is_empty() && contents.last.journal.is_default();

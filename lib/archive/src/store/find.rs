@@ -1,8 +1,10 @@
 //! Finds one journal's archive among all the archives that are stored under the same URL.
 
 use super::{Archive, ArchiveError, JournalArchive, list_error};
+use crate::span::Span;
 use futures_util::StreamExt;
 use object_store::path::Path;
+use redoubt_shards::split_shard_name;
 use redoubt_types::{ClusterId, JournalName};
 use std::collections::BTreeSet;
 
@@ -33,22 +35,56 @@ impl Archive {
         }
     }
 
-    /// Returns the clusters that have archived a journal of this name. Every named journal has its own cluster id.
-    async fn clusters_of(&self, journal: &JournalName) -> Result<Vec<ClusterId>, ArchiveError> {
+    /// Returns the newest header of each archive that is named like a shard of `dataset`. This includes removed shards, so a name may
+    /// appear with several cluster ids.
+    ///
+    /// # Errors
+    /// When the store fails, or a header is damaged.
+    pub async fn find_shards(&self, dataset: &str) -> Result<Vec<Span>, ArchiveError> {
+        let mut found = Vec::new();
+        for (cluster, name) in self.journals().await? {
+            if let Ok(journal) = JournalName::parse(&name)
+                && split_shard_name(&journal).is_some_and(|(of, _)| of == dataset)
+            {
+                let archive = self.journal_archive(cluster, &journal);
+                if let Some(newest) = archive.spans(None).await?.last() {
+                    found.push(archive.span(*newest).await?);
+                }
+            }
+        }
+        found.sort_by_key(|span| {
+            (
+                split_shard_name(&span.journal).map(|(_, number)| number),
+                span.captured,
+            )
+        });
+        Ok(found)
+    }
+
+    /// Returns the cluster id and name of every archived journal.
+    async fn journals(&self) -> Result<Vec<(ClusterId, String)>, ArchiveError> {
         let listings = self.clusters().await?.into_iter().map(|cluster| async move {
             let directory = self.root.clone().join(cluster.to_string());
             (cluster, self.store.list_with_delimiter(Some(&directory)).await)
         });
         let mut listings = futures_util::stream::iter(listings).buffered(LISTINGS_MAX);
-        let (mut found, mut others) = (Vec::new(), BTreeSet::new());
+        let mut journals = Vec::new();
         while let Some((cluster, listed)) = listings.next().await {
             let listed = listed.map_err(list_error(&self.url))?;
-            for name in listed.common_prefixes.iter().filter_map(Path::filename) {
-                if name == journal.as_str() {
-                    found.push(cluster);
-                } else {
-                    others.insert(name.to_owned());
-                }
+            let names = listed.common_prefixes.iter().filter_map(Path::filename);
+            journals.extend(names.map(|name| (cluster, name.to_owned())));
+        }
+        Ok(journals)
+    }
+
+    /// Returns the clusters that have archived a journal of this name. Every named journal has its own cluster id.
+    async fn clusters_of(&self, journal: &JournalName) -> Result<Vec<ClusterId>, ArchiveError> {
+        let (mut found, mut others) = (Vec::new(), BTreeSet::new());
+        for (cluster, name) in self.journals().await? {
+            if name == journal.as_str() {
+                found.push(cluster);
+            } else {
+                others.insert(name);
             }
         }
         if found.is_empty() && !others.is_empty() {

@@ -200,7 +200,7 @@ async fn support_for_conditional_writes_is_detected() {
 async fn a_written_object_can_be_read_back() {
     let archive = store(GOOD, DEADLINE, 1 << 20).await;
     let (span, sealed) = gathered(&entries(&seed(30)));
-    let object = format::seal_span(&span, sealed);
+    let object = format::seal_span(&span, None, sealed);
     assert!(create(&archive, &object).await.unwrap());
     assert!(!create(&archive, &object).await.unwrap());
     assert_eq!(archive.span(Offset::ZERO).await.unwrap(), span);

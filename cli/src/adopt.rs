@@ -24,17 +24,31 @@ pub(crate) async fn run(
     dir: PathBuf,
     bytes_per_second_max: Option<NonZeroU64>,
 ) -> Result<(), Failure> {
-    let address = running.server.clone();
     let adoption = Adoption {
         upstream: upstream(env, running)?,
         dir,
         bytes_per_second_max,
     };
+    until_served(env, client, &adoption, "").await?;
+    output::note(
+        "  lead all clients to the proxy now, and have the server start as a replica of its replay from now on: docs/guides/adoption.md",
+    );
+    Ok(())
+}
+
+/// Runs one adoption and prints its result. Each progress message begins with `prefix`.
+pub(crate) async fn until_served(
+    env: &Env,
+    client: &Client,
+    adoption: &Adoption,
+    prefix: &str,
+) -> Result<(), Failure> {
+    let address = adoption.upstream.address();
     let notes = output::ProgressPrinter::new(env);
-    let progress = |text: String| notes.print(&text);
+    let progress = |text: String| notes.print(&format!("{prefix}{text}"));
     let adopted = tokio::select! {
         biased;
-        adopted = adopt(env, client, &adoption, &progress) => adopted,
+        adopted = adopt(env, client, adoption, &progress) => adopted,
         _ = tokio::signal::ctrl_c() => {
             let text = format!("interrupted; {address} serves as before, and the same command goes on with it");
             return Err(Failure::killed(text));
@@ -52,13 +66,10 @@ pub(crate) async fn run(
     let (proxy, at) = (adopted.by, adopted.at);
     let text = format!("{proxy} serves {address} from offset {at} on: what it acknowledges is durable");
     output::line_about(client.journal(), &text);
-    output::note(
-        "  lead all clients to the proxy now, and have the server start as a replica of its replay from now on: docs/guides/adoption.md",
-    );
     Ok(())
 }
 
-fn upstream(env: &Env, running: Running) -> Result<Upstream, Failure> {
+pub(crate) fn upstream(env: &Env, running: Running) -> Result<Upstream, Failure> {
     let read_login =
         |file: PathBuf| Login::from_file(env, running.user, &file).map_err(Failure::at("read", &file));
     let login = running.password_file.map(read_login);

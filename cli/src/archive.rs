@@ -28,7 +28,7 @@ async fn open(
 }
 
 /// Classifies an error. An error of the object store is temporary, because the store may answer later. All other errors are final.
-fn to_failure(error: ArchiveError) -> Failure {
+pub(crate) fn to_failure(error: ArchiveError) -> Failure {
     match error {
         ArchiveError::Store { .. } => Failure::unavailable(error.to_string()),
         _ => Failure::failed(error.to_string()),

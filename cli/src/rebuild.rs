@@ -4,7 +4,7 @@
 //! process exits.
 
 use crate::failure::Failure;
-use crate::restore::moment_failure;
+use crate::restore::{moment_failure, warn_if_shard};
 use crate::{output, redis, timestamp};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -23,6 +23,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// When the server is unsuitable, or the rebuild does not finish. The error says in which state the server was left.
 pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
+    warn_if_shard(&client).await;
     let was_master = role(env, &into).await == Some(Role::Master);
     let mut reported_at: Option<BootTime> = None;
     let clock = env.clone();

@@ -11,8 +11,13 @@ use redoubt_replay::restore::into_live::{Existing, GiveError, Given, Recipient};
 use redoubt_replay::{
     Moment, MomentError, RestoreError, RestoreReport, ScratchConfig, restore, restore_into,
 };
+use redoubt_shards::split_shard_name;
 use redoubt_types::Db;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The time limit for reading a slot record.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Writes an RDB of `moment` to `path`.
 ///
@@ -75,6 +80,7 @@ pub(crate) async fn into_live_server(
             ..Filter::default()
         },
     };
+    warn_if_shard(client).await;
     let config = config(scratch, merge.dir.as_deref().unwrap_or(Path::new(".")));
     let notes = output::ProgressPrinter::new(env);
     let progress = |text: String| notes.print(&text);
@@ -95,6 +101,19 @@ pub(crate) async fn into_live_server(
         );
     }
     Ok(())
+}
+
+/// Warns that a shard's data is not a dataset (S16). If the journal does not answer, the caller's own request reports that.
+pub(crate) async fn warn_if_shard(client: &Client) {
+    if let Some((dataset, _)) = split_shard_name(client.journal())
+        && let Ok(Some(shard)) = client.shard(RECORD_TIMEOUT).await
+    {
+        output::note(&format!(
+            "warning: {} is one shard, and may hold outdated copies of other shards' keys. To get each key once, use `redoubt shards export \
+             {dataset}` or `redoubt shards restore {dataset}`",
+            shard.journal
+        ));
+    }
 }
 
 fn describe_restored_keys(outcome: &Given) -> String {
@@ -125,7 +144,7 @@ pub(crate) fn moment_failure(error: &MomentError) -> Failure {
     }
 }
 
-fn failure(error: RestoreError) -> Failure {
+pub(crate) fn failure(error: RestoreError) -> Failure {
     match error {
         RestoreError::Moment(error) => moment_failure(&error),
         RestoreError::Give(error @ GiveError::Lost { .. }) => Failure::unavailable(error.to_string()),
@@ -171,7 +190,7 @@ pub(crate) async fn export(
     Ok(())
 }
 
-fn check_absent(path: &Path) -> Result<(), Failure> {
+pub(crate) fn check_absent(path: &Path) -> Result<(), Failure> {
     match path.try_exists() {
         Ok(false) => Ok(()),
         Ok(true) => Err(Failure::failed(format!("{} exists already", path.display()))),
@@ -199,6 +218,7 @@ async fn build_rdb(
     dir: &Path,
     scratch: Scratch,
 ) -> Result<RestoreReport, Failure> {
+    warn_if_shard(client).await;
     let config = config(scratch, dir);
     let notes = output::ProgressPrinter::new(env);
     let progress = |text: String| notes.print(&text);
@@ -210,7 +230,7 @@ async fn build_rdb(
     }
 }
 
-fn config(scratch: Scratch, dir: &Path) -> ScratchConfig {
+pub(crate) fn config(scratch: Scratch, dir: &Path) -> ScratchConfig {
     ScratchConfig {
         server: scratch.redis_server,
         modules: scratch.redis_module,

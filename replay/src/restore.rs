@@ -6,10 +6,11 @@
 
 pub mod into_live;
 pub(crate) mod point;
+pub mod sharded;
 
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
 use crate::restore::into_live::{GiveError, Given, Recipient, dataset_name, restore_live};
-use crate::restore::point::{MomentError, resolve};
+use crate::restore::point::{MomentError, RestorePoint, resolve};
 use crate::scratch::{RdbContent, Scratch, ScratchError, remove_orphans};
 use crate::source::{Moment, StreamPosition};
 use redoubt_client::Client;
@@ -82,17 +83,19 @@ fn make_dataset<'a>(
     scratch: &'a ScratchConfig,
     progress: &'a (dyn Fn(String) + Send + Sync),
 ) -> BoxFuture<'a, Result<RestoredDataset, RestoreError>> {
-    Box::pin(make_dataset_unboxed(env, client, moment, scratch, progress))
+    Box::pin(async move {
+        let point = resolve(env, client, moment).await?;
+        make_dataset_at(env, client, point, scratch, progress).await
+    })
 }
 
-async fn make_dataset_unboxed(
+async fn make_dataset_at(
     env: &Env,
     client: &Client,
-    moment: Moment,
+    point: RestorePoint,
     scratch: &ScratchConfig,
     progress: &(dyn Fn(String) + Send + Sync),
 ) -> Result<RestoredDataset, RestoreError> {
-    let point = resolve(env, client, moment).await?;
     let position = point.position;
     progress(format!("restoring offset {}", position.at));
     let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await;
@@ -135,16 +138,20 @@ pub async fn restore(
     progress: impl Fn(String) + Send + Sync,
 ) -> Result<RestoreReport, RestoreError> {
     let dataset = make_dataset(env, client, moment, scratch, &progress).await?;
-    // The server has already synced the file. Use a hard link, because a rename would replace a file that has appeared at `path` meanwhile.
-    let linked = std::fs::hard_link(dataset.server.rdb(), path).and_then(|()| {
+    publish(env, &dataset.server.rdb(), path)?;
+    Ok(dataset.report)
+}
+
+/// Gives a synced file the name `path`. It uses a hard link, because a rename would replace a file that has appeared there meanwhile.
+fn publish(env: &Env, file: &Path, path: &Path) -> Result<(), RestoreError> {
+    let linked = std::fs::hard_link(file, path).and_then(|()| {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         env.files().sync_dir(dir.unwrap_or(Path::new(".")))
     });
     linked.map_err(|source| RestoreError::Write {
         path: path.to_owned(),
         source,
-    })?;
-    Ok(dataset.report)
+    })
 }
 
 /// Writes the journal's dataset as of `moment` to a target server that is in use. This function connects to the target as an ordinary

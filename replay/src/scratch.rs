@@ -350,7 +350,7 @@ fn absolute_path(path: &Path) -> PathBuf {
 }
 
 /// Creates and locks a new private directory below `dir`.
-fn make_dir(env: &Env, dir: &Path) -> io::Result<(PathBuf, Box<dyn DirLock>)> {
+pub(crate) fn make_dir(env: &Env, dir: &Path) -> io::Result<(PathBuf, Box<dyn DirLock>)> {
     let files = env.files();
     let dir = dir.join(format!("{PREFIX}{:016x}", env.random_nonzero()));
     files.create_dir(&dir)?;
@@ -362,7 +362,7 @@ fn make_dir(env: &Env, dir: &Path) -> io::Result<(PathBuf, Box<dyn DirLock>)> {
 }
 
 /// Removes a directory and its contents. It retries, because a server that was just killed may still create a file.
-fn remove(env: &Env, dir: &Path) {
+pub(crate) fn remove(env: &Env, dir: &Path) {
     for _ in 0..REMOVALS_MAX {
         match env.files().remove_dir(dir) {
             Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {}

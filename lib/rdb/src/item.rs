@@ -34,12 +34,12 @@ pub struct KeyItem<'a> {
     pub key: &'a [u8],
     /// Its expiry time in milliseconds since 1970.
     pub expires_at_ms: Option<i64>,
-    type_byte: u8,
+    pub(crate) type_byte: u8,
     magic: Magic,
     version: u32,
     /// The key's module metadata, preceded by its opcode.
-    metadata: &'a [u8],
-    value: &'a [u8],
+    pub(crate) metadata: &'a [u8],
+    pub(crate) value: &'a [u8],
 }
 
 impl KeyItem<'_> {

@@ -16,7 +16,7 @@
 //!
 //! From the lowest layer to the highest, the modules read the format's primitives (`lexer`, `lzf`), packed encodings (`listpack`,
 //! `ziplist`, `zipmap`, `intset`), one key's value (`value`), the whole file ([`RdbReader`], [`Summary`]), and a file that a master is
-//! sending ([`Transfer`]). The module `write` writes small files.
+//! sending ([`Transfer`]). The module `write` writes files.
 //!
 //! The format follows `rdb.c` and `rdb.h` of Redis 7.4 and 8.6 and of Valkey 9.0. It was confirmed with files from the servers that the
 //! tests run.
@@ -54,4 +54,4 @@ pub use reader::{RdbReader, newest, reads_files_of};
 pub use sketch::{Difference, Differing, Sketch};
 pub use summary::{KeySeen, Kind, Magic, Summary, Unread};
 pub use transfer::{ConsumedInput, Transfer, TransferError};
-pub use write::{empty_rdb, single_key_rdb, strings_rdb};
+pub use write::{RdbWriter, empty_rdb, single_key_rdb, strings_rdb};

@@ -1,4 +1,4 @@
-//! Writes small RDB files.
+//! Writes small RDB files, and files from the items of other files.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | type, key, value | one for each key; a string is `80`, its length (4 bytes, big-endian) and its bytes |
 //! | `FF`, 8 bytes | the end, and the CRC-64 of all bytes before the CRC (little-endian). Zero means no checksum |
 
-use crate::item::TYPE_STRING;
+use crate::item::{KeyItem, TYPE_STRING};
 use crate::reader::VALKEY_SINCE;
 use crate::reader::parse::opcode;
 use crc_fast::{CrcAlgorithm, checksum};
@@ -39,10 +39,7 @@ pub fn strings_rdb(entries: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[
 /// # Panics
 /// When `value` is empty.
 pub fn single_key_rdb(version: u32, db: Db, key: &[u8], expires_at_ms: i64, value: &[u8]) -> Vec<u8> {
-    let mut rdb = match version {
-        ..VALKEY_SINCE => format!("REDIS{version:04}").into_bytes(),
-        _ => format!("VALKEY{version:03}").into_bytes(),
-    };
+    let mut rdb = magic_and_version(version);
     rdb.push(opcode::SELECTDB);
     put_length(db.get(), &mut rdb);
     if expires_at_ms != 0 {
@@ -54,6 +51,76 @@ pub fn single_key_rdb(version: u32, db: Db, key: &[u8], expires_at_ms: i64, valu
     rdb.extend(&value[1..]);
     rdb.extend([opcode::EOF, 0, 0, 0, 0, 0, 0, 0, 0]);
     rdb
+}
+
+/// Writes an RDB from the items of other files. Values keep their bytes, so these files MUST have the writer's version. The caller must
+/// add no key or library twice.
+pub struct RdbWriter {
+    pending: Vec<u8>,
+    crc: crc_fast::Digest,
+    db: Option<Db>,
+}
+
+impl RdbWriter {
+    /// Begins a file of `version`.
+    pub fn new(version: u32) -> Self {
+        RdbWriter {
+            pending: magic_and_version(version),
+            crc: crc_fast::Digest::new(CrcAlgorithm::Crc64Redis),
+            db: None,
+        }
+    }
+
+    /// Adds an auxiliary field. A server ignores a field that it does not know.
+    pub fn add_field(&mut self, name: &str, value: &[u8]) {
+        self.pending.push(opcode::AUX);
+        put_string(name.as_bytes(), &mut self.pending);
+        put_string(value, &mut self.pending);
+    }
+
+    /// Adds a key.
+    pub fn add_key(&mut self, item: &KeyItem<'_>) {
+        let out = &mut self.pending;
+        if self.db.replace(item.db) != Some(item.db) {
+            out.push(opcode::SELECTDB);
+            put_length(item.db.get(), out);
+        }
+        if let Some(at_ms) = item.expires_at_ms {
+            out.push(opcode::EXPIRETIME_MS);
+            out.extend(at_ms.to_le_bytes());
+        }
+        out.extend(item.metadata);
+        out.push(item.type_byte);
+        put_string(item.key, out);
+        out.extend(item.value);
+    }
+
+    /// Adds a function library.
+    pub fn add_function(&mut self, code: &[u8]) {
+        self.pending.push(opcode::FUNCTION2);
+        put_string(code, &mut self.pending);
+    }
+
+    /// Returns the file's next bytes.
+    pub fn take_bytes(&mut self) -> Vec<u8> {
+        self.crc.update(&self.pending);
+        std::mem::take(&mut self.pending)
+    }
+
+    /// Returns the file's last bytes.
+    pub fn finish(mut self) -> Vec<u8> {
+        self.pending.push(opcode::EOF);
+        let mut bytes = self.take_bytes();
+        bytes.extend(self.crc.finalize().to_le_bytes());
+        bytes
+    }
+}
+
+fn magic_and_version(version: u32) -> Vec<u8> {
+    match version {
+        ..VALKEY_SINCE => format!("REDIS{version:04}").into_bytes(),
+        _ => format!("VALKEY{version:03}").into_bytes(),
+    }
 }
 
 fn put_string(bytes: &[u8], out: &mut Vec<u8>) {

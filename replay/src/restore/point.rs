@@ -72,12 +72,15 @@ pub enum MomentError {
 }
 
 /// A position in the journal, and the base from which to reach it.
+#[derive(Clone)]
 pub(crate) struct RestorePoint {
     /// The base to start from. `None` means an empty dataset at offset 0.
     pub(crate) base: Option<Base>,
     pub(crate) position: StreamPosition,
     /// The latest capture time of any earlier transaction. `None` for the tail, which is resolved without reading the stream.
     pub(crate) captured: Option<WallTime>,
+    /// The journal's tail during the search.
+    pub(crate) tail: Offset,
 }
 
 /// Finds `moment` in the journal. Also finds the newest base that lies before `moment` and that some node still holds.
@@ -85,6 +88,31 @@ pub(crate) struct RestorePoint {
 /// # Errors
 /// When the moment is outside the retained history or before the first write, or the journal can't be read.
 pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Result<RestorePoint, MomentError> {
+    let point = locate(env, client, moment).await?;
+    require_a_write(env, client, &point).await?;
+    Ok(point)
+}
+
+/// Refuses a past moment before the first write. The user could mistake an empty dataset for the wanted data.
+pub(super) async fn require_a_write(
+    env: &Env,
+    client: &Client,
+    point: &RestorePoint,
+) -> Result<(), MomentError> {
+    if point.base.is_some() || point.captured.is_none() {
+        return Ok(());
+    }
+    match first_write(env, client, point.tail).await? {
+        None => Err(MomentError::NothingWritten),
+        Some((at, captured)) if point.position.at <= at => {
+            Err(MomentError::BeforeFirstWrite { at, captured })
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+/// Like [`resolve`], but accepts a moment before the first write.
+pub(super) async fn locate(env: &Env, client: &Client, moment: Moment) -> Result<RestorePoint, MomentError> {
     let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await?;
     let end = journal.position;
     match moment {
@@ -131,23 +159,16 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
             base,
             position,
             captured,
+            tail: end.tail,
         });
     }
     let position = find_position(env, client, from, moment, end.tail).await?;
-    if base.is_none() {
-        // Refuse a moment before the first write. The user could mistake an empty dataset for the wanted data.
-        let (at, captured) = first_write(env, client, end.tail)
-            .await?
-            .ok_or(MomentError::NothingWritten)?;
-        if position.at <= at {
-            return Err(MomentError::BeforeFirstWrite { at, captured });
-        }
-    }
     let captured = Some(position.captured);
     Ok(RestorePoint {
         base,
         position,
         captured,
+        tail: end.tail,
     })
 }
 

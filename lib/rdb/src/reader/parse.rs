@@ -23,11 +23,11 @@ pub(crate) mod opcode {
     /// Module metadata of the next key (Redis 8.6).
     pub(super) const KEY_META: u8 = 243;
     pub(super) const SLOT_INFO: u8 = 244;
-    pub(super) const FUNCTION2: u8 = 245;
+    pub(crate) const FUNCTION2: u8 = 245;
     pub(super) const MODULE_AUX: u8 = 247;
     pub(super) const IDLE: u8 = 248;
     pub(super) const FREQ: u8 = 249;
-    pub(super) const AUX: u8 = 250;
+    pub(crate) const AUX: u8 = 250;
     pub(super) const RESIZEDB: u8 = 251;
     pub(crate) const EXPIRETIME_MS: u8 = 252;
     pub(super) const EXPIRETIME: u8 = 253;

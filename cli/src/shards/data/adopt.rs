@@ -1,0 +1,65 @@
+//! `redoubt shards adopt`: makes each master of a running Redis Cluster a shard.
+
+use super::{ClusterAdoption, stock_cluster};
+use crate::args::Running;
+use crate::failure::Failure;
+use crate::{adopt, output};
+use futures_util::future::try_join_all;
+use redoubt_client::Client;
+use redoubt_dataset::Dataset;
+use redoubt_env::Env;
+use redoubt_proxy::adopt::Adoption;
+use redoubt_types::Quota;
+
+const NEXT_STEPS: &str = "The guarantees begin after these steps (docs/guides/adoption.md):
+  1. Start new cells for each shard.
+  2. Move all clients to the proxies.
+  3. Hand each shard over to a new cell: `redoubt failover --journal SHARD`.
+  4. When all shards are handed over, stop the old servers with their proxies and replays.";
+
+pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Result<(), Failure> {
+    env.files()
+        .list(&args.dir)
+        .map_err(Failure::at("use", &args.dir))?;
+    let upstream_of = |address: &str| {
+        adopt::upstream(
+            env,
+            Running {
+                server: address.to_owned(),
+                ..args.server.clone()
+            },
+        )
+    };
+    let masters = stock_cluster::masters(env, &args.server.server, &upstream_of).await;
+    let masters = masters.map_err(|e| e.with_message(format!("the cluster can't be adopted: {e}")))?;
+    let (dataset, mut adoptions) = (Dataset::new(env, nodes, args.name.as_str()), Vec::new());
+    for (number, master) in (1..).zip(&masters) {
+        let journal = dataset.shard_name(number)?;
+        output::line_about(
+            &journal,
+            &format!("{} with the slots {}", master.address, master.slots),
+        );
+        let adoption = Adoption {
+            upstream: upstream_of(&master.address)?,
+            dir: args.dir.clone(),
+            bytes_per_second_max: args.bytes_per_second,
+        };
+        adoptions.push((nodes.of_journal(&journal).as_shard_writer(), adoption));
+    }
+    if args.dry_run {
+        return Ok(());
+    }
+    let layout = Vec::from_iter(masters.into_iter().map(|master| master.slots));
+    dataset.create(&layout, Quota::default()).await?;
+    output::note(
+        "  each master needs a replay and a proxy with its --journal and --shard-bus; start no other cell yet",
+    );
+    try_join_all(adoptions.iter().map(|(client, adoption)| async move {
+        let prefix = format!("{}: ", client.journal());
+        let adopted = adopt::until_served(env, client, adoption, &prefix).await;
+        adopted.map_err(|e| e.with_message(format!("{prefix}{e}")))
+    }))
+    .await?;
+    output::note(NEXT_STEPS);
+    Ok(())
+}

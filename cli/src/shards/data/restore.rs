@@ -1,0 +1,213 @@
+//! `redoubt shards export` and `redoubt shards restore`.
+
+use super::{DatasetSource, NewDataset};
+use crate::args::Journal;
+use crate::failure::Failure;
+use crate::{archive, output, restore, timestamp};
+use redoubt_archive::{Archive, Span};
+use redoubt_client::Client;
+use redoubt_dataset::{Dataset, Error, plan};
+use redoubt_env::Env;
+use redoubt_replay::restore::sharded::{DatasetMoment, MergedRdb, Origin, OwnerError, ShardedError};
+use redoubt_shards::Slots;
+use redoubt_types::Quota;
+use std::path::Path;
+
+pub(super) async fn export(
+    env: &Env,
+    nodes: &Client,
+    source: &DatasetSource,
+    path: &Path,
+) -> Result<(), Failure> {
+    restore::check_absent(path)?;
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let (_, moment) = find_moment(env, nodes, source).await?;
+    for rdb in merge(
+        env,
+        &moment,
+        source,
+        &[Slots::all()],
+        dir.unwrap_or(Path::new(".")),
+    )
+    .await?
+    {
+        rdb.keep_as(path).map_err(restore::failure)?;
+        output::line(&format!("{}: {}", path.display(), describe(&rdb)));
+    }
+    Ok(())
+}
+
+pub(super) async fn into_new_dataset(
+    env: &Env,
+    nodes: &Client,
+    source: &DatasetSource,
+    target: &NewDataset,
+) -> Result<(), Failure> {
+    let dataset = Dataset::new(env, nodes, target.into.as_str());
+    let existing = dataset.map().await?;
+    if let Some(shard) = existing.shards.iter().find(|shard| shard.record.master.is_some()) {
+        return Err(Failure::failed(format!(
+            "a cell has served {}: restore into a dataset with a new name",
+            shard.journal
+        )));
+    }
+    let (shards, moment) = find_moment(env, nodes, source).await?;
+    let mut owners = Vec::from_iter(shards.iter().map(|client| (client, Slots::default())));
+    for (part, _) in moment.parts() {
+        owners[part.shard].1 = &owners[part.shard].1 | &part.slots;
+    }
+    owners.retain(|(_, slots)| !slots.is_empty());
+    let layout = match target.shards {
+        Some(count) => plan::even_split(count),
+        None => owners.iter().map(|(_, slots)| slots.clone()).collect(),
+    };
+    let client_of = |number| {
+        dataset
+            .shard_name(number)
+            .map(|journal| nodes.of_journal(&journal))
+    };
+    let targets = (1..)
+        .take(layout.len())
+        .map(client_of)
+        .collect::<Result<Vec<_>, _>>()?;
+    let rdbs = merge(env, &moment, source, &layout, &target.dir).await?;
+    for (client, rdb) in targets.iter().zip(&rdbs) {
+        // Refuse a mixture of two moments before anything changes.
+        if existing.record(client.journal()).is_some() {
+            rdb.is_loaded_in(client).await.map_err(failure)?;
+        }
+    }
+    dataset.create(&layout, Quota::default()).await?;
+    let notes = output::ProgressPrinter::new(env);
+    for ((client, rdb), slots) in targets.iter().zip(&rdbs).zip(&layout) {
+        let model = owners.iter().max_by_key(|(_, owned)| (owned & slots).len());
+        let loaded = rdb.load_into(client, model.map_or(client, |(model, _)| model), |text| {
+            notes.print(&text)
+        });
+        let incomplete = |e: Failure| {
+            e.with_message(format!(
+                "{e}; {} is incomplete, so start none of its cells",
+                target.into
+            ))
+        };
+        loaded.await.map_err(failure).map_err(incomplete)?;
+        output::line_about(
+            client.journal(),
+            &format!("{} slots, {}", slots.len(), describe(rdb)),
+        );
+    }
+    output::note("  now start the cells of these shards: docs/setup/shards.md");
+    Ok(())
+}
+
+/// Finds the moment, and prints where each slot comes from.
+async fn find_moment(
+    env: &Env,
+    nodes: &Client,
+    source: &DatasetSource,
+) -> Result<(Vec<Client>, DatasetMoment), Failure> {
+    let (name, mut shards, mut archived) = (source.name.as_str(), Vec::new(), Vec::new());
+    let origin = if let Some(url) = &source.archive {
+        let found = async { Archive::at(url)?.find_shards(name).await };
+        archived = found.await.map_err(archive::to_failure)?;
+        archived.retain(|last| !source.skip.contains(&last.cluster));
+        for last in &archived {
+            let journal = Journal {
+                endpoints: Vec::new(),
+                journal: last.journal.clone(),
+                cluster: Some(last.cluster),
+            };
+            shards.push(archive::client(env, url, journal).await?);
+        }
+        Origin::Archive
+    } else {
+        let map = Dataset::new(env, nodes, name).map().await?;
+        shards.extend(map.shards.iter().map(|shard| nodes.of_journal(&shard.journal)));
+        Origin::Nodes
+    };
+    if shards.is_empty() {
+        let place = if origin == Origin::Nodes {
+            "on these nodes"
+        } else {
+            "in this archive"
+        };
+        return Err(Failure::failed(format!("there is no dataset {name} {place}")));
+    }
+    let found = DatasetMoment::find(env, &shards, origin, source.to_time).await;
+    let moment = found.map_err(|error| with_advice(error, &archived))?;
+    for (part, captured) in moment.parts() {
+        let last = archived.get(part.shard).filter(|last| last.end.at == part.at);
+        let time = timestamp::format_as_suffix(captured.or(last.map(|last| last.captured)));
+        let remark = match last {
+            _ if part.is_given => ", where it gave them away",
+            Some(_) => ", where its archive ends",
+            None => "",
+        };
+        let text = format!(
+            "{} slots up to offset {}{time}{remark}",
+            part.slots.len(),
+            part.at
+        );
+        output::line_about(shards[part.shard].journal(), &text);
+    }
+    Ok((shards, moment))
+}
+
+async fn merge(
+    env: &Env,
+    moment: &DatasetMoment,
+    source: &DatasetSource,
+    layout: &[Slots],
+    dir: &Path,
+) -> Result<Vec<MergedRdb>, Failure> {
+    let (config, notes) = (
+        restore::config(source.scratch.clone(), dir),
+        output::ProgressPrinter::new(env),
+    );
+    moment
+        .merge(layout, &config, &|text| notes.print(&text))
+        .await
+        .map_err(failure)
+}
+
+fn describe(rdb: &MergedRdb) -> String {
+    let (summary, server) = (rdb.summary(), rdb.summary().server.as_deref().unwrap_or_default());
+    format!(
+        "{} keys, {} bytes of RDB by {server}",
+        summary.keys, summary.bytes
+    )
+}
+
+fn with_advice(error: ShardedError, archived: &[Span]) -> Failure {
+    match error {
+        ShardedError::Owner(_) | ShardedError::NoRecord(_) if !archived.is_empty() => {
+            let line = |last: &Span| {
+                format!(
+                    "\n  {} {} until {}",
+                    last.cluster,
+                    last.journal,
+                    timestamp::format(last.captured)
+                )
+            };
+            let list = String::from_iter(archived.iter().map(line));
+            Failure::failed(format!(
+                "{error}. The archive has these journals, and --skip CLUSTER-ID ignores one:{list}"
+            ))
+        }
+        ShardedError::Owner(OwnerError::NoOwner(_)) => Failure::failed(format!(
+            "{error}. If they were moving, choose another time. If their shard was removed since, use --archive"
+        )),
+        error => failure(error),
+    }
+}
+
+fn failure(error: ShardedError) -> Failure {
+    let message = error.to_string();
+    match error {
+        ShardedError::Shard(_, error) => restore::failure(*error).with_message(message),
+        ShardedError::Journal(error) => Error::from(error).into(),
+        ShardedError::Request(error) => Error::from(error).into(),
+        ShardedError::Upload(_) => Failure::unavailable(message),
+        _ => Failure::failed(message),
+    }
+}

@@ -1,0 +1,158 @@
+//! Exports and restores moments around a move, from the nodes and from an archive.
+
+use super::{EACH_TYPE, SLOTS, SOON, assert_exports, assert_refused, run, write};
+use redoubt_env::Env;
+use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
+use redoubt_tests::{
+    PausePoint, Server, assert_catches, assert_contains, ensure, eventually, exec, format_time, redoubt,
+    succeeded, tail_of, try_connect_as, wait_for_log, words_of,
+};
+use std::time::Duration;
+
+fn archiving_to(url: &str) -> CellOptions {
+    CellOptions::default().flags("replay", &format!("--archive {url} --archive-every 100ms"))
+}
+
+async fn wait_until_archived(dataset: &Sharded, shard: usize, url: &str) {
+    let tail = tail_of(&dataset.journal(shard), SOON).await.get();
+    let line = format!(
+        "archive list {url} --journal {} --output json",
+        dataset.journal_name(shard)
+    );
+    eventually("an archive up to the tail", SOON, || async {
+        let (_, out, err) = redoubt(&words_of(&line)).await;
+        let listed: serde_json::Value = serde_json::from_str(&out).map_err(|_| err)?;
+        ensure(listed["to"].as_u64() >= Some(tail), out)
+    })
+    .await;
+}
+
+/// Returns a time that separates earlier writes from later writes.
+async fn now() -> String {
+    let time = Env::real().wall();
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    format_time(time)
+}
+
+#[tokio::test]
+async fn s16_a_moment_inside_a_move_has_each_key_once() {
+    let (dir, pause) = (tempfile::tempdir().unwrap(), PausePoint::new("pause_before_give"));
+    let url = dir.path().to_str().unwrap();
+    let mut dataset = Sharded::start(2, 1, archiving_to(url).bugs(pause.planted())).await;
+    let (plain, too_early) = (Server::start(&[]).await, now().await);
+    let before = write(&dataset, &plain, EACH_TYPE).await;
+
+    pause.hold();
+    let opened = dataset.open_move(1, 2, "0-99").await;
+    wait_for_log("held at pause_before_give", SOON, || dataset.cells[0].proxy.log()).await;
+    let inside = now().await;
+    // The target's archive ends with the copies and without Take. The source's archive will end after the copies are deleted.
+    wait_until_archived(&dataset, 2, url).await;
+    dataset.cell(2, 1).replay.kill().await;
+    pause.release();
+    dataset.wait_for_move(opened).await.unwrap();
+    wait_until_archived(&dataset, 1, url).await;
+    let out = assert_exports(&dataset, &format!("data --archive {url}"), &before).await;
+    assert_contains(&out, &["data-1: 100 slots", "where it gave them away"]);
+
+    let after = write(&dataset, &plain, "DEL h|INCR s").await;
+    assert_exports(&dataset, &format!("data --to-time {inside}"), &before).await;
+    assert_exports(&dataset, "data", &after).await;
+    succeeded(redoubt(&["archive", "verify", url, "--journal", "data-1"]).await);
+
+    let early = format!("shards export data {url}/x --to-time {too_early}");
+    assert_refused(&dataset, &early, "nothing had been written").await;
+    assert_refused(
+        &dataset,
+        &format!("shards export other {url}/x"),
+        "no dataset other",
+    )
+    .await;
+    let second = dataset.journal(2).describe(SOON).await.unwrap().cluster;
+    let partial = format!("shards export data {url}/x --archive {url} --skip {second}");
+    assert_refused(&dataset, &partial, "the slots 8192-16383 have no owner").await;
+    let (_, _, err) = dataset
+        .admin(&["export", "--journal", "data-1", &format!("{url}/x")])
+        .await;
+    assert_contains(&err, &["is one shard", "`redoubt shards export data`"]);
+}
+
+#[test]
+fn catches_s16_copies_are_restored() {
+    assert_catches(
+        "s16_a_moment_inside_a_move_has_each_key_once",
+        "s16_copies_are_restored",
+    );
+}
+
+#[test]
+fn catches_s16_source_is_read_after_its_give() {
+    assert_catches(
+        "s16_a_moment_inside_a_move_has_each_key_once",
+        "s16_source_is_read_after_its_give",
+    );
+}
+
+#[tokio::test]
+async fn a_new_dataset_gets_the_keys_functions_and_users_from_before_a_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().to_str().unwrap();
+    let (mut dataset, plain) = (
+        Sharded::start(2, 0, archiving_to(url)).await,
+        Server::start(&[]).await,
+    );
+    for shard in 1..=2 {
+        run(&dataset, &format!("settings on --journal data-{shard}")).await;
+    }
+    dataset.start_cells(1..=2, 1).await;
+    let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+    for mut conn in [
+        dataset.connect(1).await,
+        dataset.connect(2).await,
+        plain.connect().await,
+    ] {
+        exec(&mut conn, ("FUNCTION", "LOAD", library)).await;
+        exec(&mut conn, words_of("ACL SETUSER app on >secret +@all ~*")).await;
+    }
+    let (expected, moment) = (write(&dataset, &plain, EACH_TYPE).await, now().await);
+    write(&dataset, &plain, "DEL h|INCR s").await;
+    for shard in 1..=2 {
+        wait_until_archived(&dataset, shard, url).await;
+        let line = format!("settings list --archive {url} --journal data-{shard}");
+        eventually("an archived user", SOON, || async {
+            let users = run(&dataset, &line).await;
+            ensure(users.contains("app"), users)
+        })
+        .await;
+    }
+    run(&dataset, "shards remove data-2 --yes --batch 8192").await;
+
+    let restore = |rest: &str| format!("shards restore data --dir {url} --shards 3 --into {rest}");
+    assert_refused(&dataset, &restore("data"), "a cell has served data-1").await;
+    assert_refused(
+        &dataset,
+        &restore(&format!("new --to-time {moment}")),
+        "use --archive",
+    )
+    .await;
+    let line = restore(&format!("new --to-time {moment} --archive {url}"));
+    run(&dataset, &line).await;
+    assert_refused(&dataset, &restore("new"), "holds another moment").await;
+    run(&dataset, &line).await;
+
+    dataset.dataset = "new".to_owned();
+    dataset.start_cells(1..=3, 1).await;
+    assert_exports(&dataset, "new", &expected).await;
+    for (shard, slot) in (1..).zip(SLOTS) {
+        try_connect_as(dataset.port(shard).await, "app", "secret")
+            .await
+            .unwrap();
+        assert_eq!(
+            dataset
+                .client()
+                .query::<u64>(("INCR", key_in_slot(slot, "s")))
+                .await,
+            2
+        );
+    }
+}

@@ -14,6 +14,7 @@ mod list;
 mod message;
 mod recovery;
 mod search;
+pub mod shards;
 mod state;
 mod steps;
 mod stream;

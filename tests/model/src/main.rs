@@ -1,6 +1,6 @@
 //! Searches the states of the model that the command line describes. README.md explains the arguments.
 
-use redoubt_model::{Bug, Config, Fault, search};
+use redoubt_model::{Bug, Config, Fault, search, shards};
 use std::process::ExitCode;
 
 /// The default limit on states. A search of this size takes at most half a minute and a gigabyte of memory.
@@ -19,6 +19,11 @@ fn usage() {
     for (_, name, description) in Bug::ALL {
         println!("  {name:28}{description}");
     }
+    println!("\nWith shards=2 or shards=3, the world is a sharded dataset.");
+    println!("settings: moves writes flushes takeovers restarts cancels\n\nbugs:");
+    for (_, name, description) in shards::Bug::ALL {
+        println!("  {name:32}{description}");
+    }
 }
 
 fn main() -> ExitCode {
@@ -34,14 +39,18 @@ fn main() -> ExitCode {
         usage();
         return ExitCode::SUCCESS;
     }
-    let config = match Config::parse(&words.join(" ")) {
-        Ok(config) => config,
+    let world = words.join(" ");
+    let outcome = match words.iter().any(|word| word.starts_with("shards=")) {
+        true => shards::Config::parse(&world).map(|config| shards::search(&config, states_max)),
+        false => Config::parse(&world).map(|config| search(&config, states_max)),
+    };
+    let outcome = match outcome {
+        Ok(outcome) => outcome,
         Err(error) => {
             eprintln!("{error}\n`redoubt-model help` lists what there is");
             return ExitCode::from(2);
         }
     };
-    let outcome = search(&config, states_max);
     for (description, times) in &outcome.step_counts {
         println!("{times:12}  {description}");
     }

@@ -135,7 +135,7 @@ fn retrace(config: &Config, edges: &[Edge], last: Edge, description: String) -> 
 }
 
 /// Returns a 64-bit hash of the state.
-pub(crate) fn fingerprint(state: &World) -> u64 {
+pub(crate) fn fingerprint(state: &impl Hash) -> u64 {
     let mut mixer = Mixer::default();
     state.hash(&mut mixer);
     mixer.finish()

@@ -11,6 +11,7 @@ use crate::stored::TaskHeading;
 use alarms::Alarms;
 use futures_util::stream::{self, StreamExt};
 use redoubt_client::{Client, ListedJournal, SurveyPace};
+use redoubt_env::Env;
 use redoubt_executor::{Notice, NoticeState, Weight};
 use redoubt_types::JournalName;
 use redoubt_verdict::{Facts, Kind, Problem, QUERIES_MAX, Verdict, survey_pause};
@@ -35,7 +36,7 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
             let listed = context.list_journals(&nodes).await;
             let verdicts = judge_all(
                 &nodes,
-                &SurveyPace::new(&context.env),
+                &context.env,
                 &context.declaration(),
                 listed.as_deref().unwrap_or_default(),
             )
@@ -55,7 +56,7 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
 
 async fn judge_all(
     nodes: &Client,
-    pace: &SurveyPace,
+    env: &Env,
     declaration: &Declaration,
     listed: &[ListedJournal],
 ) -> Verdicts {
@@ -65,6 +66,8 @@ async fn judge_all(
         .filter(|instance| instance.journal && !instance.delete);
     let names = instances.flat_map(|instance| journals_of(instance, listed));
     let names = Vec::from_iter(names.chain([redoubt_store::JOURNAL.to_owned()]));
+    let datasets = &redoubt_dataset::survey(env, nodes, listed).await;
+    let pace = &SurveyPace::new(env);
     let judge = |name: String| async move {
         let journal = JournalName::parse(&name).ok()?;
         if !listed.is_empty() && listed.iter().all(|found| found.name != journal) {
@@ -73,6 +76,7 @@ async fn judge_all(
         let (responses, vitals) = pace.run(nodes.status_with_vitals(&journal)).await;
         let mut facts = Facts::new(&journal, &responses, listed);
         facts.vitals = &vitals;
+        facts.datasets = datasets;
         let dataset = || declaration.dataset(split_name(&name)?.0);
         match declaration.instances.get(&name).or_else(dataset) {
             Some(instance) => facts.declare(instance.container_count(), &instance.replay),

@@ -70,6 +70,10 @@ impl HealthChecker {
         named.cloned().collect()
     }
 
+    pub(crate) fn parts(&self) -> &[ComponentSpec] {
+        &self.parts
+    }
+
     pub(crate) fn is_sharded(&self) -> bool {
         shards::proxies(&self.parts).next().is_some()
     }

@@ -1,13 +1,18 @@
 //! The sharded dataset of `dev up --shards`.
 
+use super::health::HealthChecker;
 use super::layout::{ComponentKind, ComponentSpec};
+use super::paths::Paths;
 use crate::args::Up;
 use crate::failure::Failure;
 use crate::output;
 use redoubt_dataset::{Dataset, plan};
+use redoubt_env::Env;
 use redoubt_shards::shard_name;
 use redoubt_types::{JournalName, Quota};
 use serde::{Deserialize, Serialize};
+use std::io;
+use std::time::Duration;
 
 /// The dataset's name.
 pub(super) const DATASET: &str = "dev";
@@ -58,8 +63,15 @@ pub(super) fn proxies(parts: &[ComponentSpec]) -> impl Iterator<Item = &Componen
         .filter(|part| part.kind == ComponentKind::Proxy && part.bus_port.is_some())
 }
 
-/// Creates the dataset, or adds the missing shards. `journals` are the shards that get cells.
-pub(super) async fn create(dataset: &Dataset, journals: &[JournalName]) -> Result<(), Failure> {
+/// Creates the dataset, or adds the missing shards. No server may run yet.
+pub(super) async fn create(
+    env: &Env,
+    checker: &HealthChecker,
+    paths: &Paths,
+    patience: Duration,
+) -> Result<(), Failure> {
+    let dataset = Dataset::new(env, checker.client(), DATASET).with_patience(patience);
+    let journals = checker.named_journals();
     let (map, count) = (dataset.map().await?, journals.len() as u32);
     let mut owners = map
         .shards
@@ -71,6 +83,15 @@ pub(super) async fn create(dataset: &Dataset, journals: &[JournalName]) -> Resul
             shard.journal
         )));
     }
+    for part in checker.parts() {
+        if part.kind.is_server()
+            && map
+                .record(&part.journal)
+                .is_none_or(|record| record.master.is_none())
+        {
+            set_files_aside(env, paths, part)?;
+        }
+    }
     if !map.unowned().is_empty() && map.shards.iter().all(|shard| shard.record.master.is_none()) {
         dataset.create(&plan::even_split(count), Quota::default()).await?;
         return Ok(());
@@ -81,6 +102,18 @@ pub(super) async fn create(dataset: &Dataset, journals: &[JournalName]) -> Resul
             output::note(&format!(
                 "  {added} is new, and gets its slots from `redoubt shards rebalance {DATASET}`"
             ));
+        }
+    }
+    Ok(())
+}
+
+/// Makes a server start empty. It may have served a removed shard of the same name, and its proxy would refuse that history.
+fn set_files_aside(env: &Env, paths: &Paths, server: &ComponentSpec) -> Result<(), Failure> {
+    for name in ["dump.rdb", "nodes.conf"] {
+        let file = paths.component(&server.name).join(name);
+        match env.files().rename(&file, &file.with_extension("old")) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed.map_err(Failure::at("rename", &file))?,
         }
     }
     Ok(())

@@ -1,13 +1,13 @@
 //! The startup task. It runs beside the supervisor's loop, bootstraps the journal and waits until the cluster is healthy.
 
 use super::health::{Health, HealthChecker};
+use super::paths::Paths;
 use super::shards;
 use crate::failure::Failure;
 use crate::output;
 use crate::small_files;
 use crate::{bootstrap, duration, journal};
 use futures_util::future::{FutureExt, try_join_all};
-use redoubt_dataset::Dataset;
 use redoubt_env::Env;
 use redoubt_env::files::Files;
 use redoubt_types::{BootTime, Quota};
@@ -48,6 +48,7 @@ pub(crate) enum TaskEvent {
 pub(crate) async fn start(
     env: Env,
     checker: HealthChecker,
+    paths: Paths,
     timeout: Duration,
     events: mpsc::Sender<TaskEvent>,
 ) {
@@ -62,7 +63,7 @@ pub(crate) async fn start(
         }
         Err(bootstrap::Error::Final(failure)) => return send(TaskEvent::Failed(failure)).await,
     }
-    let creating = create_journals(&env, &checker, until);
+    let creating = create_journals(&env, &checker, &paths, until);
     if let Err(failure) = with_progress_message(&env, "creating the journals", creating).await {
         return send(TaskEvent::Failed(failure)).await;
     }
@@ -72,11 +73,14 @@ pub(crate) async fn start(
     send(until_healthy(&env, &checker, until).await).await;
 }
 
-async fn create_journals(env: &Env, checker: &HealthChecker, until: BootTime) -> Result<(), Failure> {
+async fn create_journals(
+    env: &Env,
+    checker: &HealthChecker,
+    paths: &Paths,
+    until: BootTime,
+) -> Result<(), Failure> {
     if checker.is_sharded() {
-        let dataset =
-            Dataset::new(env, checker.client(), shards::DATASET).with_patience(until.since(env.now()));
-        return shards::create(&dataset, &checker.named_journals()).await;
+        return shards::create(env, checker, paths, until.since(env.now())).await;
     }
     for names in checker.named_journals().chunks(journal::CREATIONS_MAX) {
         let create = |name| journal::create(env, checker.client(), name, Quota::default(), until);

@@ -108,6 +108,7 @@ impl Supervisor {
         let starting = starting::start(
             self.env.clone(),
             self.checker.clone(),
+            self.setup.paths.clone(),
             self.setup.timeout,
             self.task_event_sender.clone(),
         );

@@ -57,6 +57,8 @@ pub struct RefusalCode(u8);
 impl RefusalCode {
     /// The code for a command whose deciding argument lies beyond the bytes that the proxy buffers.
     const UNSEEN: RefusalCode = RefusalCode(RULES.len() as u8);
+    /// The code for a command with a NUL in a word that a rule may depend on.
+    const NUL: RefusalCode = RefusalCode(Self::UNSEEN.0 + 1);
 
     /// Returns the code as a number below 100.
     pub const fn get(self) -> u8 {
@@ -65,13 +67,17 @@ impl RefusalCode {
 
     /// Returns the code `n`, if there is such a rule.
     pub fn new(n: u8) -> Option<Self> {
-        (n <= Self::UNSEEN.0).then_some(RefusalCode(n))
+        (n <= Self::NUL.0).then_some(RefusalCode(n))
     }
 
     /// Returns the error that the client gets, without `-` and CR LF.
     pub fn text(self) -> String {
         let (label, why) = match RULES.get(usize::from(self.0)) {
             Some(rule) => (rule.label, rule.why),
+            None if self == Self::NUL => (
+                "a name or an option with a NUL byte",
+                "the server may ignore the rest of the word",
+            ),
             None => (
                 "this command with more than 64 KB",
                 "what it would do can't be seen before it is passed on",
@@ -286,6 +292,9 @@ static RULES: &[Rule] = &[
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
 pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peers: &Peers) -> CommandAction {
     let name = head.name();
+    if options::has_nul_in_keyword(head) {
+        return CommandAction::Refuse(RefusalCode::NUL);
+    }
     for (code, rule) in RULES.iter().enumerate() {
         // Compare the lengths first. This loop runs for every command, and most names differ from the rule's name in length.
         if name.len() == rule.command.len() && name.eq_ignore_ascii_case(rule.command.as_bytes()) {
@@ -378,6 +387,11 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
         Check::ClientKill if !head.is(1, "kill") => CheckOutcome::Passes,
         Check::ClientTracking if !head.is(1, "tracking") => CheckOutcome::Passes,
         Check::ClientUnblock | Check::ClientKill | Check::ClientTracking if !is_whole => CheckOutcome::Unseen,
+        Check::ClientKill | Check::ClientTracking
+            if head.args.iter().any(|arg| options::is_cut_by_nul(arg)) =>
+        {
+            CheckOutcome::Refused
+        }
         Check::ClientUnblock => (head.arg_count > 2 && kill::is_own_id(head.arg(2), peers)).into(),
         Check::ClientKill => kill::may_kill_own_connection(&head.args[2..], peers).into(),
         Check::ClientTracking => {
@@ -386,7 +400,7 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
                 .any(|pair| pair[0].eq_ignore_ascii_case(b"redirect") && kill::is_own_id(&pair[1], peers))
                 .into()
         }
-        Check::ScriptDebugSync => (head.is(1, "debug") && head.is(2, "sync")).into(),
+        Check::ScriptDebugSync => (head.is(1, "debug") && options::is_option(head, 2, "sync")).into(),
         Check::Acl => check_users(head, peers),
         Check::LimitedUsers(limit, words) => {
             (has_subcommand_in(words) && peers.user_limit() == Some(*limit)).into()
@@ -436,6 +450,7 @@ fn check_parameters(head: &RequestHead, peers: &Peers) -> CheckOutcome {
     for at in (2..head.arg_count).step_by(2) {
         match head.args.get(at) {
             Some(name) if is_relied_on(name, head.args.get(at + 1), peers) => return CheckOutcome::Refused,
+            Some(name) if options::is_cut_by_nul(name) => return CheckOutcome::Refused,
             Some(_) => {}
             None => outcome = CheckOutcome::Unseen,
         }

@@ -10,7 +10,7 @@ pub(super) fn has_idmp_option(head: &RequestHead) -> Option<bool> {
     let mut at = 2;
     while at < head.arg_count {
         head.args.get(at)?;
-        let is = |words: &[&str]| words.iter().any(|word| head.is(at, word));
+        let is = |words: &[&str]| words.iter().any(|word| is_option(head, at, word));
         if is(&["idmp", "idmpauto"]) {
             return Some(true);
         }
@@ -18,7 +18,7 @@ pub(super) fn has_idmp_option(head: &RequestHead) -> Option<bool> {
             () if is(&["nomkstream", "keepref", "delref", "acked", "=", "~"]) => 1,
             // These options take a value. There may be a `=` or `~` between the option and its value.
             () if is(&["maxlen", "minid", "limit"]) => {
-                let exactness = head.is(at + 1, "=") || head.is(at + 1, "~");
+                let exactness = is_option(head, at + 1, "=") || is_option(head, at + 1, "~");
                 2 + usize::from(exactness)
             }
             () => return Some(false),
@@ -32,10 +32,10 @@ pub(super) fn has_persist_option(head: &RequestHead) -> Option<bool> {
     let mut at = 2;
     while at < head.arg_count {
         head.args.get(at)?;
-        if head.is(at, "persist") {
+        if is_option(head, at, "persist") {
             return Some(true);
         }
-        at += if head.is(at, "fields") {
+        at += if is_option(head, at, "fields") {
             let count = std::str::from_utf8(head.arg(at + 1)).ok();
             // With an invalid field count the command does nothing.
             let count = count.and_then(|n| n.parse::<u32>().ok()).unwrap_or(0);
@@ -45,4 +45,26 @@ pub(super) fn has_persist_option(head: &RequestHead) -> Option<bool> {
         };
     }
     Some(false)
+}
+
+/// Whether the server takes the argument at `position` for the option `word`. A server compares words only up to their first NUL.
+pub(super) fn is_option(head: &RequestHead, position: usize, word: &str) -> bool {
+    let option = head.arg(position).split(|byte| *byte == 0).next();
+    option.is_some_and(|option| option.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Whether the argument is a word with a NUL behind it. No keyword has fewer than two letters.
+pub(super) fn is_cut_by_nul(arg: &[u8]) -> bool {
+    arg.iter()
+        .position(|byte| !byte.is_ascii_graphic())
+        .is_some_and(|at| at >= 2 && arg[at] == 0)
+}
+
+/// Whether the server may run another command than the proxy sees. It sometimes takes `SHUTDOWN\0x` for `SHUTDOWN`.
+pub(super) fn has_nul_in_keyword(head: &RequestHead) -> bool {
+    const INSPECTED: &[&str] = &[
+        "acl", "client", "cluster", "config", "function", "module", "script",
+    ];
+    is_cut_by_nul(head.name())
+        || (INSPECTED.iter().any(|name| head.is(0, name)) && is_cut_by_nul(head.arg(1)))
 }

@@ -18,6 +18,7 @@ pub(crate) use watcher::propagate_pause;
 pub use writes::WriteCommands;
 
 use super::number::parse_number;
+use super::options::is_option;
 use redoubt_env::Task;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::BootTime;
@@ -80,8 +81,8 @@ pub fn classify_pause_command(head: &RequestHead) -> Option<PauseAction> {
     };
     Some(match head.arg_count {
         3 => PauseAction::Asks(PauseRequest::Pause(PauseKind::All, ms)),
-        4 if head.is(3, "all") => PauseAction::Asks(PauseRequest::Pause(PauseKind::All, ms)),
-        4 if head.is(3, "write") => PauseAction::Asks(PauseRequest::Pause(PauseKind::Write, ms)),
+        4 if is_option(head, 3, "all") => PauseAction::Asks(PauseRequest::Pause(PauseKind::All, ms)),
+        4 if is_option(head, 3, "write") => PauseAction::Asks(PauseRequest::Pause(PauseKind::Write, ms)),
         4 => PauseAction::Wrong,
         _ => PauseAction::Odd,
     })

@@ -300,12 +300,12 @@ fn command_is_refused_if_its_deciding_argument_is_not_visible() {
 #[test]
 fn refusal_names_the_command_and_reason_in_a_single_line() {
     assert!(RULES.len() < 100, "a code has two digits");
-    for n in 0..=RefusalCode::UNSEEN.get() {
+    for n in 0..=RefusalCode::NUL.get() {
         let text = RefusalCode::new(n).unwrap().text();
         assert!(text.starts_with("ERR "), "{text}");
         assert!(!text.contains(['\r', '\n']), "{text}");
     }
-    assert!(RefusalCode::new(RefusalCode::UNSEEN.get() + 1).is_none());
+    assert!(RefusalCode::new(RefusalCode::NUL.get() + 1).is_none());
     let Refuse(code) = inspect_line("shutdown") else {
         panic!("refused")
     };
@@ -368,4 +368,27 @@ fn proxy_handles_a_valid_pause_and_forwards_a_malformed_pause() {
     ] {
         assert_eq!(inspect_line(line), Forward, "{line}");
     }
+}
+
+#[test]
+fn a_nul_does_not_hide_a_word_from_the_rules() {
+    let is_refused = |line: &'static str| {
+        let args = Vec::from_iter(line.split(' ').map(Bytes::from));
+        let head = RequestHead {
+            arg_count: args.len(),
+            args,
+        };
+        matches!(inspect(&head, || None, &Peers::default()), CommandAction::Refuse(code) if RefusalCode::new(code.get()).is_some())
+    };
+    for line in [
+        "ASKING\0x",
+        "CONFIG REWRITE\0x",
+        "CONFIG SET requirepass\0x a",
+        "CLIENT KILL TYPE normal\0",
+        "SCRIPT DEBUG SYNC\0",
+        "HGETEX h PERSIST\0 FIELDS 1 f",
+    ] {
+        assert!(is_refused(line), "{line:?}");
+    }
+    assert!(!is_refused("SET key\0x value\0"));
 }

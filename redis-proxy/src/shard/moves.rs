@@ -138,6 +138,7 @@ impl Mover {
             env,
             control: proven.control.without_reply_limit(),
             deadline: SERVER_DEADLINE,
+            has_clients: true,
         })
     }
 

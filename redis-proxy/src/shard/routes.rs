@@ -10,6 +10,8 @@ pub(super) struct Routes {
     pub(super) server_id: String,
     /// The slots that the cell's server accepts now.
     pub(super) open: Slots,
+    /// The slots that this cell is giving away, until the target's server has them.
+    pub(super) frozen: Slots,
     /// The number of running sessions. Without a session, the routes are outdated.
     pub(super) sessions: u32,
     map: SlotMap,
@@ -31,11 +33,12 @@ pub(super) enum Route<'a> {
 
 impl Routes {
     pub(super) fn new(own: JournalName) -> Self {
-        let (server_id, open, sessions, map, listed, served) = Default::default();
+        let (server_id, open, frozen, sessions, map, listed, served) = Default::default();
         Routes {
             own,
             server_id,
             open,
+            frozen,
             sessions,
             map,
             listed,
@@ -106,6 +109,7 @@ impl Routes {
     pub(super) fn route(&self, slot: u16) -> Route<'_> {
         match self.shards().find(|(_, _, slots)| slots.contains(slot)) {
             None => Route::Closed,
+            Some(_) if self.frozen.contains(slot) => Route::Wait,
             Some((shard, ..))
                 if !self.served.contains(slot)
                     || (shard.journal == self.own && !self.open.contains(slot)) =>

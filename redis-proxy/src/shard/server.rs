@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// How many slots change their owner in one write. The server reads that much at once.
 const SLOTS_PER_WRITE: usize = 64;
+/// How many such writes a takeover sends without waiting.
+const STEPS_PER_PIPELINE: usize = 32;
 /// Valkey logs a line for each slot that changes its owner. Beyond this many slots, the proxy lowers the log level meanwhile.
 const LOGGED_SLOTS_MAX: usize = 1024;
 
@@ -34,6 +36,7 @@ pub(super) struct ClusterServer {
     pub(super) control: Control,
     /// The time limit for one pipeline.
     pub(super) deadline: Duration,
+    pub(super) has_clients: bool,
 }
 
 impl ClusterServer {
@@ -114,13 +117,17 @@ impl ClusterServer {
         if is_quiet {
             self.call("CONFIG SET loglevel warning").await?;
         }
-        for chunk in Vec::from_iter(lost.iter()).chunks(SLOTS_PER_WRITE) {
+        let steps = Vec::from_iter(Vec::from_iter(lost.iter()).chunks(SLOTS_PER_WRITE).map(|chunk| {
             let chunk = Slots::from_iter(chunk.iter().copied());
-            let commands = release(&chunk)
-                .into_iter()
-                .chain(set_each(&chunk, &format!("NODE {STAND_IN}")));
-            self.run_at_once(commands.chain(mark_importing(&(&chunk & importing))).collect())
-                .await?;
+            [
+                Vec::from_iter(release(&chunk)),
+                set_each(&chunk, &format!("NODE {STAND_IN}")),
+                mark_importing(&(&chunk & importing)),
+            ]
+            .concat()
+        }));
+        for steps in steps.chunks(if self.has_clients { 1 } else { STEPS_PER_PIPELINE }) {
+            self.run_at_once(steps.concat()).await?;
         }
         if is_quiet {
             self.call("CONFIG SET loglevel notice").await?;
@@ -139,8 +146,8 @@ impl ClusterServer {
 
     /// Runs the commands without a client's command between them. That client would get `CLUSTERDOWN`.
     async fn run_at_once(&mut self, commands: Vec<Command>) -> Result<(), Failure> {
-        if commands.is_empty() {
-            return Ok(());
+        if commands.is_empty() || !self.has_clients {
+            return self.call_all(&commands).await.map(drop);
         }
         match self
             .call_all(&[&[words("MULTI")], &commands[..], &[words("EXEC")]].concat())

@@ -63,7 +63,10 @@ impl ShardSession {
         session.shard.get_or_init(|| Arc::clone(&shard));
         session.peers.set_shard(Arc::clone(&cell));
         cell.stand_in.mode.send_replace(Mode::Relaying(publications));
-        cell.routes.send_modify(|routes| routes.sessions += 1);
+        cell.routes.send_modify(|routes| {
+            routes.sessions += 1;
+            routes.frozen = Default::default();
+        });
         let guards = (
             ServingGuard(Arc::clone(&cell)),
             session.end_with_guard("the shard's task has ended"),

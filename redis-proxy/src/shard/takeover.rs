@@ -24,7 +24,8 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 /// Ten years.
 const NODE_TIMEOUT_MS_MIN: u64 = 315_360_000_000;
 const START_AGAIN: &str = "stop it, delete its nodes.conf and its RDB file, and start it again";
-const STOCK_SERVER: &str = "the server belongs to a stock cluster, so it can't be a standby: stop this cell once all shards have handed over";
+const STOCK_SERVER: &str = "the server belongs to a stock cluster, so it can't be a standby: stop this cell once all shards have handed over. If it was not \
+                            adopted, stop it, delete its nodes.conf and its RDB file, and start it again";
 
 /// The shard's part of a cell's takeover.
 pub(crate) struct ShardTakeover {
@@ -76,8 +77,8 @@ impl ShardTakeover {
         let nodes = server.nodes().await?;
         if !nodes.is_stock() {
             self.check_isolation(&mut server, &nodes).await?;
-            // The takeover decides about a master with a backlog, which may hold the only copy of some writes.
-            let is_new = state.is_master() && state.replication.backlog_first_byte_offset == 0;
+            // A master that was promoted may hold the only copy of some writes, so the takeover decides about it.
+            let is_new = state.is_master() && state.replication.replid2.is_none();
             if is_new && !(nodes.stand_in.is_some() && planted::on("s03_restarted_master_stays")) {
                 self.make_replica(&mut server, nodes).await?;
                 return Err(Event::Done);
@@ -161,6 +162,7 @@ impl ShardTakeover {
             env,
             control,
             deadline: DEADLINE,
+            has_clients: false,
         };
         let info = server.text("INFO").await?;
         let info = parse_info(info.as_bytes());

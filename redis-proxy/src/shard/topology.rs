@@ -74,12 +74,18 @@ pub(super) fn rewrite(frame: &[u8], routes: &Routes) -> Option<Vec<u8>> {
         _ => bulk(&content),
     };
     let rewritten = match (&reply, reply.as_str()) {
-        (Value::Array(items), _) if items.first()?.field("nodes").is_some() => shards(&groups, is_resp3),
+        (Value::Array(items), _) if items.first()?.field("nodes").is_some() => {
+            shards(&groups, items[0].field("id").is_some(), is_resp3)
+        }
         (Value::Array(items), _) => match items.first()?.as_array()? {
             [Value::Int(_), Value::Int(_), Value::Array(_), ..] => slots(&groups, is_resp3),
             _ => return None,
         },
-        (_, Some(content)) if content.starts_with("cluster_state:") => text(info(content, &groups)),
+        (_, Some(content))
+            if content.starts_with("cluster_state:") && content.contains("\r\ncluster_my_epoch:") =>
+        {
+            text(info(content, &groups))
+        }
         (_, Some(id)) if id == routes.server_id => {
             bulk(&groups.iter().find(|group| group.is_own)?.nodes[0].id)
         }
@@ -128,7 +134,8 @@ fn slots(groups: &[Group<'_>], is_resp3: bool) -> String {
     }))
 }
 
-fn shards(groups: &[Group<'_>], is_resp3: bool) -> String {
+/// Only newer servers give each shard an id.
+fn shards(groups: &[Group<'_>], has_ids: bool, is_resp3: bool) -> String {
     array(groups.iter().map(|group| {
         let slots = group
             .slots
@@ -146,7 +153,12 @@ fn shards(groups: &[Group<'_>], is_resp3: bool) -> String {
             ];
             map(&fields, is_resp3)
         });
-        map(&[("slots", array(slots)), ("nodes", array(nodes))], is_resp3)
+        let fields = [
+            ("slots", array(slots)),
+            ("nodes", array(nodes)),
+            ("id", bulk(&id_of(group.shard.journal.as_str()))),
+        ];
+        map(&fields[..2 + usize::from(has_ids)], is_resp3)
     }))
 }
 

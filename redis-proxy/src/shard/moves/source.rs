@@ -14,7 +14,7 @@ use redoubt_resp::reply::Value;
 use redoubt_shards::{Change, DropCause, Master, Outgoing, SlotRecord, Slots};
 use std::time::Duration;
 
-/// The source freezes the slots once a round of copies takes less than this, or after `ROUNDS_MAX` rounds.
+/// The source freezes the slots once a round of copies takes less than this, once the rounds stop getting shorter, or after `ROUNDS_MAX` rounds.
 const ROUND_GOAL: Duration = Duration::from_millis(30);
 const ROUNDS_MAX: usize = 8;
 /// How long the last round may take. A single slot gets longer, because its move can't be split.
@@ -50,6 +50,9 @@ impl Mover {
         if self.tried.as_ref().is_none_or(|(id, _)| *id != outgoing.id) {
             let given = self.give(outgoing).await;
             *self.shard.touched() = None;
+            self.cell
+                .routes
+                .send_modify(|routes| routes.frozen = Slots::default());
             let (cause, failure) = match given {
                 Ok(()) | Err(Failure::Server(_)) => return given,
                 Err(failure @ Failure::TooSlow) => (DropCause::TooSlow, failure),
@@ -72,15 +75,20 @@ impl Mover {
         self.watch_keys(&mut copier.server, outgoing.slots.clone())
             .await?;
         self.copy_slots(&mut copier, &outgoing.slots).await?;
+        let mut previous = Duration::MAX;
         for _ in 0..ROUNDS_MAX {
             let began = env.now();
             self.copy_changes(&mut copier).await?;
-            if env.now().since(began) < ROUND_GOAL {
+            let took = env.now().since(began);
+            if took < ROUND_GOAL || took + took / 3 > std::mem::replace(&mut previous, took) {
                 break;
             }
         }
         self.pause_at("pause_before_freeze").await;
         let (frozen_at, own) = (env.now(), self.cell.routes.borrow().server_slots().0);
+        self.cell
+            .routes
+            .send_modify(|routes| routes.frozen = outgoing.slots.clone());
         self.set_slots((&own - &outgoing.slots, outgoing.slots.clone()))
             .await?;
         let last_round = async {
@@ -139,9 +147,11 @@ impl Mover {
             return Err(Failure::Refused("some of the slots have two owners".to_owned()));
         }
         let record = map.record(name).cloned().unwrap_or_default();
-        let target = record
-            .master
-            .ok_or_else(|| Failure::Interrupted(format!("no cell serves {name}")))?;
+        let target = record.master.ok_or_else(|| {
+            Failure::Interrupted(format!(
+                "the master of {name} is unknown: check that a cell serves it"
+            ))
+        })?;
         let (server, link) = (self.connect().await?, Link::connect(&self.cell, &target).await?);
         let mut copier = Copier {
             outgoing,

@@ -199,10 +199,14 @@ impl Mover {
         let Some(incoming) = self.record()?.incoming else {
             return Ok(());
         };
-        let (map, own) = (
+        let (mut map, own) = (
             self.cell.fetch(Freshness::Confirmed(&incoming.source)).await?,
             self.cell.journal().clone(),
         );
+        if map.record(&incoming.source).is_none() {
+            // Only this request proves that a journal does not exist.
+            map = self.cell.fetch(Freshness::AllConfirmed).await?;
+        }
         let change = match map.outcome(&own, &incoming) {
             Outcome::Undecided if !planted::on("s11_target_gives_up_alone") => return Ok(()),
             Outcome::Given(generation, frozen_at) => {
@@ -215,6 +219,10 @@ impl Mover {
                 Change::Take(generation)
             }
             Outcome::Undecided | Outcome::Dropped => {
+                // A closed move looks like a dropped move. An earlier Take may have been committed although its request failed.
+                if self.cell.read_own_record().await?.incoming.as_ref() != Some(&incoming) {
+                    return Ok(());
+                }
                 // If the source's journal is gone, these copies are the last ones.
                 if map.record(&incoming.source).is_some() {
                     self.follow_record().await?;

@@ -84,6 +84,8 @@ impl TouchedKeys {
                 {
                     self.changes = None
                 }
+                // A script can hide a name in this way.
+                Ok(effect) if effect.name().contains(&0) => self.changes = None,
                 Ok(effect) if SINGLE_KEY.iter().any(|name| effect.is(name)) => {
                     self.note(Effect::Named, effect.args.get(1..2).unwrap_or_default())
                 }

@@ -8,6 +8,8 @@ const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 /// Settings that hold a number, with their defaults.
 const NUMBERS: &[(&str, &str)] = &[
     ("busy-reply-threshold", "5000"),
+    ("cluster-node-timeout", "15000"),
+    ("cluster-port", "0"),
     ("databases", "16"),
     ("maxmemory", "0"),
     ("min-replicas-max-lag", "10"),
@@ -28,11 +30,16 @@ const TEXTS: &[(&str, &str)] = &[
         OUTPUT_LIMITS,
         "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60",
     ),
+    ("cluster-config-file", "nodes.conf"),
+    ("cluster-enabled", "no"),
+    ("cluster-replica-no-failover", "no"),
+    ("cluster-require-full-coverage", "yes"),
     ("daemonize", "no"),
     ("dbfilename", "dump.rdb"),
     ("dir", "."),
     ("enable-debug-command", "no"),
     ("logfile", ""),
+    ("loglevel", "notice"),
     ("masterauth", ""),
     ("maxmemory-policy", "noeviction"),
     ("propagation-error-behavior", "ignore"),
@@ -77,6 +84,9 @@ impl Config {
         }
         if !config.text("replicaof").is_empty() && config.master().is_none() {
             return Err("--replicaof needs a host and a port".to_owned());
+        }
+        if config.is_on("cluster-enabled") == (config.number("cluster-port") == 0) {
+            return Err("the model needs --cluster-enabled and --cluster-port together".to_owned());
         }
         Ok(config)
     }

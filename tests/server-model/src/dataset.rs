@@ -86,7 +86,7 @@ impl Dataset {
                 run(&mut keyspace, args).map_err(|error| format!("the stream's {name} fails: {error}"))?;
             }
             (_, "select") => *db = u32::try_from(integer(&args[1])?).map_err(|error| error.to_string())?,
-            (_, "ping" | "publish" | "replconf") => {}
+            (_, "ping" | "publish" | "replconf" | "function|restore") => {}
             (_, name) => return Err(format!("the stream has a stray {name}")),
         }
         Ok(())
@@ -147,7 +147,7 @@ impl Dataset {
         self.databases.entry(db).or_default().insert(key, entry);
     }
 
-    fn remove(&mut self, db: u32, key: &[u8]) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, db: u32, key: &[u8]) -> Option<Entry> {
         let keys = self.databases.get_mut(&db)?;
         let (key, entry) = keys.remove_entry(key)?;
         if keys.is_empty() {

@@ -15,6 +15,7 @@ mod session;
 mod transaction;
 mod waiting;
 
+mod cluster;
 mod history;
 mod master;
 mod replica;
@@ -26,6 +27,7 @@ use crate::config::Config;
 use crate::dataset::{Changes, Dataset, Expiry, Keyspace};
 use crate::rdb;
 use client::Client;
+use cluster::Cluster;
 use history::History;
 use master::Replica;
 use redoubt_types::{BootTime, ReplId};
@@ -55,10 +57,12 @@ impl Now {
 /// A request to the shell.
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// Connect to the master at `address`. Then call [`Engine::connected`], and serve the connection as the client `link`.
+    /// Connect to `address`. Then call [`Engine::connected`] or [`Engine::bus_connected`], and serve the connection as the client `link`.
     Connect { link: ClientId, address: String },
     /// Write the RDB file. If there is a `client`, then call [`Engine::saved`].
     Save { rdb: Vec<u8>, client: Option<ClientId> },
+    /// Write [`Engine::nodes_file`] to nodes.conf.
+    SaveNodes,
     /// End the server.
     Stop(Result<(), String>),
 }
@@ -86,6 +90,8 @@ pub(crate) struct Engine {
     replicas: BTreeMap<ClientId, Replica>,
     /// The replica's relation to its master, or `None` on a master.
     upstream: Option<Upstream>,
+    /// `None` unless the server is in cluster mode.
+    cluster: Option<Cluster>,
 
     run_id: ReplId,
     random_state: u64,
@@ -128,6 +134,7 @@ impl Engine {
             upstream: config
                 .master()
                 .map(|(host, port)| Upstream::new(host, port, None)),
+            cluster: None,
             run_id: random_id(&mut seed),
             random_state: seed,
             started_s: 0,
@@ -206,6 +213,7 @@ impl Engine {
             self.tend_master_link();
             self.tend_replicas(self.crons / CRONS_PER_SECOND);
         }
+        self.tend_bus();
         self.crons += 1;
         self.serve_resumed();
     }

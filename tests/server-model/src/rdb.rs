@@ -60,6 +60,20 @@ pub(crate) fn empty_function_dump() -> Vec<u8> {
     with_checksum(VERSION.to_le_bytes().to_vec())
 }
 
+/// Returns the reply to `DUMP`.
+pub(crate) fn dump(value: &Value) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_value(None, value, &mut out);
+    out.extend(VERSION.to_le_bytes());
+    with_checksum(out)
+}
+
+/// Decodes the reply to `DUMP`.
+pub(crate) fn restore(dump: &[u8]) -> Option<Value> {
+    let (body, sum) = dump.split_last_chunk()?;
+    (checksum(CrcAlgorithm::Crc64Redis, body) == u64::from_le_bytes(*sum)).then(|| values::decode(body))?
+}
+
 pub(crate) fn load(rdb: &[u8]) -> Result<(Dataset, Summary), String> {
     let (mut reader, mut data, mut is_modelled) = (RdbReader::new(), Dataset::default(), true);
     let fed = reader.feed_items(rdb, |item| {
@@ -95,13 +109,19 @@ fn put_entry(key: &[u8], entry: &Entry, out: &mut Vec<u8>) {
         out.push(EXPIRE_TIME_MS);
         out.extend(at.to_le_bytes());
     }
-    out.push(match entry.value {
+    put_value(Some(key), &entry.value, out);
+}
+
+fn put_value(key: Option<&[u8]>, value: &Value, out: &mut Vec<u8>) {
+    out.push(match value {
         Value::String(_) => TYPE_STRING,
         Value::List(_) => TYPE_LIST,
         Value::Hash(_) => TYPE_HASH,
     });
-    put_string(key, out);
-    match &entry.value {
+    if let Some(key) = key {
+        put_string(key, out);
+    }
+    match value {
         Value::String(string) => put_string(string, out),
         Value::List(list) => {
             put_length(list.len(), out);

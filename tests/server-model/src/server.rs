@@ -53,7 +53,13 @@ impl Server {
         let server = self.clone();
         Box::pin(async move {
             let config = server.lock().engine.config.clone();
-            let file = disk::read(server.env.files().as_ref(), &config)?;
+            let read = |name| disk::read(server.env.files().as_ref(), &config.path(name));
+            if config.is_on("cluster-enabled") {
+                let nodes = read("cluster-config-file")?;
+                let started = server.with_engine(|engine| engine.start_cluster(nodes.as_deref()));
+                started.ok_or_else(|| io::Error::other("nodes.conf is damaged"))?;
+            }
+            let file = read("dbfilename")?;
             let started = server.with_engine(|engine| engine.start(file.as_deref()));
             started.map_err(io::Error::other)?;
             server.with_engine(Engine::cron);
@@ -74,6 +80,11 @@ impl Server {
     /// Whether the server is a master.
     pub fn is_master(&self) -> bool {
         self.lock().engine.is_master()
+    }
+
+    /// Whether any slot is marked `IMPORTING`.
+    pub fn is_importing(&self) -> bool {
+        self.lock().engine.is_importing()
     }
 
     /// Whether the server was ever promoted.
@@ -127,9 +138,12 @@ impl Server {
 }
 
 fn listen_addresses(config: &Config) -> Vec<String> {
-    let port = config.number("port");
-    let hosts = config.text("bind").split(' ').filter(|_| port != 0);
-    let tcp = hosts.map(|host| match host.contains(':') {
+    let ports = ["port", "cluster-port"]
+        .map(|name| config.number(name))
+        .into_iter()
+        .filter(|port| *port != 0);
+    let hosts = ports.flat_map(|port| config.text("bind").split(' ').map(move |host| (host, port)));
+    let tcp = hosts.map(|(host, port)| match host.contains(':') {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),
     });
@@ -175,6 +189,12 @@ impl EventLoop {
                         self.futures.push(served.map(|()| Event::ConnectionEnded).boxed());
                     }
                     Action::Save { rdb, client } => self.save(&rdb, client),
+                    Action::SaveNodes => {
+                        let (path, text) = self.server.with_engine(|engine| {
+                            (engine.config.path("cluster-config-file"), engine.nodes_file())
+                        });
+                        disk::write(self.server.env.files().as_ref(), &path, text.as_bytes())?;
+                    }
                     Action::Stop(result) => return Poll::Ready(result.map_err(io::Error::other)),
                 }
             }

@@ -4,6 +4,7 @@
     reason = "the tests drive real sockets and threads"
 )]
 
+mod cluster;
 mod commands;
 mod replication;
 mod scripts;

@@ -1,6 +1,7 @@
 //! Implements the commands on keys of any type, on their expiry times, and on whole databases.
 
 use super::{Expiry, Keyspace};
+use crate::rdb;
 use crate::wire::{OK, Outcome, Reply, SYNTAX, integer, is, lowercase};
 use bytes::Bytes;
 
@@ -17,6 +18,27 @@ pub(crate) fn exists(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::count(
         args[1..].iter().filter(|key| keys.exists(key)).count(),
     ))
+}
+
+pub(crate) fn dump(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
+    Ok(Reply::bulk_or_null(
+        keys.entry(&args[1]).map(|entry| rdb::dump(&entry.value).into()),
+    ))
+}
+
+pub(crate) fn restore(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
+    if !matches!(&args[4..], [first, second] if is(first, "replace") && is(second, "absttl")) {
+        return Err("ERR the model has only RESTORE with REPLACE ABSTTL".to_owned());
+    }
+    let (key, expires_at_ms) = (&args[1], Some(integer(&args[2])?).filter(|at| *at > 0));
+    let value = rdb::restore(&args[3]).ok_or("ERR DUMP payload version or checksum are wrong")?;
+    if keys.expiry == Expiry::Ignore || expires_at_ms.is_none_or(|at| at > keys.now_ms) {
+        keys.insert(key, value, expires_at_ms);
+        keys.propagate(args);
+    } else if keys.remove(key).is_some() {
+        keys.propagate(&["DEL".into(), key.clone()]);
+    }
+    Ok(OK)
 }
 
 pub(crate) fn rename(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {

@@ -49,6 +49,10 @@ pub(super) struct Client {
     /// A command that a pause has delayed. It runs before the client's other input.
     pub(super) postponed: Option<Args>,
     pub(super) announced: Announced,
+    /// Whether the last command was `ASKING`.
+    pub(super) is_asking: bool,
+    /// Whether the connection carries the packets of the cluster bus.
+    pub(super) is_bus: bool,
 }
 
 impl Engine {
@@ -56,6 +60,8 @@ impl Engine {
     pub(crate) fn open(&mut self, address: String, local_address: String) -> ClientId {
         self.last_client.0 += 1;
         let client = Client {
+            is_bus: self.cluster.is_some()
+                && local_address.ends_with(&format!(":{}", self.config.text("cluster-port"))),
             address,
             local_address,
             opened_s: self.now.wall_s(),
@@ -74,6 +80,9 @@ impl Engine {
         let client = self.client(id);
         client.heard_s = now_s;
         client.requests.input.extend_from_slice(bytes);
+        if client.is_bus {
+            return self.receive_packets(id);
+        }
         if self.master_link() == Some(id) {
             self.receive_from_master(id, bytes);
         }
@@ -114,7 +123,9 @@ impl Engine {
     pub(super) fn listed_clients(&self) -> impl Iterator<Item = (ClientId, &Client)> {
         let handshake = self.master_link().filter(|_| self.master_client().is_none());
         let clients = self.clients.iter().map(|(id, client)| (*id, client));
-        clients.filter(move |(id, client)| client.flow != Flow::Closed && Some(*id) != handshake)
+        clients.filter(move |(id, client)| {
+            client.flow != Flow::Closed && !client.is_bus && Some(*id) != handshake
+        })
     }
 
     /// Returns the client's output buffer, and tells the shell to look at it.

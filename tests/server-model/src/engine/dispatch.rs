@@ -58,11 +58,24 @@ impl Engine {
         if let ("exec", Some(transaction)) = (command.name, &client.transaction) {
             flags |= transaction.write_flags();
         }
+        let redirection = self.redirection(id, command, &args);
+        let client = self.client(id);
+        let was_asking = client.is_asking;
+        client.is_asking &= client.transaction.is_some() || command.name == "multi";
+        match redirection {
+            Some(error) if command.name == "exec" => {
+                self.end_transaction(id);
+                return self.reply(id, Reply::Error(error));
+            }
+            Some(error) => return self.refuse(id, &args, error),
+            None => {}
+        }
         if let Some(error) = self.refusal(id, command, flags) {
             return self.refuse(id, &args, error);
         }
         if self.pause.is_some_and(|pause| pause.delays(flags)) && !self.replicas.contains_key(&id) {
             self.client(id).postponed = Some(args);
+            self.client(id).is_asking = was_asking;
             return self.begin_wait(id, Wait::Pause);
         }
         if let Some(transaction) = &mut self.client(id).transaction

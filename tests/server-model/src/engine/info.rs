@@ -18,7 +18,7 @@ impl Page {
 
 type Section = fn(&Engine, &mut Page);
 
-const SECTIONS: [(&str, Section); 8] = [
+const SECTIONS: [(&str, Section); 9] = [
     ("Server", server),
     ("Clients", clients),
     ("Persistence", |_, page| page.field("loading", 0)),
@@ -26,6 +26,7 @@ const SECTIONS: [(&str, Section); 8] = [
     ("Replication", replication),
     ("CPU", cpu),
     ("Modules", |_, _| {}),
+    ("Cluster", |_, page| page.field("cluster_enabled", 1)),
     ("Keyspace", keyspace),
 ];
 
@@ -35,7 +36,7 @@ impl Engine {
         let wants_all = args.len() == 1 || ["default", "all", "everything"].into_iter().any(names);
         let mut page = Page(String::with_capacity(512));
         for (name, write_section) in SECTIONS {
-            if wants_all || names(name) {
+            if (wants_all || names(name)) && (name != "Cluster" || self.cluster.is_some()) {
                 let separator = if page.0.is_empty() { "" } else { "\r\n" };
                 page.0.extend([separator, "# ", name, "\r\n"]);
                 write_section(self, &mut page);
@@ -70,7 +71,7 @@ impl Engine {
 
 fn server(engine: &Engine, page: &mut Page) {
     page.field("redis_version", REDIS_VERSION);
-    page.field("redis_mode", "standalone");
+    page.field("redis_mode", engine.mode());
     page.field("process_id", engine.config.pid);
     page.field("run_id", engine.run_id);
     page.field("tcp_port", engine.config.text("port"));

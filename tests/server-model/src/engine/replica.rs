@@ -57,6 +57,9 @@ impl Engine {
     }
 
     pub(super) fn replicaof(&mut self, _: ClientId, args: &[Bytes]) -> Outcome {
+        if self.cluster.is_some() {
+            return Err("ERR REPLICAOF not allowed in cluster mode.".to_owned());
+        }
         if is(&args[1], "no") && is(&args[2], "one") {
             if !self.is_master() {
                 self.promote();
@@ -75,8 +78,12 @@ impl Engine {
         {
             return Ok(Reply::Status("OK Already connected to specified master"));
         }
-        // A former master asks to continue its own history. Its replicas stay connected until that history changes
-        // (`replicationSetMaster`).
+        self.follow(host, port);
+        Ok(OK)
+    }
+
+    /// A former master asks to continue its own history. Its replicas stay connected until that history changes (`replicationSetMaster`).
+    pub(super) fn follow(&mut self, host: String, port: u16) {
         let resumable_in_db = if self.is_master() {
             Some(0)
         } else {
@@ -85,11 +92,10 @@ impl Engine {
         self.upstream = Some(Upstream::new(host, port, resumable_in_db));
         self.disconnect_blocked();
         self.connect_to_master();
-        Ok(OK)
     }
 
     /// Makes this replica a master (`replicationUnsetMaster`). A transaction that has arrived only in part is dropped with the link.
-    fn promote(&mut self) {
+    pub(super) fn promote(&mut self) {
         self.was_promoted = true;
         self.leave_master();
         let replid = self.new_id();

@@ -80,6 +80,14 @@ impl Engine {
         }
     }
 
+    pub(super) fn restore_functions(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
+        if args[2] != crate::rdb::empty_function_dump() {
+            return Err("ERR the model has no functions".to_owned());
+        }
+        self.changes.effects.push((self.clients[&id].db, args.to_vec()));
+        Ok(OK)
+    }
+
     fn push_from_script(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
         match self.write_refusal(id) {
             Some(error) => Err(error.to_owned()),

@@ -19,6 +19,9 @@ impl Engine {
 
     pub(super) fn select(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
         let db = integer(&args[1])?;
+        if db != 0 && self.cluster.is_some() {
+            return Err("ERR SELECT is not allowed in cluster mode".to_owned());
+        }
         if !(0..self.config.number("databases")).contains(&db) {
             return Err("ERR DB index is out of range".to_owned());
         }
@@ -70,7 +73,7 @@ impl Engine {
             ("version", Reply::text(REDIS_VERSION)),
             ("proto", Reply::Int(2)),
             ("id", Reply::Int(id.0)),
-            ("mode", Reply::text("standalone")),
+            ("mode", Reply::text(self.mode())),
             (
                 "role",
                 Reply::text(if self.is_master() { "master" } else { "replica" }),
@@ -106,18 +109,26 @@ impl Engine {
     }
 
     pub(super) fn publish(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
+        match self.cluster {
+            Some(_) => self.publish_on_bus(&args[1], &args[2]),
+            None => self.changes.effects.push((self.clients[&id].db, args.to_vec())),
+        }
+        Ok(Reply::count(self.deliver(&args[1], &args[2])))
+    }
+
+    /// Sends a message to the channel's subscribers, and returns their number.
+    pub(super) fn deliver(&mut self, channel: &Bytes, message: &Bytes) -> usize {
         let subscribers = self
             .listed_clients()
-            .filter(|(_, client)| client.channels.contains(&args[1]));
+            .filter(|(_, client)| client.channels.contains(channel));
         let subscribers: Vec<ClientId> = subscribers.map(|(id, _)| id).collect();
         for subscriber in &subscribers {
             self.reply(
                 *subscriber,
-                Reply::bulks(["message".into(), args[1].clone(), args[2].clone()]),
+                Reply::bulks(["message".into(), channel.clone(), message.clone()]),
             );
         }
-        self.changes.effects.push((self.clients[&id].db, args.to_vec()));
-        Ok(Reply::count(subscribers.len()))
+        subscribers.len()
     }
 
     pub(super) fn subscribe(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {

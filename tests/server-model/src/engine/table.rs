@@ -48,6 +48,20 @@ pub(crate) struct Command {
     pub(crate) handler: Handler,
 }
 
+impl Command {
+    /// Returns the keys among the command's `args`.
+    pub(super) fn keys<'a>(&self, args: &'a [Bytes]) -> &'a [Bytes] {
+        let range = match self.last_key {
+            _ if self.flags & MOVABLE_KEYS != 0 => {
+                3..3 + usize::from(text(&args[2]).parse::<u16>().unwrap_or(0))
+            }
+            last @ 0.. => 1..last as usize + 1,
+            last => 1..args.len() + 1 - last.unsigned_abs() as usize,
+        };
+        args.get(range).unwrap_or_default()
+    }
+}
+
 const fn data(name: &'static str, arity: i64, flags: u32, last_key: i64, run: DataFn) -> Command {
     Command {
         name,
@@ -90,6 +104,9 @@ static COMMANDS: &[Command] = &[
     data("hdel", -3, WRITE, 1, hashes::hdel),
     data("hgetall", 2, READONLY, 1, hashes::hgetall),
     data("del", -2, WRITE, -1, keys::del),
+    data("unlink", -2, WRITE, -1, keys::del),
+    data("dump", 2, READONLY, 1, keys::dump),
+    data("restore", -4, WRITE, 1, keys::restore),
     data("exists", -2, READONLY, -1, keys::exists),
     data("rename", 3, WRITE, 2, keys::rename),
     data("pexpire", -3, WRITE, 1, keys::pexpire),
@@ -110,6 +127,7 @@ static COMMANDS: &[Command] = &[
     server("script|kill", 2, NOSCRIPT | ALLOW_BUSY, 0, Engine::kill_script),
     server("function|kill", 2, NOSCRIPT | ALLOW_BUSY, 0, Engine::kill_script),
     server("function|dump", 2, NOSCRIPT, 0, |_, _, _| Ok(Reply::Bulk(crate::rdb::empty_function_dump().into()))),
+    server("function|restore", -3, WRITE | NOSCRIPT, 0, Engine::restore_functions),
     server("function|list", -2, NOSCRIPT, 0, |_, _, _| Ok(Reply::bulks([]))),
     server("module|list", 2, ADMIN | NOSCRIPT, 0, |_, _, _| Ok(Reply::bulks([]))),
     server("publish", 3, PUBSUB | MAY_REPLICATE, 0, Engine::publish),
@@ -132,15 +150,35 @@ static COMMANDS: &[Command] = &[
     server("config|get", -3, ADMIN | NOSCRIPT, 0, Engine::config_get),
     server("config|set", -4, ADMIN | NOSCRIPT, 0, Engine::config_set),
     server("acl|list", 2, ADMIN | NOSCRIPT, 0, Engine::list_users),
-    server("command", -1, 0, 0, |_, _, args| describe_all(args)),
+    server("command", -1, 0, 0, |engine, _, args| describe_all(args, engine.cluster.is_some())),
     server("debug", -2, ADMIN | NOSCRIPT, 0, Engine::debug),
     server("save", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::save),
     server("shutdown", -1, ADMIN | NOSCRIPT | NO_MULTI | ALLOW_BUSY, 0, Engine::shutdown),
+    server("asking", 1, 0, 0, Engine::asking),
+    server("cluster|nodes", 2, 0, 0, Engine::list_nodes),
+    server("cluster|meet", -4, ADMIN, 0, Engine::meet),
+    server("cluster|forget", 3, ADMIN, 0, Engine::forget_node),
+    server("cluster|failover", -2, ADMIN, 0, Engine::take_over),
+    server("cluster|addslotsrange", -4, ADMIN, 0, Engine::change_slots),
+    server("cluster|delslotsrange", -4, ADMIN, 0, Engine::change_slots),
+    server("cluster|setslot", -4, ADMIN, 0, Engine::set_slot),
+    server("cluster|getkeysinslot", 4, 0, 0, Engine::keys_in_slot),
+    server("cluster|countkeysinslot", 3, 0, 0, Engine::keys_in_slot),
     server("role", 1, NOSCRIPT, 0, Engine::role),
     server("replicaof", 3, ADMIN | NOSCRIPT, 0, Engine::replicaof),
     server("replconf", -1, ADMIN | NOSCRIPT | ALLOW_BUSY, 0, Engine::replconf),
     server("psync", -3, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::sync),
     server("sync", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::sync),
+];
+
+/// The model lists these commands only in cluster mode. The size of each reply affects the timing of the simulator's recorded seeds.
+const FOR_SHARDS: [&str; 6] = [
+    "asking",
+    "cluster",
+    "dump",
+    "function|restore",
+    "restore",
+    "unlink",
 ];
 
 /// Finds the command, and checks the number of its arguments.
@@ -158,6 +196,15 @@ pub(crate) fn find(args: &[Bytes]) -> Result<&'static Command, String> {
 
 fn find_subcommand(args: &[Bytes]) -> Result<&'static Command, String> {
     let name = lowercase(&args[0]);
+    let full_name = args
+        .get(1)
+        .map(|subcommand| format!("{name}|{}", lowercase(subcommand)));
+    if let Some(command) = COMMANDS
+        .iter()
+        .find(|command| Some(command.name) == full_name.as_deref())
+    {
+        return Ok(command);
+    }
     if !COMMANDS
         .iter()
         .any(|command| container_of(command) == Some(&name))
@@ -174,14 +221,10 @@ fn find_subcommand(args: &[Bytes]) -> Result<&'static Command, String> {
         ));
     }
     let subcommand = args.get(1).ok_or_else(|| wrong_arity(&name))?;
-    let full_name = format!("{name}|{}", lowercase(subcommand));
-    COMMANDS
-        .iter()
-        .find(|command| command.name == full_name)
-        .ok_or_else(|| {
-            let (subcommand, name) = (text(subcommand), name.to_ascii_uppercase());
-            format!("ERR unknown subcommand '{subcommand:.128}'. Try {name} HELP.")
-        })
+    let (subcommand, name) = (text(subcommand), name.to_ascii_uppercase());
+    Err(format!(
+        "ERR unknown subcommand '{subcommand:.128}'. Try {name} HELP."
+    ))
 }
 
 fn container_of(command: &Command) -> Option<&'static str> {
@@ -189,7 +232,7 @@ fn container_of(command: &Command) -> Option<&'static str> {
 }
 
 /// Returns the reply to `COMMAND`.
-fn describe_all(args: &[Bytes]) -> Outcome {
+fn describe_all(args: &[Bytes], is_cluster: bool) -> Outcome {
     if args.len() > 1 {
         return Err("ERR the model has no subcommands of COMMAND".to_owned());
     }
@@ -202,10 +245,13 @@ fn describe_all(args: &[Bytes]) -> Outcome {
             Vec::new(),
         )
     };
-    let families = COMMANDS.chunk_by(|a, b| container_of(a).is_some() && container_of(a) == container_of(b));
-    let described = families.map(|family| match container_of(&family[0]) {
-        Some(name) => describe(name, -2, 0, 0, family.iter().map(plain).collect()),
-        None => plain(&family[0]),
+    let is_listed =
+        |command: &&Command| is_cluster || !FOR_SHARDS.iter().any(|name| command.name.starts_with(name));
+    let listed = Vec::from_iter(COMMANDS.iter().filter(is_listed));
+    let families = listed.chunk_by(|a, b| container_of(a).is_some() && container_of(a) == container_of(b));
+    let described = families.map(|family| match container_of(family[0]) {
+        Some(name) => describe(name, -2, 0, 0, family.iter().copied().map(plain).collect()),
+        None => plain(family[0]),
     });
     Ok(Reply::Array(described.collect()))
 }

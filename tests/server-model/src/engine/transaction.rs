@@ -85,6 +85,7 @@ impl Engine {
     pub(super) fn end_transaction(&mut self, id: ClientId) {
         let client = self.client(id);
         (client.transaction, client.watch) = (None, Watch::default());
+        client.is_asking = false;
     }
 
     /// Refuses a command without executing it. That aborts an open transaction (`rejectCommand`).

@@ -14,7 +14,7 @@ pub(super) async fn serve(server: Server, id: ClientId, mut conn: Box<dyn Conn>)
     forget(&server, id);
 }
 
-/// Connects to the master and serves that link. The engine closes the link if connecting takes too long.
+/// Connects to the master or to a bus, and serves that link. The engine closes the link if connecting takes too long.
 pub(super) async fn connect(server: Server, link: ClientId, address: String) {
     let closed = poll_fn(|cx| {
         let mut shared = server.lock();
@@ -31,7 +31,10 @@ pub(super) async fn connect(server: Server, link: ClientId, address: String) {
     };
     match conn {
         Some(conn) => {
-            server.with_engine(|engine| engine.connected(link));
+            server.with_engine(|engine| match engine.is_bus(link) {
+                true => engine.bus_connected(link),
+                false => engine.connected(link),
+            });
             serve(server, link, conn).await;
         }
         None => forget(&server, link),

@@ -1,13 +1,12 @@
-//! Reads and replaces the RDB file. These calls block, as they do in Redis.
+//! Reads and replaces the RDB file and nodes.conf. These calls block, as they do in Redis.
 
-use crate::Config;
 use redoubt_env::files::{Files, Mode};
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::Path;
 
 /// Returns the file's content, or `None` if there is no file.
-pub(super) fn read(files: &dyn Files, config: &Config) -> io::Result<Option<Vec<u8>>> {
-    let file = match files.open(&config.path("dbfilename"), Mode::Read) {
+pub(super) fn read(files: &dyn Files, path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let file = match files.open(path, Mode::Read) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };

@@ -145,7 +145,8 @@ fn the_command_table_agrees_in_what_redoubt_reads() {
     const FLAGS: &str =
         "write readonly admin pubsub noscript blocking movablekeys may_replicate no_auth no_multi allow_busy";
     let table = |kind| {
-        let server = Subject::start(kind, "");
+        let bus_port = redoubt_env::ports::free_port();
+        let server = Subject::start(kind, &format!("--cluster-enabled yes --cluster-port {bus_port}"));
         let mut client = server.connect();
         client.send("COMMAND");
         let mut entries = client.frame().unwrap().0.as_array().unwrap().to_vec();

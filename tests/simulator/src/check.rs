@@ -8,6 +8,7 @@ pub(crate) mod facts;
 pub(crate) mod history;
 mod instance;
 pub(crate) mod record;
+mod shards;
 
 use crate::cluster::{Cluster, Journal, Stage};
 use crate::machine::clock;
@@ -45,6 +46,9 @@ where
 
 /// Runs all checks. A failed check ends the simulation.
 pub(crate) async fn all(cluster: &Cluster) {
+    if let Some(dataset) = cluster.sharded.get() {
+        return shards::check(dataset).await;
+    }
     let (env, journals) = (&cluster.env, cluster.journals.get());
     let healed = clock::now();
     let serves = |journal: &'static Journal| {

@@ -15,6 +15,7 @@ use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::operator::Instance;
 use crate::plan::Setup;
+use crate::shards::ShardedDataset;
 use redoubt_archive::Archive;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -167,6 +168,7 @@ pub(crate) struct Cluster {
     pub(crate) is_disturbed: Shared<bool>,
     /// Whether a fault has begun that may give a server another history.
     pub(crate) may_need_full_syncs: Shared<bool>,
+    pub(crate) sharded: Shared<Option<&'static ShardedDataset>>,
     hosts: Shared<u8>,
 }
 
@@ -186,6 +188,7 @@ impl Cluster {
             admin: tokio::sync::Mutex::default(),
             damaged: Shared::default(),
             rotted: Shared::default(),
+            sharded: Shared::default(),
             hosts: Shared::default(),
         })
     }

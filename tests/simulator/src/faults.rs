@@ -92,16 +92,15 @@ pub(crate) async fn inject(cluster: &'static Cluster, fault: Fault) {
         let _is_idle = cluster.env.timeout(STEPS_TIMEOUT, stepped).await;
     }
     // All clients send requests now, so that the fault hits writes that are in progress.
-    let commit_time = (4 * cluster.setup.latency + cluster.setup.sync_time).as_micros() as u64;
+    let commit_time = cluster.setup.commit_time().as_micros() as u64;
     let lead = Duration::from_micros(random.within(0..=3 * commit_time));
     cluster.burst_end.send_replace(clock::now() + 2 * lead);
     process::run_all_soon();
-    delay(if fault.after_steps > 0 {
-        random.micros(1..=commit_time)
-    } else {
-        lead
-    })
-    .await;
+    match cluster.sharded.get() {
+        _ if fault.after_steps > 0 => delay(random.micros(1..=commit_time)).await,
+        Some(dataset) => dataset.reach_a_move(journal, &mut random).await,
+        None => delay(lead).await,
+    }
     if *cluster.stage.borrow() == Stage::Faults {
         let host = service.host;
         Injection {
@@ -153,6 +152,8 @@ impl Injection {
             Kind::CreateAgain => self.delete_and_create_again().await,
             Kind::Recover => self.recover().await,
             Kind::EditDeclaration => self.edit_declaration().await,
+            Kind::LateCopies => self.delay_copies().await,
+            Kind::ResetLinks => self.reset_links(),
         }
     }
 
@@ -163,7 +164,7 @@ impl Injection {
         let hits_standby =
             matches!((self.target, serving), (Target::Cell(cell), Some(serving)) if cell.name != serving);
         match self.fault.kind {
-            Compact | ClockDrift | KillLink => true,
+            Compact | ClockDrift | KillLink | LateCopies | ResetLinks => true,
             Kill | Stop | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | CutLink | Reset => {
                 hits_standby
             }

@@ -12,6 +12,7 @@ mod machine;
 mod operator;
 mod plan;
 mod runner;
+mod shards;
 mod simulation;
 
 use clap::Parser;

@@ -3,6 +3,7 @@
 mod focus;
 mod operator;
 mod script;
+mod shards;
 
 pub(crate) use focus::Focus;
 
@@ -54,9 +55,16 @@ pub(crate) struct Setup {
     pub(crate) operators: usize,
     /// Whether nodes and cells have zones, so that leaders move to the serving cell.
     pub(crate) has_zones: bool,
+    /// Whether the named journals are the shards of one dataset. The journal `default` has no cells then.
+    pub(crate) is_sharded: bool,
 }
 
 impl Setup {
+    /// Returns the usual time of one commit.
+    pub(crate) fn commit_time(&self) -> Duration {
+        4 * self.latency + self.sync_time
+    }
+
     fn draw(random: &mut Random) -> Setup {
         let editlog_bytes = random.pick(&[32, 64, 64, 128, 256]) * KIB;
         let journals = random.pick(&[1, 1, 2]);
@@ -95,6 +103,7 @@ impl Setup {
             duration: Duration::from_secs(random.within(6..=20)),
             operators: 0,
             has_zones: false,
+            is_sharded: false,
         }
     }
 }
@@ -161,6 +170,8 @@ pub(crate) enum Kind {
     CreateAgain,
     Recover,
     EditDeclaration,
+    LateCopies,
+    ResetLinks,
 }
 
 impl Kind {
@@ -173,7 +184,7 @@ impl Kind {
     }
 }
 
-/// The relative frequency of each kind. `EditDeclaration` is missing, because `plan/operator.rs` adds those faults.
+/// The relative frequency of each kind. `plan/operator.rs` and `plan/shards.rs` add the missing kinds.
 const WEIGHTS: [(Kind, usize); 31] = [
     (Kind::Kill, 8),
     (Kind::Stop, 2),
@@ -325,10 +336,11 @@ pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
     setup.has_zones = seed % 3 == 1;
     focus.iter().for_each(|focus| focus.adapt(&mut setup));
     if !script.is_empty() {
-        let faults = script::faults(&mut random, &mut setup, &script);
+        let mut faults = script::faults(&mut random, &mut setup, &script);
+        shards::adapt(seed, focus, &mut setup, &mut faults);
         return (setup, faults);
     }
-    let setup = operator::add_operators(seed, setup, &kinds);
+    let mut setup = operator::add_operators(seed, setup, &kinds);
     let mut faults = draw_faults(&mut random, &setup, &kinds);
     if focus.is_empty() && random.one_in(3) {
         aims.push(random.pick(Aim::value_variants()));
@@ -337,6 +349,7 @@ pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
         random.pick(&aims).apply(&mut random, fault);
     }
     operator::add_faults(seed, &setup, &kinds, &mut faults);
+    shards::adapt(seed, focus, &mut setup, &mut faults);
     let tolerable =
         Vec::from_iter((0..faults.len()).filter(|at| is_tolerable(&faults[*at], &faults, &setup)));
     if !tolerable.is_empty() && random.one_in(2) {

@@ -56,6 +56,21 @@ fn a_seed_with_operators_passes() {
     );
 }
 
+#[test]
+fn slots_move_under_faults() {
+    for seed in ["3", "11"] {
+        let report = simulator(&["trace", seed, "--focus", "shards", "--quiet"]);
+        for path in [
+            "a fault is injected",
+            "a move ends",
+            "a client follows MOVED",
+            "a message reaches another shard",
+        ] {
+            assert!(report.contains(path), "{report}");
+        }
+    }
+}
+
 /// Two removed members go on running. The replays and the archiver must leave them, and read from the remaining members.
 #[test]
 fn readers_leave_former_members() {

@@ -72,7 +72,9 @@ impl Cluster {
         }
         let default = self.add_journal((JournalName::default(), ids[0]), members, self.setup.cells[0]);
         self.journals.lock().push(default);
-        if self.setup.cells.len() > 1 {
+        if self.setup.is_sharded {
+            self.add_shards().await;
+        } else if self.setup.cells.len() > 1 {
             let named = self.create_named_journal().await;
             self.journals.lock().push(named);
             self.add_operators(named);
@@ -86,17 +88,22 @@ impl Cluster {
 
     pub(crate) async fn create_named_journal(&'static self) -> &'static Journal {
         let name = JournalName::parse(NAMED_JOURNAL).expect("the name is valid");
+        let id = self.create_journal(&name).await;
+        self.add_journal((name, id), self.members(), self.setup.cells[1])
+    }
+
+    pub(crate) async fn create_journal(&self, name: &JournalName) -> ClusterId {
         let quota = Quota {
             disk_bytes: None,
             bytes_per_second: self.setup.bytes_per_second,
         };
         let client = self.journal(0).client(&self.env);
         repeat(&self.env, "create a journal", || {
-            client.create_journal(&name, quota, DEADLINE)
+            client.create_journal(name, quota, DEADLINE)
         })
         .await;
         let describe = || async {
-            let described = client.of_journal(&name).describe(DEADLINE).await;
+            let described = client.of_journal(name).describe(DEADLINE).await;
             let id = described.map_err(|error| error.to_string())?.cluster;
             let is_former = self.former_journals.lock().iter().any(|former| former.id == id);
             if is_former {
@@ -105,8 +112,7 @@ impl Cluster {
                 Ok(id)
             }
         };
-        let id = repeat(&self.env, "describe the new journal", describe).await;
-        self.add_journal((name, id), self.members(), self.setup.cells[1])
+        repeat(&self.env, "describe the new journal", describe).await
     }
 
     pub(crate) async fn delete_journal(&self, name: &JournalName) {

@@ -17,7 +17,7 @@ use redoubt_resp_client::{Connection, Error};
 use redoubt_server_model::SPIN_SCRIPT;
 use std::time::Duration;
 
-pub(super) const CHANNEL: &str = "tokens";
+pub(crate) const CHANNEL: &str = "tokens";
 /// The number of keys that hold the large values.
 const VALUE_KEYS: usize = 2;
 
@@ -51,7 +51,8 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
     }
 }
 
-fn start<F: Future<Output = ()> + Send + 'static>(
+/// Runs a client on a new host, until the checks begin.
+pub(crate) fn start<F: Future<Output = ()> + Send + 'static>(
     cluster: &'static Cluster,
     prefix: &str,
     run: impl FnOnce(Env) -> F,
@@ -70,7 +71,7 @@ fn start<F: Future<Output = ()> + Send + 'static>(
     });
 }
 
-pub(super) async fn connect(env: &Env, cell: &Cell) -> Option<Connection> {
+pub(crate) async fn connect(env: &Env, cell: &Cell) -> Option<Connection> {
     let address = format!("{}:{PROXY_PORT}", cell.host.ip());
     let connected = env.timeout(Duration::from_millis(500), env.net().connect(&address));
     let conn = connected.await.ok()?.ok()?;

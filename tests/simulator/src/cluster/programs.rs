@@ -17,6 +17,7 @@ use redoubt_journal::storage::Options;
 use redoubt_replay::{CompactionConfig, ScratchConfig};
 use redoubt_server_model::Server;
 use redoubt_types::{ClusterId, JournalName, Zone};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ pub(crate) const DIR: &str = "/data";
 pub(crate) const DISK_BYTES: u64 = 1 << 30;
 pub(crate) const SERVER_PORT: u16 = 7201;
 const REPLAY_PORT: u16 = 7301;
+const SHARD_BUS_PORT: u16 = 7401;
+const CLUSTER_MODE: &str = "--cluster-enabled yes --cluster-port 7501 --cluster-node-timeout 315360000000 \
+                            --cluster-replica-no-failover yes --cluster-require-full-coverage no";
 /// The time after which a script makes the server answer `-BUSY`.
 pub(crate) const BUSY_AFTER_MILLIS: u64 = 500;
 
@@ -166,12 +170,23 @@ impl Cluster {
             .set((0..cells).map(|_| self.add_cell(journal)).collect());
         self.spawn(record::follow(self.env.clone(), journal));
         self.spawn(journal.follow_roles(self.env.clone()));
-        clients::add(self, journal);
+        if !self.setup.is_sharded {
+            clients::add(self, journal);
+        }
         if self.setup.has_archiver {
             let (host, name) = self.new_host("archiver");
             self.add_service(name, host, |launch| self.run_archiver(launch, journal));
         }
         journal
+    }
+
+    /// Returns the address of a cell's server and replay.
+    fn inner_ip(&self, host: Host) -> Ipv4Addr {
+        if self.setup.is_sharded {
+            Ipv4Addr::LOCALHOST
+        } else {
+            host.ip()
+        }
     }
 
     fn add_cell(&'static self, journal: &'static Journal) -> &'static Cell {
@@ -180,10 +195,14 @@ impl Cluster {
         let (named, cell_name) = (|program| name.replace("cell", program), name.clone());
         let run_own_server = move |launch: Launch| {
             launch.make_dir();
-            let (ip, backlog) = (host.ip(), self.setup.backlog_bytes);
+            let (ip, backlog) = (self.inner_ip(host), self.setup.backlog_bytes);
+            let role = match self.setup.is_sharded {
+                true => CLUSTER_MODE.to_owned(),
+                false => format!("--replicaof {ip} {REPLAY_PORT}"),
+            };
             let more = launch.service.arguments.get().unwrap_or_default().settings;
             let args = format!(
-                "--port {SERVER_PORT} --bind {ip} --replicaof {ip} {REPLAY_PORT} --dir {DIR} --repl-backlog-size {backlog} \
+                "--port {SERVER_PORT} --bind {ip} {role} --dir {DIR} --repl-backlog-size {backlog} \
                  --busy-reply-threshold {BUSY_AFTER_MILLIS} {more}"
             );
             let server = new_server(launch.env, launch.pid, &words(&args));
@@ -216,7 +235,7 @@ impl Cluster {
     fn run_replay(&self, launch: Launch, journal: &Journal) -> Main {
         launch.make_dir();
         let config = redoubt_replay::Config {
-            listen: format!("{}:{REPLAY_PORT}", launch.service.host.ip()),
+            listen: format!("{}:{REPLAY_PORT}", self.inner_ip(launch.service.host)),
             tls: None,
             access: Default::default(),
             endpoints: launch.endpoints(journal),
@@ -246,23 +265,26 @@ impl Cluster {
     fn run_proxy(&self, launch: Launch, journal: &Journal, name: &str) -> Main {
         launch.make_dir();
         let (setup, ip) = (&self.setup, launch.service.host.ip());
+        let inner = self.inner_ip(launch.service.host);
         let args = format!(
-            "redoubt-proxy --name {name} --listen {ip}:{PROXY_PORT} --upstream {ip}:{SERVER_PORT} --replay {ip}:{REPLAY_PORT} \
+            "redoubt-proxy --name {name} --listen {ip}:{PROXY_PORT} --upstream {inner}:{SERVER_PORT} --replay {inner}:{REPLAY_PORT} \
              --aside-dir {DIR} --endpoints {} --journal {} --reads {} --clients-per-thread 1",
             launch.endpoints(journal).join(","),
             journal.name,
             if setup.quorum_reads { "quorum" } else { "lease" },
         );
-        let config = redoubt_proxy::config::Config {
+        let mut arguments = redoubt_proxy::config::Arguments::parse_from(words(&args));
+        arguments.config = redoubt_proxy::config::Config {
             cluster: setup.pins_cluster.then_some(journal.id),
             threads: Some(setup.threads),
             clean_reads: setup.clean_reads,
             shared_upstream: setup.shared_upstream,
             uncommitted_bytes_max: setup.uncommitted_bytes_max,
-            ..Parser::parse_from(words(&args))
+            ..arguments.config
         };
-        let zone = self.zone_of(launch.service);
-        let proxy = redoubt_proxy::run_in_zone(config, zone, launch.env, launch.stop, Default::default());
+        arguments.zone = self.zone_of(launch.service);
+        arguments.shard_bus = setup.is_sharded.then(|| (inner, SHARD_BUS_PORT).into());
+        let proxy = redoubt_proxy::run_with(arguments, launch.env, launch.stop, Default::default());
         Box::pin(async { proxy.await.map_err(|error| error.to_string()) })
     }
 

@@ -46,14 +46,49 @@ impl Injection {
             .await;
     }
 
-    /// Returns the hosts of the nodes and of the journal's cells.
-    fn nodes_and_cells(&self) -> Vec<Host> {
-        let (nodes, cells) = (self.journal.members.get(), self.journal.cells.get());
-        nodes
+    /// Returns the hosts of the journal's cells, and of the cells of the other shards.
+    fn cells(&self) -> Vec<Host> {
+        let journals = self
+            .cluster
+            .sharded
+            .get()
+            .map_or(vec![self.journal], |dataset| dataset.shards.clone());
+        journals
             .iter()
-            .map(|node| node.host)
-            .chain(cells.iter().map(|cell| cell.host))
+            .flat_map(|journal| journal.cells.get())
+            .map(|cell| cell.host)
             .collect()
+    }
+
+    fn nodes_and_cells(&self) -> Vec<Host> {
+        let nodes = self.journal.members.get();
+        nodes.iter().map(|node| node.host).chain(self.cells()).collect()
+    }
+
+    pub(super) fn reset_links(&self) {
+        self.begin(&format!(
+            "the connections from the host of {} to other cells are reset",
+            self.service.name
+        ));
+        for cell in self.cells().into_iter().filter(|cell| *cell != self.host) {
+            network::reset_connections(self.host, cell);
+        }
+    }
+
+    /// Delays the packets that the target sends to other cells in the next moment. Later connections overtake these packets.
+    pub(super) async fn delay_copies(&mut self) {
+        let (delay, name) = (self.random.millis(1024..=4095), &self.service.name);
+        self.begin(&format!(
+            "the next packets from {name} to other cells take {delay:?} more"
+        ));
+        let cells = self.cells();
+        for cell in &cells {
+            network::change_link(self.host, *cell, |link| link.extra_delay += delay);
+        }
+        self.cluster.env.sleep(3 * self.cluster.setup.commit_time()).await;
+        for cell in &cells {
+            network::change_link(self.host, *cell, |link| link.extra_delay -= delay);
+        }
     }
 
     /// Splits the nodes and cells into two sides. In half of the cases, one side holds only the leader and the serving cell.
@@ -82,7 +117,7 @@ impl Injection {
         let (name, direction) = (&self.service.name, self.fault.direction);
         self.begin(&format!("the host of {name} corrupts values ({direction:?})"));
         // No checksum protects the requests that one cell forwards to another, or a server's replication stream.
-        let is_cell = |host: &Host| self.journal.cells.get().iter().any(|cell| cell.host == *host);
+        let is_cell = |host: &Host| self.cells().contains(host);
         let mut others = self.nodes_and_cells();
         others.retain(|other| !is_cell(other) || !is_cell(&self.host));
         self.change_links(others, |link| link.corruptions += 1, |link| link.corruptions -= 1)

@@ -35,6 +35,7 @@ pub(crate) enum Setting {
     Archiver,
     QuorumReads,
     DedicatedConnections,
+    Shards,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {
@@ -88,6 +89,7 @@ impl Focus {
             Focus::Setting(Setting::Archiver) => setup.has_archiver = true,
             Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,
             Focus::Setting(Setting::DedicatedConnections) => setup.shared_upstream = false,
+            Focus::Setting(Setting::Shards) | Focus::Kind(LateCopies | ResetLinks) => setup.is_sharded = true,
             Focus::Kind(Corrupt) => setup.value_bytes_max = setup.value_bytes_max.max(100 * KIB),
             // Most editlogs then begin inside a transaction, and each base allows a trim.
             Focus::Kind(Compact) => {

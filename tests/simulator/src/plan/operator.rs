@@ -34,10 +34,11 @@ impl Setup {
 }
 
 /// Adds operators, and a named journal for them. Without a focus, one seed in eight gets operators. With a focus, every seed gets operators
-/// if the focus includes `EditDeclaration`, and no seed gets operators otherwise.
+/// if the focus includes `EditDeclaration`, and no seed gets operators otherwise. A seed with shards never does.
 pub(super) fn add_operators(seed: u64, mut setup: Setup, focus: &[Kind]) -> Setup {
     let mut random = Random(seed ^ SETUP_SALT);
-    if (random.one_in(8) && focus.is_empty()) || focus.contains(&Kind::EditDeclaration) {
+    let is_wanted = (random.one_in(8) && focus.is_empty()) || focus.contains(&Kind::EditDeclaration);
+    if is_wanted && !setup.is_sharded {
         setup.operators = random.pick(&[1, 2, 2]);
         setup.cells = vec![1, random.pick(&[1, 2, 2, 3, 3])];
         // An operator takes no cluster id. So the faults that need a cluster id are left out: another cluster at a node's address, a

@@ -11,10 +11,11 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The paths that some seed of a long run must reach. The real programs mark their paths with `redoubt_env::simulation::reached`.
-const RARE_PATHS: [&str; 30] = [
+const RARE_PATHS: [&str; 35] = [
     "a base is compared",
     "a cell hands over",
     "a client gets -BUSY",
+    "a client follows MOVED",
     "a failover drops a fragment",
     "a follower stands for election early",
     "a former master is saved",
@@ -25,6 +26,10 @@ const RARE_PATHS: [&str; 30] = [
     "a log waits for space",
     "a member is added",
     "a member is removed",
+    "a message reaches another shard",
+    "a move ends",
+    "a move is cancelled",
+    "a new master continues a move",
     "a node fetches a base",
     "a node gets a snapshot",
     "a node is recovered",

@@ -186,7 +186,7 @@ async fn assign(
             let lost = &other.record.slots & slots;
             if !lost.is_empty() {
                 output::line(&format!(
-                    "  delete the keys of {} in the slots {lost}",
+                    "  give up the keys of {} in the slots {lost}",
                     other.journal
                 ));
             }

@@ -102,7 +102,7 @@ impl Dataset {
         Ok(self.nodes.delete_journal(journal, number, self.patience).await?)
     }
 
-    /// Makes `journal` the owner of slots that have two owners or none. No keys move, and another owner deletes its keys in these slots.
+    /// Makes `journal` the owner of slots that have two owners or none. No keys move, and another owner gives these slots up.
     ///
     /// # Errors
     /// The same as for [`Dataset::check_assignment`].

@@ -78,7 +78,7 @@ async fn inspect(env: &Env, upstream: &Upstream) -> Result<Vec<Node>, Failure> {
         &[b"INFO"],
         &[b"CLUSTER", b"NODES"],
         &[b"CLUSTER", b"INFO"],
-        &[b"CONFIG", b"GET", NO_FAILOVER.as_bytes()],
+        &[b"CONFIG", b"GET", NO_FAILOVER.as_bytes(), b"cluster-databases"],
         // Only Valkey knows this command, from version 9 on.
         &[b"CLUSTER", b"GETSLOTMIGRATIONS"],
     ];
@@ -110,10 +110,11 @@ async fn inspect(env: &Env, upstream: &Upstream) -> Result<Vec<Node>, Failure> {
     if own.is_migrating || has_atomic_migration(text(2), replies.get(4)) {
         return refuse("has an open migration: let it end, or run `redis-cli --cluster fix`");
     }
-    let no_failover = replies
-        .get(3)
-        .and_then(|reply| reply.field(NO_FAILOVER)?.as_str());
-    if !own.is_master && no_failover != Some("yes") {
+    let parameter = |name: &str| replies.get(3)?.field(name)?.as_str();
+    if parameter("cluster-databases").is_some_and(|count| count != "1") {
+        return refuse("has several cluster-databases, and a shard has only database 0");
+    }
+    if !own.is_master && parameter(NO_FAILOVER) != Some("yes") {
         return refuse(&format!(
             "is a replica that may fail over: send `CONFIG SET {NO_FAILOVER} yes` to all replicas"
         ));

@@ -3,7 +3,8 @@
 use super::{SLOTS, SOON, assert_refused, run};
 use redoubt_tests::sharded::{CellOptions, ClusterClient, Sharded, StockCluster, key_in_slot};
 use redoubt_tests::{
-    Server, assert_catches, assert_contains, config_set, connect, ensure, eventually, exec, try_exec,
+    Server, assert_catches, assert_contains, config_set, connect, ensure, eventually, exec, stock_server,
+    try_exec,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -128,12 +129,18 @@ fn catches_s17_adopted_server_keeps_its_slots() {
 }
 
 #[tokio::test]
-async fn a_cluster_whose_slots_may_change_is_refused_and_nothing_is_created() {
+async fn an_unfit_cluster_is_refused_and_nothing_is_created() {
     let options = CellOptions::default().flags("server", "--cluster-node-timeout 3000");
-    let (stock, dataset) = tokio::join!(
+    let valkey = CellOptions::default()
+        .server(stock_server("valkey-9.1.2"))
+        .flags("server", "--cluster-databases 2");
+    let (valkey, stock, dataset) = tokio::join!(
+        StockCluster::start(1, 0, &valkey),
         StockCluster::start(2, 1, &options),
         Sharded::start(0, 0, options.clone())
     );
+    let adopt = format!("shards adopt data 127.0.0.1:{}", valkey.ports[0]);
+    assert_refused(&dataset, &adopt, "has several cluster-databases").await;
     let plain = Server::start(&[]).await;
     assert_refused(
         &dataset,

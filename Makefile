@@ -28,6 +28,8 @@ ADOPT_KEYS ?= 1000000
 # How many journals `make journals` writes to, and how many faults it injects.
 JOURNALS ?= 100
 JOURNALS_ROUNDS ?= 25
+# The completed moves in `make shards`.
+SHARD_MOVES ?= 200
 # The rounds of faults in `make operator`, and the edits of the members file for each service in `make members`.
 OPERATOR_ROUNDS ?= 100
 MEMBER_EDITS ?= 100
@@ -71,8 +73,8 @@ LONG_RUN = REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CAR
 .DEFAULT_GOAL := help
 .PHONY: help up down unit test test-system test-build lint advisories nightly fuzz packages clean release
 .PHONY: compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
-.PHONY: sentinel-clients handovers exports simulator simulate simulate-planted record-planted examples day
-.PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-journals
+.PHONY: sentinel-clients handovers exports simulator simulate simulate-planted record-planted examples day shards cluster-clients
+.PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-journals bench-shards
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server prometheus
 
 test test-system compare hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
@@ -101,6 +103,8 @@ help:
 	@echo 'make folds  $(FOLDS) compactions under load, then $(FOLD_KILLS) kills during compactions (FOLDS=N, FOLD_KILLS=N)'
 	@echo 'make adoption  a server with $(ADOPT_KEYS) keys is adopted while it is written to, and exported again (ADOPT_KEYS=N)'
 	@echo 'make journals  $(JOURNALS) journals under load while their nodes are killed and replaced (JOURNALS=N, JOURNALS_ROUNDS=N, JOURNALS_SEED=S)'
+	@echo 'make shards  $(SHARD_MOVES) moves of slots under load and faults, beside a stock Redis Cluster (SHARD_MOVES=N, SHARD_SEED=S)'
+	@echo 'make cluster-clients  run the cluster client of go-redis against shards; needs Go'
 	@echo 'make operator  $(OPERATOR_ROUNDS) rounds of faults in two data centres, in network namespaces (OPERATOR_ROUNDS=N, OPERATOR_SEED=S)'
 	@echo 'make members  $(MEMBER_EDITS) edits of the members file with crashes, for the journal and for etcd (MEMBER_EDITS=N, MEMBER_SEED=S)'
 	@echo 'make handovers  $(VIP_HANDOVERS) handovers of a virtual IP under load, with the longest pause of a client (VIP_HANDOVERS=N)'
@@ -119,6 +123,7 @@ help:
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
 	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
 	@echo 'make bench-journals  1, 10 and 100 journals on three nodes, beside separate nodes for each: 6 minutes at most'
+	@echo 'make bench-shards  the pause of a move, and the CPU time of 1, 2 and 4 shards beside a cell without shards'
 	@echo 'make clean  make down, then remove $(DIR) and everything built'
 
 up: servers
@@ -166,6 +171,11 @@ sentinel-clients: servers nextest test-build
 		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	SENTINEL_CLIENTS='go/sentinel.go go/sentinel.go,tls java/Sentinel.java' \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(failover::sentinel::libraries::)'
+
+cluster-clients: servers versions nextest test-build
+	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/cluster" ./cluster
+	CLUSTER_CLIENTS='go/cluster.go,2 go/cluster.go,3' \
+		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(shards::clients::cluster_clients_)'
 
 examples: servers clients nextest test-build
 	@$(FETCH) protoc
@@ -243,6 +253,10 @@ adoption: servers release
 journals: servers release
 	ulimit -n "$$(ulimit -Hn)"; \
 	JOURNALS=$(JOURNALS) JOURNALS_ROUNDS=$(JOURNALS_ROUNDS) $(LONG_RUN) --test system -- --nocapture journal::named::chaos::
+
+# Creates a network namespace, so it needs root.
+shards: servers networks release
+	SHARD_MOVES=$(SHARD_MOVES) SHARD_STOCK=1 $(LONG_RUN) --test system -- --nocapture shards::chaos::moves
 
 # The operator's long runs need root.
 operator: servers networks release
@@ -332,6 +346,9 @@ bench-bases: servers bench-build
 
 bench-journals: servers bench-build
 	RUST_BACKTRACE=0 $(TARGET)/dist/redoubt-bench journals
+
+bench-shards: servers bench-build
+	ulimit -n "$$(ulimit -Hn)"; $(TARGET)/dist/redoubt-bench shards
 
 bench-open: bench-build
 	$(TARGET)/dist/redoubt-bench open

@@ -18,4 +18,5 @@ mod privileged;
 mod proxy;
 mod releases;
 mod security;
+mod shards;
 mod support;

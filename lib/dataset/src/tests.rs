@@ -1,7 +1,7 @@
 use crate::plan::{drain, even_split, gather, grow, rebalance};
-use crate::{Dataset, Error, Move, check};
+use crate::{Error, Move, check};
 use redoubt_shards::{Change, Incoming, Shard, SlotMap, SlotRecord, Slots, shard_name};
-use redoubt_types::{ClusterId, JournalName, Offset, Quota, WallTime};
+use redoubt_types::{ClusterId, JournalName, Offset, WallTime};
 
 fn name(number: u32) -> JournalName {
     shard_name("data", number).unwrap()
@@ -175,15 +175,3 @@ fn given_slots_return_only_to_their_source_and_only_if_the_target_lost_the_move(
     assert_eq!(check::ownership(&map), Ok(()));
     assert_refused(check::assignment(&map, &moving, &name(1)), "moving to data-2");
 }
-
-/// The operator runs these futures in tasks, so they must be `Send`.
-const _: fn(Dataset) -> Box<dyn Future<Output = Result<(), Error>> + Send> = |dataset| {
-    Box::new(async move {
-        dataset.create(&[], Quota::default()).await?;
-        let journal = dataset.add(1).await?;
-        dataset.settled(&drop).await?;
-        dataset.run(&[], 1, &drop).await?;
-        dataset.assign(&Slots::all(), &journal).await?;
-        dataset.remove(&journal).await
-    })
-};

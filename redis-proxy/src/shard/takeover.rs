@@ -114,7 +114,10 @@ impl ShardTakeover {
         let nodes = server.nodes().await?;
         let mut bus = None;
         if !nodes.is_stock() {
+            // After a refusal, the next check must come before the next epoch, which another cell could use.
+            self.checked = None;
             self.check_isolation(&mut server, &nodes).await?;
+            self.checked = Some(run_id);
             close_clients(&mut server).await?;
             if planted::on("s04_serves_all_slots") {
                 (own, importing) = (Slots::all(), Slots::default());

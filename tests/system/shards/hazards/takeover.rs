@@ -91,6 +91,21 @@ async fn s03_s04_a_restarted_master_is_fed_and_serves_only_its_slots() {
     }
 }
 
+#[tokio::test]
+async fn s03_a_restarted_master_is_fed_although_a_compaction_gave_it_a_backlog() {
+    let mut dataset = Sharded::start(1, 1, CellOptions::default()).await;
+    let cell = dataset.cell(1, 1);
+    ask::<()>(cell.port, "SET b 1").await;
+    cell.proxy.kill().await;
+    cell.server.restart().await;
+    eventually("the server", SOON, || try_connect(cell.server_port)).await;
+    let mut replica = RawClient::connect(cell.server_port).await;
+    replica.send(&[b"PSYNC", b"?", b"-1"]).await;
+    wait_for_log("backlog created", SOON, || cell.server.log()).await;
+    cell.proxy.start();
+    assert_eq!(ask::<u64>(dataset.port(1).await, "GET b").await, 1);
+}
+
 /// A demotion closes the server's connections, so each try opens another.
 async fn wait_until_fed(port: u16) {
     eventually("a replica", SOON, || async {

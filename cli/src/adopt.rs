@@ -36,7 +36,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Runs one adoption and prints its result. Each progress message begins with `prefix`.
+/// Runs one adoption and prints its result. Each progress message begins with `prefix`, which names the shard if there are several.
 pub(crate) async fn until_served(
     env: &Env,
     client: &Client,
@@ -61,12 +61,21 @@ pub(crate) async fn until_served(
         AdoptError::Journal(_) | AdoptError::Server(_) | AdoptError::NoMajority(_) => {
             Failure::unavailable(e.to_string())
         }
+        AdoptError::Cut if !prefix.is_empty() => cluster_is_lost("the master has restarted or was replaced"),
+        AdoptError::Lost(why) if !prefix.is_empty() => cluster_is_lost(why),
         _ => Failure::failed(e.to_string()),
     })?;
     let (proxy, at) = (adopted.by, adopted.at);
     let text = format!("{proxy} serves {address} from offset {at} on: what it acknowledges is durable");
     output::line_about(client.journal(), &text);
     Ok(())
+}
+
+/// The advice for a single server is a new bootstrap, which would also delete the other journals.
+fn cluster_is_lost(why: &str) -> Failure {
+    Failure::failed(format!(
+        "the adoption can't continue: {why}. If no shard has been handed over, run `redoubt shards delete` and adopt again"
+    ))
 }
 
 pub(crate) fn upstream(env: &Env, running: Running) -> Result<Upstream, Failure> {

@@ -31,7 +31,7 @@ pub(crate) async fn run(env: &Env, command: ShardsCommand) -> Result<(), Failure
             limits,
             nodes,
         } => {
-            let (dataset, _) = open(env, &name, nodes).await?;
+            let dataset = open(env, &name, nodes).await?;
             create(&dataset, shards, limits.applied_to(Quota::default())).await
         }
         ShardsCommand::List {
@@ -75,7 +75,7 @@ pub(crate) async fn run(env: &Env, command: ShardsCommand) -> Result<(), Failure
             consent,
             nodes,
         } => {
-            let (dataset, _) = open(env, &placement.name, nodes).await?;
+            let dataset = open(env, &placement.name, nodes).await?;
             assign(env, &dataset, &placement, consent).await
         }
         ShardsCommand::Delete { name, confirm, nodes } => {
@@ -97,7 +97,13 @@ pub(crate) async fn check_deletion(
     let Some((name, _)) = split_shard_name(journal) else {
         return Ok(None);
     };
-    let shards = all_shards(nodes, REQUEST_TIMEOUT).await?;
+    let mut shards = all_shards(nodes, REQUEST_TIMEOUT).await?;
+    // The node that answered may lack its copy while the other nodes serve the journal. A journal that no node serves can be deleted.
+    if shards.unavailable.contains(journal)
+        && let Ok(Some(shard)) = nodes.of_journal(journal).shard(REQUEST_TIMEOUT).await
+    {
+        shards.insert(shard);
+    }
     match shards.record(journal).map(|record| record.slots.len()) {
         None => Ok(None),
         Some(0) => Ok(Some(
@@ -122,11 +128,11 @@ async fn connect(env: &Env, nodes: Journal) -> Result<Client, Failure> {
     Ok(crate::client(env, default_journal_of(env, nodes).await?))
 }
 
-async fn open(env: &Env, name: &str, args: DatasetNodes) -> Result<(Dataset, Client), Failure> {
+async fn open(env: &Env, name: &str, args: DatasetNodes) -> Result<Dataset, Failure> {
     let (nodes, patience) = (connect(env, args.journal).await?, args.timeout.max(RPC_DEADLINE));
     // Wrong endpoints should not cost the whole timeout.
     confirmed_list(&nodes, patience.min(REQUEST_TIMEOUT)).await?;
-    Ok((Dataset::new(env, &nodes, name).with_patience(patience), nodes))
+    Ok(Dataset::new(env, &nodes, name).with_patience(patience))
 }
 
 /// Returns whether the printed plan may run. A dry run returns `false`, and a user's "no" is a failure.
@@ -194,7 +200,7 @@ async fn assign(
         if !agrees(env, consent).await? {
             return Ok(());
         }
-        dataset.assign(slots, to).await?;
+        dataset.assign(slots, to, &map).await?;
     }
     output::line(&format!("{to} owns the slots {slots}"));
     Ok(())

@@ -15,8 +15,11 @@ fn declare(lab: &Lab, keys: &str) {
         rule = 'one'
         containers = 2
         secret = 'orders'
+        archive = '{}/archive'
+        replay.archive-every = '1s'
         {keys}",
-        clusters(&[A1, A2])
+        clusters(&[A1, A2]),
+        lab.dir().display()
     ));
 }
 

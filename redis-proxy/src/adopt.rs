@@ -27,7 +27,7 @@ use crate::append::renewal::LeaseKeeper;
 use crate::capture::link::Target;
 use crate::takeover::server::Server;
 use crate::takeover::server_state::ServerState;
-use crate::upstream::{Control, Upstream};
+use crate::upstream::Upstream;
 use follow::Follower;
 use redoubt_client::{
     ADOPTED, ADOPTING, AppendStart, Client, ClientError, Grant, NoMajority, ReplicaReport, WriterError,
@@ -45,8 +45,6 @@ use std::time::Duration;
 
 /// How long the journal may take to respond.
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
-/// How long the server may take to respond.
-const SERVER_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the commit of the base may take. The commit involves every node.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 /// How long to wait for another holder's lease to expire. That holder is a proxy that has died, or an earlier adopter that was killed.
@@ -313,7 +311,7 @@ impl Adopter<'_> {
             // The server never had a replica, so it has not counted its offset until now. In a journal, offset 0 means that nothing was
             // written, so the base can't be at offset 0. Advance the offset with a write that changes no data, and request a new snapshot.
             drop(snapshot);
-            self.advance_offset(server).await?;
+            server.write_no_op().await.map_err(server_error)?;
             snapshot = request_snapshot().await?;
         }
         let (replid, at) = (snapshot.replid, snapshot.at);
@@ -322,22 +320,6 @@ impl Adopter<'_> {
         let base = follower.spool_until(self.commit_base(snapshot, grant)).await??;
         self.status(|status| status.has_base = true);
         Ok((follower, base.chain))
-    }
-
-    /// Makes the server write something to its stream that changes no data.
-    async fn advance_offset(&self, server: &mut Server) -> Result<(), AdoptError> {
-        if server.config_get("cluster-enabled").await.map_err(server_error)? != "yes" {
-            return server.write_no_op().await.map_err(server_error);
-        }
-        // Cluster mode does not replicate PUBLISH. A WAIT for more replicas than exist writes REPLCONF GETACK, and times out after 1 ms.
-        let wait = async {
-            let mut control = Control::connect(self.env, &self.adoption.upstream, SERVER_DEADLINE).await?;
-            control.call(&[b"WAIT", b"1000000", b"1"], SERVER_DEADLINE).await
-        };
-        match wait.await.map_err(server_error)?.as_error() {
-            Some(error) => Err(server_error(format!("the server answered WAIT with {error}"))),
-            None => Ok(()),
-        }
     }
 
     /// Receives the RDB of `snapshot` and commits it as the journal's first base.

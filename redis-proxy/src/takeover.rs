@@ -367,7 +367,10 @@ impl Cell {
             session.peers.guard(DEFAULT_USER);
         }
         keeper.bind(&session);
-        let _shard = self.performer.shard.as_mut().map(|shard| shard.start(&session));
+        let shard = self.performer.shard.as_mut().map(|shard| shard.start(&session));
+        if matches!(shard, Some(None)) {
+            return EndReason::ServerChanged("the server does not have its shard's slots".to_owned());
+        }
         let _recording = self.env.spawn(recorder.attach(Arc::clone(&session)));
         let _watches = self.start_watchers(&session, &keeper);
         let start = AppendStart {

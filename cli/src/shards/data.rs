@@ -6,7 +6,7 @@ mod stock_cluster;
 
 use crate::args::{Journal, Running, Scratch};
 use crate::failure::Failure;
-use crate::timestamp;
+use crate::{duration, timestamp};
 use clap::Subcommand;
 use redoubt_client::{Client, parse_address};
 use redoubt_env::Env;
@@ -14,6 +14,7 @@ use redoubt_types::limits::JOURNALS_MAX;
 use redoubt_types::{ClusterId, JournalName, WallTime};
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {
@@ -68,6 +69,9 @@ pub(crate) struct DatasetSource {
     /// Ignore the archived journal with this cluster id (can be repeated).
     #[arg(long, value_name = "CLUSTER-ID", value_delimiter = ',', requires = "archive")]
     skip: Vec<ClusterId>,
+    /// Refuse an archive in which some slots end this much earlier than the others.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
+    lag_max: Duration,
     #[command(flatten)]
     scratch: Scratch,
 }

@@ -88,6 +88,7 @@ impl ShardView {
             slot_count: record.slots.len(),
             state: match master {
                 _ if record.is_retired => "retired",
+                _ if record.is_loading => "loading",
                 Some(_) => "serving",
                 None => "down",
             },

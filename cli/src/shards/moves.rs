@@ -7,37 +7,29 @@ use crate::args::{Consent, Moving};
 use crate::failure::Failure;
 use crate::output::{self, ProgressPrinter};
 use indicatif::{ProgressBar, ProgressStyle};
-use redoubt_client::Client;
 use redoubt_dataset::{Dataset, Error, Move, Progress, plan};
 use redoubt_env::Env;
 use redoubt_shards::{SlotMap, split_shard_name};
 use redoubt_types::JournalName;
 use redoubt_types::limits::ROUND_PAUSE_MAX;
-use redoubt_verdict::{Facts, archived_end};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 /// One command that moves slots.
 pub(super) struct Mover {
     env: Env,
-    nodes: Client,
     dataset: Dataset,
     consent: Consent,
     batch: usize,
-    timeout: Duration,
 }
 
 impl Mover {
     pub(super) async fn new(env: &Env, name: &str, args: Moving) -> Result<Mover, Failure> {
-        let timeout = args.nodes.timeout;
-        let (dataset, nodes) = open(env, name, args.nodes).await?;
+        let dataset = open(env, name, args.nodes).await?;
         Ok(Mover {
             env: env.clone(),
-            nodes,
             dataset,
             consent: args.consent,
             batch: args.batch,
-            timeout,
         })
     }
 
@@ -120,32 +112,14 @@ impl Mover {
         Ok(())
     }
 
-    /// Waits until the shard's archive, if a replay reports one, has the present tail. A restore to an earlier moment needs those writes.
     async fn wait_for_archive(&self, shard: &JournalName) -> Result<(), Failure> {
-        let map = self.dataset.map().await?;
-        let tail = map
-            .shards
-            .iter()
-            .find(|it| it.journal == *shard)
-            .map(|it| it.tail);
-        let (until, report) = (
-            self.env.now().plus(self.timeout),
-            self.reporter(ProgressBar::hidden()),
-        );
-        let why = format!("the archive of {shard} lacks the last writes");
-        loop {
-            let (responses, _) = self.nodes.status_with_vitals(shard).await;
-            if archived_end(&Facts::new(shard, &responses, &[])).is_none_or(|end| Some(end) >= tail) {
-                return Ok(());
-            }
-            if self.env.now() >= until {
-                return Err(Failure::unavailable(format!(
-                    "{why}: repeat the command, or run `redoubt journal delete {shard}` to do without them"
-                )));
-            }
-            report(Progress::Waiting(why.clone()));
-            self.env.sleep(ROUND_PAUSE_MAX).await;
-        }
+        let report = self.reporter(ProgressBar::hidden());
+        let archived = self.dataset.wait_for_archive(shard, false, &report).await;
+        archived.map_err(|why| {
+            Failure::unavailable(format!(
+                "{why}: repeat the command, or run `redoubt journal delete {shard}` to do without them"
+            ))
+        })
     }
 
     async fn settled(&self) -> Result<SlotMap, Error> {

@@ -2,7 +2,7 @@
 
 use crate::Error;
 use redoubt_shards::{Shard, SlotMap, Slots};
-use redoubt_types::JournalName;
+use redoubt_types::{JournalName, Offset};
 
 fn require_none(slots: &Slots, fault: &str) -> Result<(), Error> {
     match slots.is_empty() {
@@ -30,21 +30,63 @@ pub(crate) fn target<'a>(map: &'a SlotMap, journal: &JournalName) -> Result<&'a 
     }
 }
 
-/// Checks that `wanted` gives each slot one owner, and that `map` holds only shards of `wanted`.
-pub(crate) fn creation(map: &SlotMap, wanted: &[(JournalName, Slots)]) -> Result<(), Error> {
+/// Checks that `wanted` gives each slot one owner, and that `map` holds only shards that the same request has created.
+pub(crate) fn creation(
+    map: &SlotMap,
+    wanted: &[(JournalName, Slots)],
+    is_loading: bool,
+) -> Result<(), Error> {
+    if !is_loading {
+        not_loading(map)?;
+    }
     let mut rest = Slots::all();
     for (_, slots) in wanted {
         require_none(&(slots - &rest), "would have two owners")?;
         rest = &rest - slots;
     }
     require_none(&rest, "would have no owner")?;
-    let differs = |shard: &&Shard| !wanted.contains(&(shard.journal.clone(), shard.record.slots.clone()));
-    match map.shards.iter().find(differs) {
+    for (
+        index,
+        Shard {
+            journal,
+            record,
+            tail,
+            ..
+        },
+    ) in map.shards.iter().enumerate()
+    {
+        // Shards are created and deleted in rising order.
+        let why = match wanted
+            .iter()
+            .position(|(name, slots)| (name, slots) == (journal, &record.slots))
+        {
+            None => format!(
+                "the dataset exists with other shards or slots ({journal} owns {} slots): see `redoubt shards list`",
+                record.slots.len()
+            ),
+            Some(at) if at != index => format!(
+                "{journal} belongs to a dataset that is partly deleted or lost: `redoubt shards assign` keeps its keys, and `redoubt shards delete` does not"
+            ),
+            _ if is_loading
+                && !record.is_loading
+                && (*tail == Offset::ZERO || map.shards.len() < wanted.len()) =>
+            {
+                format!(
+                    "the shard {journal} exists already: choose another name, or run `redoubt shards delete`"
+                )
+            }
+            _ => continue,
+        };
+        return Err(Error::Refused(why));
+    }
+    Ok(())
+}
+
+pub(crate) fn not_loading(map: &SlotMap) -> Result<(), Error> {
+    match map.shards.iter().find(|shard| shard.record.is_loading) {
         None => Ok(()),
-        Some(shard) => Err(Error::Refused(format!(
-            "the dataset exists with other shards or slots ({} owns {} slots): see `redoubt shards list`",
-            shard.journal,
-            shard.record.slots.len()
+        Some(Shard { journal, .. }) => Err(Error::Refused(format!(
+            "{journal} is being restored or adopted: let that command finish, or repeat it"
         ))),
     }
 }
@@ -107,6 +149,19 @@ pub(crate) fn assignment(map: &SlotMap, slots: &Slots, journal: &JournalName) ->
     require_none(
         &(&(own & &contested) - slots),
         &format!("have two owners too, and {journal} would win them: add them to --slots"),
+    )
+}
+
+/// Checks that no other shard has been assigned any of `slots` since the snapshot `planned`. That shard may have accepted writes.
+pub(crate) fn no_later_owner(
+    map: &SlotMap,
+    planned: &SlotMap,
+    slots: &Slots,
+    journal: &JournalName,
+) -> Result<(), Error> {
+    require_none(
+        &(slots & &map.held_by_others(journal, planned.next_generation())),
+        "were assigned to another shard meanwhile: see `redoubt shards list`",
     )
 }
 

@@ -20,7 +20,7 @@ pub enum Progress {
     Waiting(String),
 }
 
-type Report<'a> = &'a (dyn Fn(Progress) + Sync);
+pub(crate) type Report<'a> = &'a (dyn Fn(Progress) + Sync);
 
 impl Dataset {
     /// Waits until no move is under way, and returns a map in which each slot has one owner. Plans start from this map.
@@ -42,15 +42,30 @@ impl Dataset {
     /// The same as for [`Dataset::run_batch`]. Earlier batches stay moved.
     pub async fn run(&self, plan: &[Move], batch: usize, report: Report<'_>) -> Result<(), Error> {
         for planned in plan {
-            let (mut rest, mut size) = (planned.clone(), batch);
-            while !rest.slots.is_empty() {
-                let moved = self.run_batch(&rest, size, report).await?;
-                rest.slots = &rest.slots - &moved;
-                // A batch that was halved grows again, because often only one slot is slow.
-                size = batch.min(moved.len() * 2);
-            }
+            self.run_while(planned, batch, report, || true).await?;
         }
         Ok(())
+    }
+
+    /// Runs one step of a plan, and checks `is_wanted` before each batch. Returns whether all slots have moved.
+    ///
+    /// # Errors
+    /// The same as for [`Dataset::run`].
+    pub async fn run_while(
+        &self,
+        planned: &Move,
+        batch: usize,
+        report: Report<'_>,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<bool, Error> {
+        let (mut rest, mut size) = (planned.clone(), batch);
+        while !rest.slots.is_empty() && is_wanted() {
+            let moved = self.run_batch(&rest, size, report).await?;
+            rest.slots = &rest.slots - &moved;
+            // A batch that was halved grows again, because often only one slot is slow.
+            size = batch.min(moved.len() * 2);
+        }
+        Ok(rest.slots.is_empty())
     }
 
     /// Moves the first slots of `planned`, at most `batch`, and returns them. Waits for earlier moves of both shards, repeats an interrupted
@@ -164,6 +179,7 @@ impl Dataset {
         if map.shards.is_empty() {
             return Err(self.unknown());
         }
+        check::not_loading(&map)?;
         if check::ownership(&map).is_err() {
             map = self.snapshot().await?;
             check::ownership(&map)?;

@@ -1,10 +1,12 @@
 //! Creates, adds and removes shards, and assigns slots that have two owners or none.
 
-use crate::{Dataset, Error, check};
+use crate::moves::Report;
+use crate::{Dataset, Error, Progress, check};
 use redoubt_client::{Client, ClientError, JournalList, Reason};
 use redoubt_shards::{Change, SlotMap, Slots};
 use redoubt_types::limits::JOURNALS_MAX;
-use redoubt_types::{JournalName, Quota};
+use redoubt_types::{JournalName, Offset, Quota};
+use redoubt_verdict::{Facts, archived_end};
 
 impl Dataset {
     /// Creates one shard for each item of `slots`, numbered from 1: see [`crate::plan::even_split`]. Returns whether any shard was missing.
@@ -13,18 +15,49 @@ impl Dataset {
     /// # Errors
     /// Changes nothing when a slot would have two owners or none, when the dataset exists with other slots, or when a journal is in use.
     pub async fn create(&self, slots: &[Slots], quota: Quota) -> Result<bool, Error> {
+        self.create_all(slots, quota, false).await
+    }
+
+    /// Like [`Dataset::create`], for a restore or an adoption. No new cell serves these shards before that command ends (S18).
+    ///
+    /// # Errors
+    /// The same as for [`Dataset::create`].
+    pub async fn create_loading(&self, slots: &[Slots]) -> Result<bool, Error> {
+        self.create_all(slots, Quota::default(), true).await
+    }
+
+    /// Lets cells serve a restored dataset. All shards MUST have their keys.
+    ///
+    /// # Errors
+    /// When a shard's journal has no quorum.
+    pub async fn finish_loading(&self) -> Result<(), Error> {
+        while let Some(shard) = self
+            .map()
+            .await?
+            .shards
+            .iter()
+            .find(|shard| shard.record.is_loading)
+        {
+            self.client(shard)
+                .change_shard(None, shard.record.revision, &Change::Loaded, self.patience)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn create_all(&self, slots: &[Slots], quota: Quota, is_loading: bool) -> Result<bool, Error> {
         let mut wanted = Vec::new();
         for (number, slots) in (1..).zip(slots) {
             wanted.push((self.shard_name(number)?, slots.clone()));
         }
         let map = self.map().await?;
-        check::creation(&map, &wanted)?;
+        check::creation(&map, &wanted, is_loading)?;
         wanted.retain(|(journal, _)| map.record(journal).is_none());
         let missing = Vec::from_iter(wanted.iter().map(|(journal, _)| journal.clone()));
         self.check_unused(&missing).await?;
         for (journal, slots) in &wanted {
             let client = self.create_journal(journal, quota).await?;
-            self.create_shard(&client, slots).await?;
+            self.create_shard(&client, slots, is_loading).await?;
         }
         Ok(!wanted.is_empty())
     }
@@ -35,6 +68,7 @@ impl Dataset {
     /// When the dataset does not exist, the shard is being removed, or the journal is in use.
     pub async fn add(&self, number: u32) -> Result<JournalName, Error> {
         let (journal, map) = (self.shard_name(number)?, self.map().await?);
+        check::not_loading(&map)?;
         if map.record(&journal).is_some() {
             check::target(&map, &journal)?;
             return Ok(journal);
@@ -60,7 +94,7 @@ impl Dataset {
             differs || (settings.revision == 0 && model.revision > 0)
         });
         copy.await?;
-        self.create_shard(&client, &Slots::default()).await?;
+        self.create_shard(&client, &Slots::default(), false).await?;
         Ok(journal)
     }
 
@@ -89,6 +123,37 @@ impl Dataset {
         }
     }
 
+    /// Waits until the shard's archive has the present tail. A restore to an earlier moment needs those writes after the shard is removed.
+    /// Unless `needs_archive`, the wait also ends if no replay reports an archive.
+    ///
+    /// # Errors
+    /// When the patience ends.
+    pub async fn wait_for_archive(
+        &self,
+        journal: &JournalName,
+        needs_archive: bool,
+        report: Report<'_>,
+    ) -> Result<(), Error> {
+        let (tail, since) = (check::shard(&self.map().await?, journal)?.tail, self.env.now());
+        let why = format!("the archive of {journal} lacks the last writes");
+        loop {
+            let (responses, _) = self.nodes.status_with_vitals(journal).await;
+            // Only the leader has the replays' reports, and only its status shows the compaction.
+            let has_leader = responses
+                .iter()
+                .any(|(_, status)| status.as_ref().is_ok_and(|status| status.fold.is_some()));
+            if archived_end(&Facts::new(journal, &responses, &[]))
+                .map_or((has_leader && !needs_archive) || tail == Offset::ZERO, |end| {
+                    end >= tail
+                })
+            {
+                return Ok(());
+            }
+            report(Progress::Waiting(why.clone()));
+            self.pause(since, why.clone()).await?;
+        }
+    }
+
     /// Retires a shard and deletes its journal, if that exists. The shard's cells stop serving. Archives are kept.
     ///
     /// # Errors
@@ -105,9 +170,10 @@ impl Dataset {
     /// Makes `journal` the owner of slots that have two owners or none. No keys move, and another owner gives these slots up.
     ///
     /// # Errors
-    /// The same as for [`Dataset::check_assignment`].
-    pub async fn assign(&self, slots: &Slots, journal: &JournalName) -> Result<(), Error> {
+    /// The same as for [`Dataset::check_assignment`], or when another shard has gained some of the slots since the snapshot `planned`.
+    pub async fn assign(&self, slots: &Slots, journal: &JournalName, planned: &SlotMap) -> Result<(), Error> {
         while let Some(map) = self.check_assignment(slots, journal).await? {
+            check::no_later_owner(&map, planned, slots, journal)?;
             let shard = check::shard(&map, journal)?;
             let change = Change::Assign(slots.clone(), map.next_generation());
             self.client(shard)
@@ -201,14 +267,19 @@ impl Dataset {
         }
     }
 
-    async fn create_shard(&self, client: &Client, slots: &Slots) -> Result<(), Error> {
+    async fn create_shard(&self, client: &Client, slots: &Slots, is_loading: bool) -> Result<(), Error> {
+        let create = if is_loading {
+            Change::CreateLoading
+        } else {
+            Change::Create
+        };
         let shard = client
-            .change_shard(None, 0, &Change::Create(slots.clone()), self.patience)
+            .change_shard(None, 0, &create(slots.clone()), self.patience)
             .await?;
-        match shard.record.slots == *slots {
+        match shard.record.slots == *slots && shard.record.is_loading == is_loading {
             true => Ok(()),
             false => Err(Error::Refused(format!(
-                "another command has created {} with other slots",
+                "another command has created {} meanwhile",
                 shard.journal
             ))),
         }

@@ -124,13 +124,44 @@ fn a_drain_fills_the_smallest_shards_and_skips_a_retired_one() {
 fn a_creation_continues_only_the_same_complete_split() {
     let check = |existing: &[&str], wanted: [&str; 2]| {
         let wanted = Vec::from_iter((1..).map(name).zip(wanted.map(slots)));
-        check::creation(&map_of(existing.iter().copied().map(slots)), &wanted)
+        check::creation(&map_of(existing.iter().copied().map(slots)), &wanted, false)
     };
     assert_eq!(check(&["0-9"], ["0-9", "10-16383"]), Ok(()));
     assert_refused(check(&[], ["0-10", "10-16383"]), "10 would have two owners");
     assert_refused(check(&[], ["0-8", "10-16383"]), "9 would have no owner");
     assert_refused(check(&["0-8"], ["0-9", "10-16383"]), "exists");
     assert_refused(check(&["0-9", "10-16383", ""], ["0-9", "10-16383"]), "exists");
+}
+
+#[test]
+fn s18_a_creation_does_not_continue_a_restore_or_a_deletion() {
+    let (mut map, wanted) = (
+        map_of(even_split(2)),
+        Vec::from_iter((1..).map(name).zip(even_split(2))),
+    );
+    assert_refused(check::creation(&map, &wanted, true), "exists already");
+    let first = map.shards.remove(0);
+    assert_refused(check::creation(&map, &wanted, false), "partly deleted");
+    map.shards = vec![first];
+    map.shards[0].record.is_loading = true;
+    assert_refused(check::creation(&map, &wanted, false), "being restored");
+    assert_eq!(check::creation(&map, &wanted, true), Ok(()));
+}
+
+#[test]
+fn an_assignment_does_not_override_a_concurrent_assignment() {
+    let (planned, unowned) = (map_of(["0-9", "20-16383"].map(slots)), slots("10-19"));
+    let mut map = planned.clone();
+    change(
+        &mut map,
+        1,
+        Change::Assign(unowned.clone(), planned.next_generation()),
+    );
+    assert_eq!(check::no_later_owner(&map, &planned, &unowned, &name(1)), Ok(()));
+    assert_refused(
+        check::no_later_owner(&map, &planned, &unowned, &name(2)),
+        "meanwhile",
+    );
 }
 
 #[test]

@@ -53,6 +53,10 @@ pub enum Change {
     Abandon,
     /// The source or an administrator ends an open move.
     Drop(DropCause, String),
+    /// Like `Create`, for a shard that gets its keys from a restore or an adoption.
+    CreateLoading(Slots),
+    /// A restore has loaded all shards. An adoption ends with `Begin` instead.
+    Loaded,
 }
 
 fn require(condition: bool, refusal: &'static str) -> Result<(), &'static str> {
@@ -64,6 +68,7 @@ impl Change {
     pub fn is_allowed(&self, is_writer: bool) -> bool {
         match self {
             Change::Create(_) | Change::Open { .. } | Change::Assign(..) | Change::Retire => !is_writer,
+            Change::CreateLoading(_) | Change::Loaded => !is_writer,
             Change::Drop(..) => true,
             _ => is_writer,
         }
@@ -94,7 +99,9 @@ impl SlotRecord {
         let is_idle = require(!self.is_moving(), "the shard takes part in another move");
         let is_active = require(!self.is_retired, "the shard is being removed");
         match change {
-            Change::Create(_) => require(self.revision == 0, "the journal is a shard already"),
+            Change::Create(_) | Change::CreateLoading(_) => {
+                require(self.revision == 0, "the journal is a shard already")
+            }
             _ if self.revision == 0 => Err("the journal is no shard"),
             Change::Open { slots, .. } => is_idle.and(require(
                 !slots.is_empty() && self.slots.covers(slots),
@@ -113,13 +120,18 @@ impl SlotRecord {
             Change::Give(_) | Change::Drop(..) => require(self.open_move().is_some(), "no move is open"),
             Change::Close => require(self.given_move().is_some(), "no move is given"),
             Change::Take(_) | Change::Abandon => require(self.incoming.is_some(), "no move is incoming"),
-            Change::Begin(_) | Change::Standbys(_) | Change::Disown(_) => Ok(()),
+            Change::Begin(_) | Change::Standbys(_) | Change::Disown(_) | Change::Loaded => Ok(()),
         }
     }
 
     fn apply(&mut self, change: Change) {
         match change {
             Change::Create(slots) => self.gain(&slots, 1),
+            Change::CreateLoading(slots) => {
+                self.gain(&slots, 1);
+                self.is_loading = true;
+            }
+            Change::Loaded => self.is_loading = false,
             Change::Open {
                 target,
                 slots,
@@ -150,6 +162,7 @@ impl SlotRecord {
                 }
                 self.standbys.retain(|standby| *standby != master.cell);
                 self.master = Some(master);
+                self.is_loading = false;
             }
             Change::Standbys(standbys) => self.standbys = standbys,
             Change::Disown(slots) => {

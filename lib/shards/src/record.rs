@@ -25,6 +25,8 @@ pub struct SlotRecord {
     pub standbys: Vec<CellAddress>,
     /// Whether the shard accepts no more slots, so that its journal can be deleted.
     pub is_retired: bool,
+    /// Whether a restore or an adoption has not finished. Only an adopted server may serve the shard meanwhile (S18).
+    pub is_loading: bool,
     /// The newest changes of `slots`, oldest first. A restore needs them (S16).
     pub transfers: Vec<Transfer>,
     /// `transfers` is complete from this offset on.

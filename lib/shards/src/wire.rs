@@ -144,6 +144,7 @@ pub fn record_without_transfers_to(record: &SlotRecord) -> v1::SlotRecord {
         master: record.master.clone().map(master_to),
         standbys: record.standbys.iter().cloned().map(cell_to).collect(),
         is_retired: record.is_retired,
+        is_loading: record.is_loading,
         transfers: Vec::new(),
         transfers_from: record.transfers_from.get(),
     }
@@ -172,6 +173,7 @@ pub fn record_from(record: v1::SlotRecord) -> Option<SlotRecord> {
             .map(cell_from)
             .collect::<Option<_>>()?,
         is_retired: record.is_retired,
+        is_loading: record.is_loading,
         transfers: record
             .transfers
             .into_iter()
@@ -221,6 +223,8 @@ pub fn change_to(epoch: Option<Epoch>, revision: u64, change: Change) -> v1::Sha
             slots: Some(slots_to(&slots)),
             generation,
         }),
+        Change::CreateLoading(slots) => M::CreateLoading(slots_to(&slots)),
+        Change::Loaded => M::Loaded(Empty {}),
         Change::Retire => M::Retire(Empty {}),
         Change::Begin(master) => M::Begin(master_to(master)),
         Change::Standbys(cells) => M::Standbys(message::Standbys {
@@ -260,6 +264,8 @@ pub fn change_from(change: message::Change) -> Option<Change> {
             }
         }
         M::Assign(gain) => Change::Assign(slots_from(gain.slots?)?, gain.generation),
+        M::CreateLoading(slots) => Change::CreateLoading(slots_from(slots)?),
+        M::Loaded(_) => Change::Loaded,
         M::Retire(_) => Change::Retire,
         M::Begin(master) => Change::Begin(master_from(master)?),
         M::Standbys(list) => Change::Standbys(list.cells.into_iter().map(cell_from).collect::<Option<_>>()?),

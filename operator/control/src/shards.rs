@@ -15,7 +15,7 @@ use crate::stored::{
 };
 use plan::{Plan, Step};
 use redoubt_dataset::plan::even_split;
-use redoubt_dataset::{BATCH_SLOTS, Dataset, Error, Move};
+use redoubt_dataset::{BATCH_SLOTS, Dataset, Error};
 use redoubt_executor::{Notice, NoticeState, Weight};
 use redoubt_types::{JournalName, Quota};
 use std::sync::Arc;
@@ -29,6 +29,8 @@ const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(60);
 const READ_PATIENCE: Duration = Duration::from_secs(3);
 /// How long a step waits for a quorum or a serving cell. A failover takes less time.
 const STEP_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a retirement waits for the shard's archive. By default a replay archives every minute.
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(180);
 
 /// Returns the subject of a dataset's events. No instance can have this name.
 pub(crate) fn subject(dataset: &str) -> String {
@@ -168,29 +170,26 @@ impl Round<'_> {
             Step::Add(number) => {
                 dataset.add(*number).await?;
             }
-            Step::Move(planned) => return self.move_slots(&dataset, planned.clone()).await,
-            Step::Retire(journal) => dataset.retire(journal).await?,
+            Step::Move(planned) => {
+                // Stop only between two batches. Otherwise a request for a move could arrive after the next plan has allowed a deletion.
+                let moved = dataset.run_while(planned, BATCH_SLOTS, &|_| {}, || self.is_current());
+                return Ok(match moved.await? {
+                    true => (TaskResult::Done, "the slots have moved"),
+                    false => (TaskResult::Cancelled, "the rest is planned again"),
+                });
+            }
+            Step::Retire(journal) => {
+                let needs_archive = self.declared.replay.contains_key("archive");
+                let dataset = dataset.with_patience(ARCHIVE_PATIENCE);
+                dataset.wait_for_archive(journal, needs_archive, &|_| {}).await?;
+                if !self.is_current() {
+                    return Ok((TaskResult::Cancelled, "the rest is planned again"));
+                }
+                dataset.retire(journal).await?;
+            }
             Step::Manage(_) | Step::SetRemoval(..) => return Ok((TaskResult::Done, "it is recorded")),
         }
         Ok((TaskResult::Done, "the nodes have committed it"))
-    }
-
-    /// Stops only between two batches. Otherwise a request for a move could arrive after the next plan has allowed a deletion.
-    async fn move_slots(
-        &self,
-        dataset: &Dataset,
-        mut rest: Move,
-    ) -> Result<(TaskResult, &'static str), Error> {
-        let mut batch = BATCH_SLOTS;
-        while !rest.slots.is_empty() {
-            if !self.is_current() {
-                return Ok((TaskResult::Cancelled, "the rest is planned again"));
-            }
-            let moved = dataset.run_batch(&rest, batch, &|_| {}).await?;
-            rest.slots = &rest.slots - &moved;
-            batch = BATCH_SLOTS.min(moved.len() * 2);
-        }
-        Ok((TaskResult::Done, "the slots have moved"))
     }
 
     fn changes(&self, step: &Step) -> Result<Changes, String> {

@@ -134,12 +134,17 @@ impl Mover {
         let proven = prove(&self.session, &env)
             .await
             .map_err(|e| Failure::Interrupted(e.to_string()))?;
-        Ok(ClusterServer {
+        let mut server = ClusterServer {
             env,
             control: proven.control.without_reply_limit(),
             deadline: SERVER_DEADLINE,
             has_clients: true,
-        })
+        };
+        // Large keys make this connection the first that `maxmemory-clients` closes. The proxy's user may lack the right to prevent that.
+        match server.call("CLIENT NO-EVICT on").await {
+            Ok(_) | Err(Failure::Refused(_)) => Ok(server),
+            Err(failure) => Err(Failure::Interrupted(failure.to_string())),
+        }
     }
 
     /// Gives the server the slots of the record. This ends a freeze, so the frozen move MUST be decided (S10).

@@ -17,13 +17,17 @@ use tokio::sync::watch;
 
 /// How long a reply waits for its slot's new owner. The time covers a failover of the target.
 const WAIT_MAX: Duration = Duration::from_secs(15);
+const NOT_SERVED: &str = "-CLUSTERDOWN Hash slot not served\r\n";
+
+/// Returns a reply, and the next value of [`Redirecting::timed_out_at`].
+type Replacement = BoxFuture<'static, (Bytes, Option<u64>)>;
 
 /// The treatment of the next bytes that the caller writes.
 enum Step {
     /// This many bytes are scanned, and pass unchanged.
     Pass(usize),
     /// This many bytes are a `MOVED`, and the future returns their replacement.
-    Wait(usize, BoxFuture<'static, Bytes>),
+    Wait(usize, Replacement),
     /// The same, with the unwritten rest of the replacement.
     Replace(usize, Bytes),
 }
@@ -35,6 +39,10 @@ pub(super) struct Redirecting {
     routes: watch::Receiver<Routes>,
     scanner: ReplyScanner,
     step: Step,
+    wait_max: Duration,
+    /// The map's revisions at which a reply has waited in vain. Until they change, no reply waits, or a pipeline's waits
+    /// would add up.
+    timed_out_at: Option<u64>,
 }
 
 /// Returns the slot and the length of the `MOVED` with which `replies` begin.
@@ -49,20 +57,6 @@ fn parse_moved(replies: &[u8]) -> Option<(u16, usize)> {
     ))
 }
 
-async fn replacement(env: Env, mut routes: watch::Receiver<Routes>, slot: u16) -> Bytes {
-    drop(
-        env.timeout(
-            WAIT_MAX,
-            routes.wait_for(|routes| routes.route(slot) != Route::Wait),
-        )
-        .await,
-    );
-    match routes.borrow().route(slot) {
-        Route::To(address) => format!("-MOVED {slot} {}\r\n", endpoint(address)).into(),
-        Route::Wait | Route::Closed => "-CLUSTERDOWN Hash slot not served\r\n".into(),
-    }
-}
-
 impl Redirecting {
     pub(super) fn new(conn: Box<dyn Conn>, env: Env, routes: watch::Receiver<Routes>) -> Self {
         Redirecting {
@@ -71,7 +65,29 @@ impl Redirecting {
             routes,
             scanner: ReplyScanner::new(),
             step: Step::Pass(0),
+            wait_max: WAIT_MAX,
+            timed_out_at: None,
         }
+    }
+
+    fn replacement(&self, slot: u16) -> Replacement {
+        let (env, mut routes) = (self.env.clone(), self.routes.clone());
+        let (wait_max, timed_out_at) = (self.wait_max, self.timed_out_at);
+        Box::pin(async move {
+            let is_decided = |routes: &Routes| {
+                routes.route(slot) != Route::Wait || Some(routes.map().revisions()) == timed_out_at
+            };
+            drop(env.timeout(wait_max, routes.wait_for(is_decided)).await);
+            let routes = routes.borrow();
+            match routes.route(slot) {
+                Route::To(address) => (
+                    format!("-MOVED {slot} {}\r\n", endpoint(address)).into(),
+                    timed_out_at,
+                ),
+                Route::Closed => (NOT_SERVED.into(), timed_out_at),
+                Route::Wait => (NOT_SERVED.into(), Some(routes.map().revisions())),
+            }
+        })
     }
 
     fn next_step(&mut self, bytes: &[u8]) -> Step {
@@ -83,10 +99,7 @@ impl Redirecting {
                 && self.routes.borrow().sessions > 0
             {
                 return match scanned {
-                    0 => Step::Wait(
-                        len,
-                        Box::pin(replacement(self.env.clone(), self.routes.clone(), slot)),
-                    ),
+                    0 => Step::Wait(len, self.replacement(slot)),
                     _ => Step::Pass(scanned),
                 };
             }
@@ -111,7 +124,10 @@ impl AsyncWrite for Redirecting {
                     *len -= written;
                     return Poll::Ready(Ok(written));
                 }
-                Step::Wait(len, line) => this.step = Step::Replace(*len, ready!(line.as_mut().poll(cx))),
+                Step::Wait(len, line) => {
+                    let (line, timed_out_at) = ready!(line.as_mut().poll(cx));
+                    (this.step, this.timed_out_at) = (Step::Replace(*len, line), timed_out_at);
+                }
                 Step::Replace(len, line) if line.is_empty() => {
                     let written = bytes.len().min(*len);
                     this.step = Step::Pass(0);
@@ -148,7 +164,28 @@ impl AsyncRead for Redirecting {
 mod tests {
     use super::*;
     use crate::shard::routes::tests::two_shards;
+    use futures_util::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn a_pipeline_waits_only_once_for_a_stuck_move() {
+        let routes = watch::Sender::new(two_shards());
+        routes.send_modify(|routes| routes.frozen = (0..2).collect());
+        let (conn, mut client) = tokio::io::duplex(1000);
+        let mut conn = Redirecting::new(Box::new(conn), Env::real(), routes.subscribe());
+        conn.wait_max = Duration::ZERO;
+        conn.write_all(b"-MOVED 0 x:9\r\n").await.unwrap();
+        conn.wait_max = WAIT_MAX;
+        assert!(
+            conn.write_all(b"-MOVED 10 x:9\r\n-MOVED 1 x:9\r\n")
+                .now_or_never()
+                .is_some()
+        );
+        drop(conn);
+        let mut received = String::new();
+        client.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, format!("{NOT_SERVED}-MOVED 10 ::2:2\r\n{NOT_SERVED}"));
+    }
 
     #[tokio::test]
     async fn only_whole_replies_are_rewritten_however_slowly_the_client_reads() {

@@ -6,6 +6,7 @@ use super::nodes::Nodes;
 use crate::upstream::Control;
 use bytes::Bytes;
 use redoubt_env::Env;
+use redoubt_resp::info::parse_info;
 use redoubt_resp::reply::Value;
 use redoubt_shards::Slots;
 use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
@@ -81,6 +82,12 @@ impl ClusterServer {
 
     pub(super) async fn text(&mut self, line: &str) -> Result<String, Failure> {
         Ok(String::from_utf8_lossy(self.call(line).await?.as_bytes().unwrap_or_default()).into_owned())
+    }
+
+    /// Returns fields of `INFO`. A missing field counts as 0.
+    pub(super) async fn numbers<const N: usize>(&mut self, names: [&str; N]) -> Result<[u64; N], Failure> {
+        let info = self.text("INFO").await?;
+        Ok(names.map(|name| parse_info(info.as_bytes()).number(name).unwrap_or(0)))
     }
 
     /// Returns a parameter's value, which is empty if this version lacks the parameter.

@@ -8,7 +8,7 @@ use super::{Failure, ShardCell};
 use crate::session::Session;
 use crate::takeover::Event;
 use crate::takeover::perform::journal_error_event;
-use crate::takeover::server_state::ServerState;
+use crate::takeover::server_state::{LastWriter, ServerState};
 use crate::upstream::{Control, Upstream};
 use redoubt_env::net::is_loopback;
 use redoubt_env::{Task, planted};
@@ -24,6 +24,8 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 /// Ten years.
 const NODE_TIMEOUT_MS_MIN: u64 = 315_360_000_000;
 const START_AGAIN: &str = "stop it, delete its nodes.conf and its RDB file, and start it again";
+const LOADING: &str =
+    "the shard waits for its keys: let `redoubt shards restore` or `adopt` finish, or repeat it";
 const STOCK_SERVER: &str = "the server belongs to a stock cluster, so it can't be a standby: stop this cell once all shards have handed over. If it was not \
                             adopted, stop it, delete its nodes.conf and its RDB file, and start it again";
 
@@ -33,6 +35,10 @@ pub(crate) struct ShardTakeover {
     upstream: Upstream,
     /// The server process that has passed the checks.
     checked: Option<RunId>,
+    /// The state from the last check, if the server was a master.
+    master: Option<ServerState>,
+    /// The server process that had never replicated when it was compared. Saving its data counts as replication.
+    restarted: Option<RunId>,
     /// The adopted server process that has lost its slots.
     retired: Option<RunId>,
     /// The last epoch that was granted.
@@ -57,6 +63,8 @@ impl ShardTakeover {
             cell,
             upstream,
             checked: None,
+            master: None,
+            restarted: None,
             retired: None,
             epoch: None,
             prepared: None,
@@ -66,17 +74,21 @@ impl ShardTakeover {
     /// Checks each new server process. A server in cluster mode can't start with `replicaof`, so this step also demotes a new master (S3).
     pub(crate) async fn check(&mut self, state: &ServerState) -> Result<(), Event> {
         let run_id = state.server.run_id;
+        self.master = state.is_master().then(|| state.clone());
         if self.retired == Some(run_id) {
             return Err(Failure::Refused(STOCK_SERVER.to_owned()).into());
         }
         if self.checked == Some(run_id) || state.unsupported().is_some() {
             return Ok(());
         }
-        self.cell.read_own_record().await?;
+        let record = self.cell.read_own_record().await?;
         let mut server = self.connect(run_id).await?;
         let nodes = server.nodes().await?;
         if !nodes.is_stock() {
             self.check_isolation(&mut server, &nodes).await?;
+            if record.is_loading && !planted::on("s18_loading_shard_is_served") {
+                return Err(Failure::Refused(LOADING.to_owned()).into());
+            }
             // A master that was promoted may hold the only copy of some writes, so the takeover decides about it.
             let is_new = state.is_master() && state.replication.replid2.is_none();
             if is_new && !(nodes.stand_in.is_some() && planted::on("s03_restarted_master_stays")) {
@@ -86,6 +98,43 @@ impl ShardTakeover {
         }
         self.checked = Some(run_id);
         Ok(())
+    }
+
+    /// Handles the masters that the takeover would only refuse. Returns the server if the caller must save its data and demote it.
+    pub(crate) async fn compare(&mut self, last_writer: &LastWriter) -> Result<Option<RunId>, Event> {
+        let (Some(state), Some(session)) = (self.master.take(), &last_writer.session) else {
+            return Ok(None);
+        };
+        let (run_id, is_known) = (state.server.run_id, state.is_known(last_writer));
+        let can_be_fed = state.not_to_be_fed(Some(session)).is_none();
+        if session.run_id == run_id || (is_known && can_be_fed) {
+            return Ok(None);
+        }
+        let mut server = self.connect(run_id).await?;
+        let nodes = server.nodes().await?;
+        match (nodes.is_stock(), is_known) {
+            // The successor runs a later version (H17). The demotion of an adopted server feeds nothing, and only takes its slots (S17).
+            (true, true) => Ok(Some(run_id)),
+            (false, false) => {
+                // Each restart from its own RDB file gives a master a new replid. A process that has served has also replicated.
+                let replicated =
+                    server.numbers(["total_net_repl_input_bytes", "total_net_repl_output_bytes"]);
+                if replicated.await? == [0, 0]
+                    && nodes.stand_in.is_some()
+                    && !planted::on("s03_restarted_master_stays")
+                {
+                    self.restarted = Some(run_id);
+                }
+                if can_be_fed && self.restarted == Some(run_id) {
+                    return Ok(Some(run_id));
+                }
+                let why = format!(
+                    "the server is {state}, and the journal knows neither replid. To use it without its data, {START_AGAIN}"
+                );
+                Err(Failure::Refused(why).into())
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Makes the server a replica of the replay.

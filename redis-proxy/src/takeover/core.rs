@@ -67,7 +67,7 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 const STABLE_SESSION_MIN: Duration = Duration::from_secs(10);
 /// The longest wait for this cell's wall clock to catch up with the previous writer's clock (H10). Without a limit, a previous writer whose
 /// clock was years ahead would keep this cell from serving.
-const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The state machine. One per process.
 #[derive(Debug)]

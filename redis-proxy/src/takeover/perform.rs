@@ -92,7 +92,7 @@ impl Performer {
         match action {
             Action::Look => self.look().await.unwrap_or_else(|event| event),
             Action::Describe => match self.client.describe(JOURNAL_DEADLINE).await {
-                Ok(journal) => Event::Described(Box::new(LastWriter::from(journal))),
+                Ok(journal) => self.described(journal.into()).await.unwrap_or_else(|event| event),
                 Err(e @ ClientError::Refused { reason, .. }) => self
                     .client
                     .why_gone(reason)
@@ -140,13 +140,7 @@ impl Performer {
                 }
                 journal_result_event(self.client.record_lineage(&step, JOURNAL_DEADLINE).await)
             }
-            Action::Demote(run_id) => match self.save_diverged_dataset(run_id).await {
-                Ok(()) => match &mut self.shard {
-                    Some(shard) => shard.demote(run_id).await.err().unwrap_or(Event::Done),
-                    None => server_result_event(self.server.demote(run_id).await),
-                },
-                Err(why) => Event::Failed(why),
-            },
+            Action::Demote(run_id) => self.demote(run_id).await,
             Action::Release(epoch) => {
                 journal_result_event(self.client.release(epoch, self.holder, JOURNAL_DEADLINE).await)
             }
@@ -183,6 +177,30 @@ impl Performer {
             )));
         }
         Ok(Event::Looked(Box::new(state)))
+    }
+
+    async fn described(&mut self, last_writer: LastWriter) -> Result<Event, Event> {
+        if let Some(shard) = &mut self.shard
+            && let Some(run_id) = shard.compare(&last_writer).await?
+        {
+            return Err(match self.demote(run_id).await {
+                Event::Done => {
+                    Event::Failed("the former master is demoted, and is inspected again".to_owned())
+                }
+                failure => failure,
+            });
+        }
+        Ok(Event::Described(Box::new(last_writer)))
+    }
+
+    async fn demote(&mut self, run_id: RunId) -> Event {
+        match self.save_diverged_dataset(run_id).await {
+            Ok(()) => match &mut self.shard {
+                Some(shard) => shard.demote(run_id).await.err().unwrap_or(Event::Done),
+                None => server_result_event(self.server.demote(run_id).await),
+            },
+            Err(why) => Event::Failed(why),
+        }
     }
 
     /// Every way to serve records a session, and a replica does so before its promotion. So this step also gives the server its users and

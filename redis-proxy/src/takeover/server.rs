@@ -162,6 +162,10 @@ impl Server {
 
     /// Makes the server write something to its stream that changes no data.
     pub(crate) async fn write_no_op(&mut self) -> Result<(), ServerError> {
+        if self.is_in_cluster_mode {
+            // Cluster mode does not replicate PUBLISH. A WAIT for more replicas than exist writes REPLCONF GETACK, and times out after 1 ms.
+            return self.call("WAIT", &[b"WAIT", b"1000000", b"1"]).await.map(drop);
+        }
         self.call("PUBLISH", &[b"PUBLISH", b"redoubt", b"adopts"])
             .await
             .map(drop)
@@ -244,7 +248,7 @@ impl Server {
 
     /// Sends one command on the connection that the last inspection used. So the command reaches the same server process that was
     /// inspected.
-    pub(crate) async fn call(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<Value, ServerError> {
+    async fn call(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<Value, ServerError> {
         let mut control = self.take_control()?;
         let reply = control.call(args, CALL_DEADLINE).await?;
         self.control = Some(control);

@@ -20,7 +20,7 @@ use owners::History;
 use redoubt_client::{Client, ClientError, NoMajority, WriterError};
 use redoubt_env::Env;
 use redoubt_shards::Slots;
-use redoubt_types::{JournalName, WallTime};
+use redoubt_types::{JournalName, Offset, WallTime};
 
 /// Why a sharded dataset was not restored.
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +50,9 @@ pub enum ShardedError {
     /// No majority of the nodes has accepted a base.
     #[error(transparent)]
     Upload(#[from] NoMajority),
+    /// A shard does not have its keys yet.
+    #[error("journal {0} lacks its keys, because its restore or adoption has not finished")]
+    Loading(JournalName),
 }
 
 fn in_shard<E: Into<RestoreError>>(client: &Client) -> impl FnOnce(E) -> ShardedError {
@@ -87,8 +90,12 @@ impl DatasetMoment {
         let mut histories = Vec::new();
         for (client, point) in shards.iter().zip(&points) {
             let shard = client.shard(REBUILD_CONFIRM_DEADLINE).await?;
+            let shard = shard.ok_or_else(|| ShardedError::NoRecord(client.journal().clone()))?;
+            if shard.record.is_loading && shard.tail == Offset::ZERO {
+                return Err(ShardedError::Loading(shard.journal));
+            }
             histories.push(History {
-                shard: shard.ok_or_else(|| ShardedError::NoRecord(client.journal().clone()))?,
+                shard,
                 cut: point.as_ref().map(|point| point.position.at),
                 continues: point.as_ref().is_some_and(|point| point.position.at < point.tail),
             });

@@ -9,7 +9,6 @@ use redoubt_client::Client;
 use redoubt_dataset::Dataset;
 use redoubt_env::Env;
 use redoubt_proxy::adopt::Adoption;
-use redoubt_types::Quota;
 
 const NEXT_STEPS: &str = "The guarantees begin after these steps (docs/guides/adoption.md):
   1. Start new cells for each shard.
@@ -50,10 +49,8 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
         return Ok(());
     }
     let layout = Vec::from_iter(masters.into_iter().map(|master| master.slots));
-    dataset.create(&layout, Quota::default()).await?;
-    output::note(
-        "  each master needs a replay and a proxy with its --journal and --shard-bus; start no other cell yet",
-    );
+    dataset.create_loading(&layout).await?;
+    output::note("  each master needs a replay and a proxy with its --journal and --shard-bus");
     try_join_all(adoptions.iter().map(|(client, adoption)| async move {
         let prefix = format!("{}: ", client.journal());
         let adopted = adopt::until_served(env, client, adoption, &prefix).await;

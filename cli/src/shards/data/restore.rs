@@ -3,15 +3,16 @@
 use super::{DatasetSource, NewDataset};
 use crate::args::Journal;
 use crate::failure::Failure;
-use crate::{archive, output, restore, timestamp};
+use crate::journal::REQUEST_TIMEOUT;
+use crate::{archive, duration, output, restore, timestamp};
 use redoubt_archive::{Archive, Span};
 use redoubt_client::Client;
 use redoubt_dataset::{Dataset, Error, plan};
 use redoubt_env::Env;
 use redoubt_replay::restore::sharded::{DatasetMoment, MergedRdb, Origin, OwnerError, ShardedError};
-use redoubt_shards::Slots;
-use redoubt_types::Quota;
+use redoubt_shards::{SlotMap, Slots};
 use std::path::Path;
+use std::time::Duration;
 
 pub(super) async fn export(
     env: &Env,
@@ -45,6 +46,14 @@ pub(super) async fn into_new_dataset(
 ) -> Result<(), Failure> {
     let dataset = Dataset::new(env, nodes, target.into.as_str());
     let existing = dataset.map().await?;
+    if is_partly_finished(nodes, &existing).await? {
+        dataset.finish_loading().await?;
+        output::line(&format!(
+            "an earlier restore had loaded {}, and is now finished",
+            target.into
+        ));
+        return Ok(());
+    }
     if let Some(shard) = existing.shards.iter().find(|shard| shard.record.master.is_some()) {
         return Err(Failure::failed(format!(
             "a cell has served {}: restore into a dataset with a new name",
@@ -77,7 +86,7 @@ pub(super) async fn into_new_dataset(
             rdb.is_loaded_in(client).await.map_err(failure)?;
         }
     }
-    dataset.create(&layout, Quota::default()).await?;
+    dataset.create_loading(&layout).await?;
     let notes = output::ProgressPrinter::new(env);
     for ((client, rdb), slots) in targets.iter().zip(&rdbs).zip(&layout) {
         let model = owners.iter().max_by_key(|(_, owned)| (owned & slots).len());
@@ -86,18 +95,43 @@ pub(super) async fn into_new_dataset(
         });
         let incomplete = |e: Failure| {
             e.with_message(format!(
-                "{e}; {} is incomplete, so start none of its cells",
+                "{e}; {} is incomplete and does not serve: run the same command again",
                 target.into
             ))
         };
-        loaded.await.map_err(failure).map_err(incomplete)?;
+        if existing
+            .record(client.journal())
+            .is_none_or(|record| record.is_loading)
+        {
+            loaded.await.map_err(failure).map_err(incomplete)?;
+        }
         output::line_about(
             client.journal(),
             &format!("{} slots, {}", slots.len(), describe(rdb)),
         );
     }
+    dataset.finish_loading().await?;
     output::note("  now start the cells of these shards: docs/setup/shards.md");
     Ok(())
+}
+
+/// Whether a restore has loaded all shards, and has ended the loading of only some. Their cells may serve already.
+async fn is_partly_finished(nodes: &Client, map: &SlotMap) -> Result<bool, Error> {
+    let loading = Vec::from_iter(map.shards.iter().filter(|shard| shard.record.is_loading));
+    for shard in &loading {
+        // A restore records a session as the last step of a shard. An adoption records none.
+        if nodes
+            .of_journal(&shard.journal)
+            .describe(REQUEST_TIMEOUT)
+            .await?
+            .writer
+            .session
+            .is_none()
+        {
+            return Ok(false);
+        }
+    }
+    Ok((1..map.shards.len()).contains(&loading.len()))
 }
 
 /// Finds the moment, and prints where each slot comes from.
@@ -135,9 +169,12 @@ async fn find_moment(
     }
     let found = DatasetMoment::find(env, &shards, origin, source.to_time).await;
     let moment = found.map_err(|error| with_advice(error, &archived))?;
+    let newest = archived.iter().map(|last| last.captured).max();
+    let wanted = newest.map(|newest| newest.min(source.to_time.unwrap_or(newest)));
     for (part, captured) in moment.parts() {
         let last = archived.get(part.shard).filter(|last| last.end.at == part.at);
-        let time = timestamp::format_as_suffix(captured.or(last.map(|last| last.captured)));
+        let captured = captured.or(last.map(|last| last.captured));
+        let time = timestamp::format_as_suffix(captured);
         let remark = match last {
             _ if part.is_given => ", where it gave them away",
             Some(_) => ", where its archive ends",
@@ -149,6 +186,20 @@ async fn find_moment(
             part.at
         );
         output::line_about(shards[part.shard].journal(), &text);
+        let lag_ms = wanted
+            .zip(captured)
+            .map_or(0, |(wanted, captured)| wanted.ms().saturating_sub(captured.ms()));
+        let lag = Duration::from_millis(lag_ms);
+        if (part.is_given || last.is_some()) && lag > source.lag_max {
+            let why = format!(
+                "the archive of the slots {:.200} ends {} before that moment. Their owner was down or did not archive here, or {} belongs to an \
+                 earlier dataset. A higher --lag-max accepts the older keys",
+                part.slots,
+                duration::format(lag),
+                shards[part.shard].journal()
+            );
+            return Err(with_archive_list(&why, &archived));
+        }
     }
     Ok((shards, moment))
 }
@@ -178,21 +229,25 @@ fn describe(rdb: &MergedRdb) -> String {
     )
 }
 
+fn with_archive_list(why: &str, archived: &[Span]) -> Failure {
+    let line = |last: &Span| {
+        format!(
+            "\n  {} {} until {}",
+            last.cluster,
+            last.journal,
+            timestamp::format(last.captured)
+        )
+    };
+    let list = String::from_iter(archived.iter().map(line));
+    Failure::failed(format!(
+        "{why}. The archive has these journals, and --skip CLUSTER-ID ignores one:{list}"
+    ))
+}
+
 fn with_advice(error: ShardedError, archived: &[Span]) -> Failure {
     match error {
         ShardedError::Owner(_) | ShardedError::NoRecord(_) if !archived.is_empty() => {
-            let line = |last: &Span| {
-                format!(
-                    "\n  {} {} until {}",
-                    last.cluster,
-                    last.journal,
-                    timestamp::format(last.captured)
-                )
-            };
-            let list = String::from_iter(archived.iter().map(line));
-            Failure::failed(format!(
-                "{error}. The archive has these journals, and --skip CLUSTER-ID ignores one:{list}"
-            ))
+            with_archive_list(&error.to_string(), archived)
         }
         ShardedError::Owner(OwnerError::NoOwner(_)) => Failure::failed(format!(
             "{error}. If they were moving, choose another time. If their shard was removed since, use --archive"

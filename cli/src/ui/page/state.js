@@ -56,7 +56,7 @@ const ranges = (slots, level) => slots.split(",").filter(Boolean).map((range) =>
 
 export function shards(selected, { datasets = [] }) {
   const row = ({ journal, slots, slot_count, state, master, move }) => {
-    const level = { serving: journal === selected ? "active" : "well", retired: "degraded", down: "down" }[state];
+    const level = { serving: journal === selected ? "active" : "well", retired: "degraded", loading: "down", down: "down" }[state];
     const moving = move && (move.source === journal ? `moving to ${move.target}` : `receiving from ${move.source}`);
     return html("li", {},
       html("a", { href: `#${journal}` }, mark(level), journal),

@@ -89,9 +89,12 @@ fn validate(copy: &JournalCopy, change: &ShardChange) -> Result<(), &'static str
 /// Describes an administrator's change for the audit record.
 fn describe(change: &Change) -> String {
     match change {
-        Change::Create(slots) => format!("create a shard with {} slots", slots.len()),
+        Change::Create(slots) | Change::CreateLoading(slots) => {
+            format!("create a shard with {} slots", slots.len())
+        }
         Change::Open { target, slots, .. } => format!("move the slots {slots:.100} to {target}"),
         Change::Assign(slots, _) => format!("assign the slots {slots:.100}"),
+        Change::Loaded => "finish the restore of the shard".to_owned(),
         Change::Retire => "retire the shard".to_owned(),
         _ => "drop the open move".to_owned(),
     }

@@ -66,6 +66,11 @@ pub(super) fn plan(declared: &Instance, records: &[Record], map: &SlotMap) -> Pl
     if declared.delete {
         return Ok(None);
     }
+    if map.shards.iter().any(|shard| shard.record.is_loading) {
+        return Err(
+            "its restore or adoption has not finished: if that command has ended, repeat it".to_owned(),
+        );
+    }
     inputs.check_records()?;
     let count = declared.shards.unwrap_or(1);
     match inputs.add_shards(count)? {

@@ -158,6 +158,17 @@ fn a_deletion_can_be_called_off_and_lost_slots_get_no_empty_shard() {
 }
 
 #[test]
+fn s18_an_unfinished_restore_is_not_completed_with_empty_shards() {
+    let mut world = World::default();
+    world.change(&journal(1), Change::CreateLoading(even_split(2).remove(0)));
+    assert!(
+        world
+            .run("shards = 2", 99)
+            .starts_with("its restore or adoption has not finished")
+    );
+}
+
+#[test]
 fn an_instance_without_shards_keeps_its_name() {
     for (name, reason) in [
         ("d", SHARDS_KEY_IS_FIXED),

@@ -414,6 +414,10 @@ impl Connection {
                     Step::Progress
                 }
                 Poll::Ready(_) => Step::Close(ConnectionEnd::Dropped("the client is gone")),
+                // A shard delays this reply while its slot moves. Invalidations must not wait behind it (S13).
+                Poll::Pending if self.cache_end.is_some() && released.starts_with(b"-MOVED ") => {
+                    Step::Close(ConnectionEnd::Dropped("it caches, and has used a moving slot"))
+                }
                 Poll::Pending => Step::Idle,
             };
         }

@@ -8,10 +8,10 @@ use crate::shard::link::strings;
 use crate::shard::server::{ClusterServer, Command, words};
 use crate::shard::session::commit_barrier;
 use bytes::Bytes;
-use redoubt_resp::info::parse_info;
 use redoubt_resp::reply::Value;
-use redoubt_shards::Slots;
+use redoubt_shards::{Slots, slot_of};
 use redoubt_types::Offset;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -21,6 +21,10 @@ pub(super) const LISTED_SLOTS_MAX: usize = 32;
 pub(super) const BATCH_KEYS_MAX: usize = 512;
 /// The number of slots whose keys are measured, and the number of keys in each.
 const SAMPLE: (usize, u32) = (64, 4);
+
+fn number(reply: &Value) -> u64 {
+    reply.as_int().unwrap_or(0).unsigned_abs()
+}
 
 impl ClusterServer {
     /// Returns up to `count` keys of each slot.
@@ -52,35 +56,44 @@ impl ClusterServer {
             .collect())
     }
 
-    /// Returns fields of `INFO`. A missing field counts as 0.
-    pub(super) async fn numbers<const N: usize>(&mut self, names: [&str; N]) -> Result<[u64; N], Failure> {
-        let info = self.text("INFO").await?;
-        Ok(names.map(|name| parse_info(info.as_bytes()).number(name).unwrap_or(0)))
+    /// Returns the approximate memory of each key.
+    pub(super) async fn sizes(&mut self, keys: &[Bytes]) -> Result<Vec<u64>, Failure> {
+        let commands = keys
+            .iter()
+            .map(|key| vec!["MEMORY".into(), "USAGE".into(), key.clone()]);
+        Ok(self
+            .call_asking(commands.collect())
+            .await?
+            .iter()
+            .map(number)
+            .collect())
     }
 
     /// Estimates the memory of the slots' keys from a sample.
     pub(super) async fn estimate_bytes(&mut self, slots: &Slots) -> Result<u64, Failure> {
-        let number = |reply: &Value| reply.as_int().unwrap_or(0).unsigned_abs();
         let commands = Vec::from_iter(
             slots
                 .iter()
                 .map(|slot| words(format!("CLUSTER COUNTKEYSINSLOT {slot}"))),
         );
-        let counts = Vec::from_iter(self.call_all(&commands).await?.iter().map(number));
-        let used = Vec::from_iter(slots.iter().zip(&counts).filter(|(_, count)| **count > 0));
+        let counts = self.call_all(&commands).await?;
+        let counts = BTreeMap::from_iter(
+            slots
+                .iter()
+                .zip(counts.iter().map(number))
+                .filter(|(_, count)| *count > 0),
+        );
+        let sample = Vec::from_iter(counts.keys().copied().step_by(counts.len() / SAMPLE.0 + 1));
+        let keys = self.keys(&sample, SAMPLE.1).await?;
         let (mut sampled_bytes, mut sampled_keys) = (0, 0);
-        for at in (0..used.len()).step_by(used.len() / SAMPLE.0 + 1) {
-            let (slot, count) = used[at];
-            let keys = self.keys(&[slot], SAMPLE.1).await?;
-            let commands = Vec::from_iter(
-                keys.into_iter()
-                    .map(|key| vec!["MEMORY".into(), "USAGE".into(), key]),
-            );
-            let sizes = self.call_all(&commands).await?;
-            sampled_bytes += sizes.iter().map(number).sum::<u64>() / sizes.len().max(1) as u64 * count;
-            sampled_keys += count;
+        for (key, bytes) in keys.iter().zip(self.sizes(&keys).await?) {
+            let weight = counts
+                .get(&slot_of(key))
+                .map_or(0, |count| count.div_ceil(SAMPLE.1.into()));
+            sampled_bytes += bytes * weight;
+            sampled_keys += weight;
         }
-        Ok(sampled_bytes / sampled_keys.max(1) * counts.iter().sum::<u64>())
+        Ok(sampled_bytes / sampled_keys.max(1) * counts.values().sum::<u64>())
     }
 }
 
@@ -113,7 +126,7 @@ impl Mover {
     }
 
     pub(super) fn check_not_flushed(&self) -> Result<(), Failure> {
-        match self.shard.touched().as_ref().is_none_or(TouchedKeys::was_flushed) {
+        match self.shard.touched().as_mut().is_none_or(TouchedKeys::was_flushed) {
             true => Err(Failure::Interrupted(format!(
                 "a client flushed {}",
                 self.cell.journal()

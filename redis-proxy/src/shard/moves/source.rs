@@ -22,8 +22,8 @@ const FREEZE_MAX: Duration = Duration::from_secs(1);
 const SINGLE_SLOT_FREEZE_MAX: Duration = Duration::from_secs(10);
 /// How long the target may take for an answer. A failover of the target ends the wait sooner.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
-/// The size that a message should have.
-const BATCH_BYTES: usize = 1024 * 1024;
+/// A message ends with the key that reaches this size.
+const BATCH_BYTES: u64 = 1024 * 1024;
 /// The default of `proto-max-bulk-len`.
 const DUMP_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// A server checks each blocked client once a second, and redirects it if its slot is neither owned nor importing.
@@ -36,8 +36,6 @@ struct Copier<'a> {
     link: Link,
     /// This connection only reads, so a timeout may interrupt it.
     server: ClusterServer,
-    /// The number of keys in the next message.
-    batch_keys: usize,
 }
 
 fn is_open(record: &SlotRecord, id: u64) -> bool {
@@ -54,7 +52,9 @@ impl Mover {
                 .routes
                 .send_modify(|routes| routes.frozen = Slots::default());
             let (cause, failure) = match given {
-                Ok(()) | Err(Failure::Server(_)) => return given,
+                Ok(()) => return given,
+                // Only a change of the slots has an effect that can be unknown. The other commands read.
+                Err(Failure::Server(_)) if self.server_slots.is_none() => return given,
                 Err(failure @ Failure::TooSlow) => (DropCause::TooSlow, failure),
                 Err(failure @ Failure::Refused(_)) => (DropCause::Refused, failure),
                 Err(failure) => (DropCause::Interrupted, failure),
@@ -158,7 +158,6 @@ impl Mover {
             target,
             link,
             server,
-            batch_keys: 8,
         };
         if let Ok(free) = self.ask(&mut copier, words("OFFER")).await?.parse::<u64>() {
             let needed = copier
@@ -213,40 +212,44 @@ impl Mover {
         Ok(())
     }
 
-    async fn copy_keys(&self, copier: &mut Copier<'_>, mut keys: &[Bytes]) -> Result<(), Failure> {
-        while let Some(batch) = keys
-            .split_off(..copier.batch_keys.min(keys.len()))
-            .filter(|batch| !batch.is_empty())
-        {
-            let reads = batch
-                .iter()
-                .flat_map(|key| ["DUMP", "PEXPIRETIME"].map(|name| vec![name.into(), key.clone()]))
-                .collect();
-            let replies = copier.server.call_asking(reads).await?;
-            let mut message = words("KEYS");
-            for (key, replies) in batch.iter().zip(replies.chunks(2)) {
-                let (expiry, dump) = match replies {
-                    [Value::Bulk(dump), _] if dump.len() > DUMP_BYTES_MAX => {
-                        return Err(Failure::Refused(format!(
-                            "a key in slot {} has more than 512 MB",
-                            redoubt_shards::slot_of(key)
-                        )));
-                    }
-                    [Value::Bulk(dump), Value::Int(expiry @ -1..)] => (*expiry.max(&0), dump.clone()),
-                    _ => (0, Bytes::new()),
-                };
-                message.extend([key.clone(), expiry.to_string().into(), dump]);
+    async fn copy_keys(&self, copier: &mut Copier<'_>, keys: &[Bytes]) -> Result<(), Failure> {
+        for keys in keys.chunks(BATCH_KEYS_MAX) {
+            let (mut start, mut bytes) = (0, 0);
+            for (end, size) in (1..).zip(copier.server.sizes(keys).await?) {
+                bytes += size;
+                if bytes >= BATCH_BYTES || end == keys.len() {
+                    self.copy_batch(copier, &keys[start..end]).await?;
+                    (start, bytes) = (end, 0);
+                }
             }
-            let bytes: usize = message.iter().map(Bytes::len).sum();
-            copier.batch_keys = (batch.len() * BATCH_BYTES / bytes)
-                .clamp(1, BATCH_KEYS_MAX)
-                .min(4 * copier.batch_keys);
-            commit_barrier(&self.session).await;
-            // A flush between two reads of the last round would leave the target with only some of the keys.
-            self.check_not_flushed()?;
-            self.ask(copier, message).await?;
         }
         Ok(())
+    }
+
+    async fn copy_batch(&self, copier: &mut Copier<'_>, batch: &[Bytes]) -> Result<(), Failure> {
+        let reads = batch
+            .iter()
+            .flat_map(|key| ["DUMP", "PEXPIRETIME"].map(|name| vec![name.into(), key.clone()]))
+            .collect();
+        let replies = copier.server.call_asking(reads).await?;
+        let mut message = words("KEYS");
+        for (key, replies) in batch.iter().zip(replies.chunks(2)) {
+            let (expiry, dump) = match replies {
+                [Value::Bulk(dump), _] if dump.len() > DUMP_BYTES_MAX => {
+                    return Err(Failure::Refused(format!(
+                        "a key in slot {} has more than 512 MB",
+                        redoubt_shards::slot_of(key)
+                    )));
+                }
+                [Value::Bulk(dump), Value::Int(expiry @ -1..)] => (*expiry.max(&0), dump.clone()),
+                _ => (0, Bytes::new()),
+            };
+            message.extend([key.clone(), expiry.to_string().into(), dump]);
+        }
+        commit_barrier(&self.session).await;
+        // A flush between two reads of the last round would leave the target with only some of the keys.
+        self.check_not_flushed()?;
+        self.ask(copier, message).await.map(drop)
     }
 
     /// Sends a message, and returns the argument of the target's `OK`.

@@ -5,6 +5,7 @@ use crate::shard::Failure;
 use crate::shard::link::{Link, broken};
 use crate::shard::server::{ClusterServer, Command};
 use crate::shard::session::commit_barrier;
+use crate::takeover::core::WALL_WAIT_MAX;
 use bytes::Bytes;
 use redoubt_client::Freshness;
 use redoubt_env::planted;
@@ -16,8 +17,9 @@ use std::time::Duration;
 /// How long the source may be silent before and after Accept.
 const OFFER_SILENCE_MAX: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(90);
-/// The longest wait for the source's clock, as in a takeover (H10).
-const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The lowest limit that a server can have for its input, and the bytes that it may read beside an argument.
+const INPUT_LIMIT_MIN: usize = 1024 * 1024;
+const INPUT_MARGIN_BYTES: usize = 64 * 1024;
 
 fn invalid() -> Failure {
     Failure::Refused("the source sent an invalid message".to_owned())
@@ -61,6 +63,25 @@ async fn memory(server: &mut ClusterServer) -> Result<(Option<u64>, u64), Failur
         (limit > 0).then(|| (limit + exempt).saturating_sub(used)),
         evicted,
     ))
+}
+
+/// Refuses an argument at which the server would close the connection, because that would end the session.
+async fn check_length(server: &mut ClusterServer, bytes: usize) -> Result<(), Failure> {
+    let needed = bytes + INPUT_MARGIN_BYTES;
+    for name in ["proto-max-bulk-len", "client-query-buffer-limit"] {
+        if needed > INPUT_LIMIT_MIN
+            && server
+                .parameter(name)
+                .await?
+                .parse()
+                .is_ok_and(|limit: usize| limit < needed)
+        {
+            return Err(Failure::Refused(format!(
+                "a key needs a {name} of at least {needed} bytes"
+            )));
+        }
+    }
+    Ok(())
 }
 
 impl Mover {
@@ -164,6 +185,7 @@ impl Mover {
                 self.clear(server, &(&cleared & slots)).await
             }
             (b"KEYS", parts) => {
+                check_length(server, parts.iter().map(Bytes::len).max().unwrap_or(0)).await?;
                 // The server holds each dump in its input and in its backlog, beside the value.
                 let needed = 3 * parts.iter().map(Bytes::len).sum::<usize>() as u64;
                 if memory(server).await?.0.is_some_and(|free| free < needed) {

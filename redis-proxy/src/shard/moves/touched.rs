@@ -32,6 +32,8 @@ pub(in crate::shard) struct TouchedKeys {
     table: Arc<KeyedCommands>,
     /// The bytes that are not parsed yet, and their offset.
     unparsed: (BytesMut, Offset),
+    /// The length of the incomplete command at which the last parse ended.
+    incomplete_bytes: usize,
     /// The start of the first command that counts.
     start: Option<Offset>,
     /// `None` after a flush.
@@ -44,6 +46,7 @@ impl TouchedKeys {
             slots,
             table,
             unparsed: Default::default(),
+            incomplete_bytes: 0,
             start: None,
             changes: Some(Changes::default()),
         }
@@ -61,15 +64,20 @@ impl TouchedKeys {
             self.unparsed.1 = offset;
         }
         self.unparsed.0.extend_from_slice(bytes);
-        self.parse();
+        // Each parse begins at the start of the incomplete command. A parse after every read would take quadratic time.
+        if self.unparsed.0.len() >= 2 * self.incomplete_bytes {
+            self.parse();
+        }
     }
 
     /// Returns the changes since the last call, or `None` if the server was flushed at any time.
     pub(super) fn take(&mut self) -> Option<Changes> {
+        self.parse();
         self.changes.as_mut().map(std::mem::take)
     }
 
-    pub(super) fn was_flushed(&self) -> bool {
+    pub(super) fn was_flushed(&mut self) -> bool {
+        self.parse();
         self.changes.is_none()
     }
 
@@ -95,6 +103,7 @@ impl TouchedKeys {
         }
         let parsed = bytes.len() - effects.rest().len();
         bytes.advance(parsed);
+        self.incomplete_bytes = bytes.len();
         self.unparsed = (bytes, offset.advance(parsed as u64));
     }
 

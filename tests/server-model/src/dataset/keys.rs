@@ -26,6 +26,13 @@ pub(crate) fn dump(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
     ))
 }
 
+pub(crate) fn memory_usage(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
+    let bytes = keys
+        .entry(&args[2])
+        .map_or(0, |entry| rdb::dump(&entry.value).len());
+    Ok(Reply::Int(bytes as i64))
+}
+
 pub(crate) fn restore(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
     if !matches!(&args[4..], [first, second] if is(first, "replace") && is(second, "absttl")) {
         return Err("ERR the model has only RESTORE with REPLACE ABSTTL".to_owned());

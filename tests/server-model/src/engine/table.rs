@@ -43,7 +43,7 @@ pub(crate) struct Command {
     /// The number of arguments, including the command's name. A negative number gives a minimum.
     arity: i64,
     pub(super) flags: u32,
-    /// The position of the last key. A negative number counts from the end, and 0 means no key. The first key is always argument 1.
+    /// The position of the last key. A negative number counts from the end, and 0 means no key. The first key follows the name.
     last_key: i64,
     pub(crate) handler: Handler,
 }
@@ -55,7 +55,7 @@ impl Command {
             _ if self.flags & MOVABLE_KEYS != 0 => {
                 3..3 + usize::from(text(&args[2]).parse::<u16>().unwrap_or(0))
             }
-            last @ 0.. => 1..last as usize + 1,
+            last @ 0.. => self.name.split('|').count()..last as usize + 1,
             last => 1..args.len() + 1 - last.unsigned_abs() as usize,
         };
         args.get(range).unwrap_or_default()
@@ -106,6 +106,7 @@ static COMMANDS: &[Command] = &[
     data("del", -2, WRITE, -1, keys::del),
     data("unlink", -2, WRITE, -1, keys::del),
     data("dump", 2, READONLY, 1, keys::dump),
+    data("memory|usage", -3, READONLY, 2, keys::memory_usage),
     data("restore", -4, WRITE, 1, keys::restore),
     data("exists", -2, READONLY, -1, keys::exists),
     data("rename", 3, WRITE, 2, keys::rename),
@@ -172,11 +173,12 @@ static COMMANDS: &[Command] = &[
 ];
 
 /// The model lists these commands only in cluster mode. The size of each reply affects the timing of the simulator's recorded seeds.
-const FOR_SHARDS: [&str; 6] = [
+const FOR_SHARDS: [&str; 7] = [
     "asking",
     "cluster",
     "dump",
     "function|restore",
+    "memory",
     "restore",
     "unlink",
 ];
@@ -259,14 +261,14 @@ fn describe_all(args: &[Bytes], is_cluster: bool) -> Outcome {
 fn describe(name: &'static str, arity: i64, flags: u32, last_key: i64, subcommands: Vec<Reply>) -> Reply {
     let names = FLAG_NAMES.split(' ').enumerate();
     let flags = names.filter_map(|(bit, name)| (flags & (1 << bit) != 0).then_some(Reply::Status(name)));
-    let first_key_and_step = i64::from(last_key != 0);
+    let step = i64::from(last_key != 0);
     Reply::Array(vec![
         Reply::Bulk(name.into()),
         Reply::Int(arity),
         Reply::Array(flags.collect()),
-        Reply::Int(first_key_and_step),
+        Reply::Int(step * name.split('|').count() as i64),
         Reply::Int(last_key),
-        Reply::Int(first_key_and_step),
+        Reply::Int(step),
         // The ACL categories, the tips and the key specifications.
         Reply::bulks([]),
         Reply::bulks([]),

@@ -4,7 +4,7 @@ use super::{PATIENCE, SOON, ask, refusal};
 use redoubt_client::Freshness;
 use redoubt_shards::{Change, DropCause};
 use redoubt_tests::sharded::{CellOptions, Move, Sharded};
-use redoubt_tests::{PausePoint, RawClient, wait_for_log};
+use redoubt_tests::{PausePoint, RawClient, config_set, connect, exec, query, wait_for_log};
 use redoubt_types::WallTime;
 use rustix::process::Signal;
 use std::time::Duration;
@@ -233,6 +233,46 @@ async fn s13_a_caching_client_is_closed_before_the_target_serves() {
     cache.exchange(&[b"GET", b"{b}3"], "$-1\r\n", PATIENCE).await;
     held.finish().await.unwrap();
     cache.assert_closed_without_data(BRIEFLY, "after the move").await;
+}
+
+#[tokio::test]
+async fn s13_no_invalidation_waits_behind_a_delayed_reply() {
+    let held = HeldMove::at("pause_before_give").await;
+    let mut cache = RawClient::connect(held.source).await;
+    cache
+        .exchange(&[b"CLIENT", b"TRACKING", b"ON"], "+OK\r\n", PATIENCE)
+        .await;
+    cache.exchange(&[b"GET", b"c"], "$-1\r\n", PATIENCE).await;
+    cache.send(&[b"GET", b"b"]).await;
+    cache.assert_closed_without_data(SOON, "during the freeze").await;
+}
+
+#[tokio::test]
+async fn large_keys_move_in_small_messages_and_a_limit_ends_no_session() {
+    let dataset = Sharded::start(
+        2,
+        1,
+        CellOptions::default().flags("server", "--rdbcompression no"),
+    )
+    .await;
+    let (mut source, mut target) = (dataset.connect(1).await, dataset.connect(2).await);
+    for key in ["{b}1", "{b}2", "{b}3", "{b}4"] {
+        exec(&mut source, ("SETRANGE", key, 1_500_000, "x")).await;
+    }
+    let try_move = || async { dataset.wait_for_move(dataset.open_move(1, 2, "3300").await).await };
+    let mut server = connect(dataset.cells[0].server_port).await;
+    config_set(&mut server, "client-output-buffer-limit", "normal 1mb 0 0").await;
+    assert!(try_move().await.unwrap_err().why.contains("can't be asked"));
+    config_set(&mut server, "client-output-buffer-limit", "normal 4mb 0 0").await;
+    let mut server = connect(dataset.cells[1].server_port).await;
+    for name in ["proto-max-bulk-len", "client-query-buffer-limit"] {
+        config_set(&mut server, name, "1mb").await;
+        assert!(try_move().await.unwrap_err().why.contains(name));
+        config_set(&mut server, name, "4mb").await;
+    }
+    try_move().await.unwrap();
+    assert_eq!(query::<u64>(&mut source, "DBSIZE").await, 0);
+    assert_eq!(query::<u64>(&mut target, "DBSIZE").await, 4);
 }
 
 #[tokio::test]

@@ -106,6 +106,27 @@ async fn s03_a_restarted_master_is_fed_although_a_compaction_gave_it_a_backlog()
     assert_eq!(ask::<u64>(dataset.port(1).await, "GET b").await, 1);
 }
 
+#[tokio::test]
+async fn s03_a_master_that_restarted_twice_without_its_proxy_is_fed() {
+    let mut dataset = Sharded::start(1, 1, CellOptions::default()).await;
+    let cell = dataset.cell(1, 1);
+    ask::<()>(cell.port, "SET b 1").await;
+    cell.proxy.stop().await;
+    for _ in 0..2 {
+        ask::<()>(cell.server_port, "SAVE").await;
+        cell.server.restart().await;
+        eventually("the server", SOON, || async {
+            try_query::<u64>(&mut try_connect(cell.server_port).await?, "DBSIZE").await
+        })
+        .await;
+    }
+    cell.proxy
+        .set_flag("--aside-dir", cell.dir().display().to_string());
+    cell.proxy.start();
+    wait_for_log("its dataset is kept", PATIENCE, || cell.proxy.log()).await;
+    assert_eq!(ask::<u64>(dataset.port(1).await, "GET b").await, 1);
+}
+
 /// A demotion closes the server's connections, so each try opens another.
 async fn wait_until_fed(port: u16) {
     eventually("a replica", SOON, || async {

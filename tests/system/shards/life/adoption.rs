@@ -86,14 +86,7 @@ async fn s17_a_cluster_is_adopted_under_load_and_its_servers_lose_their_slots() 
     // A handover closes the clients' connections, so some writes fail.
     load.during(dataset.client(), &SLOTS, hand_over).await;
     for (port, slot) in stock.ports.iter().zip(&SLOTS[1..]) {
-        eventually("a refused direct write", Duration::from_secs(3), || async {
-            let reply = try_exec(&mut connect(*port).await, ("DEL", key_in_slot(*slot, "absent"))).await;
-            ensure(
-                reply.as_ref().is_err_and(|e| e.code() == Some("CLUSTERDOWN")),
-                format!("{reply:?}"),
-            )
-        })
-        .await;
+        wait_until_refusing(*port, *slot).await;
     }
     dataset.cells.drain(..2);
     drop(stock);
@@ -118,6 +111,40 @@ async fn s17_a_cluster_is_adopted_under_load_and_its_servers_lose_their_slots() 
         assert!(written.len() > 1);
         assert_eq!(&written - &members, BTreeSet::new(), "lost in slot {slot}");
     }
+}
+
+#[tokio::test]
+async fn s17_an_adopted_server_loses_its_slots_to_a_later_version() {
+    let options = CellOptions::default();
+    let (stock, mut dataset) = tokio::join!(
+        StockCluster::start(1, 0, &options),
+        Sharded::start(0, 0, options.clone())
+    );
+    stock.client().exec(("SET", "b", 1)).await;
+    dataset.add_cell(1).start_before(stock.ports[0]);
+    let (port, dir) = (stock.ports[0], dataset.nodes.dir().display());
+    run(
+        &dataset,
+        &format!("shards adopt data 127.0.0.1:{port} --dir {dir}"),
+    )
+    .await;
+    dataset.cell(1, 1).proxy.stop().await;
+    dataset.options = options.server(stock_server("valkey-9.1.2"));
+    dataset.start_cells([1], 1).await;
+    assert_eq!(dataset.client().query::<u64>(("INCR", "b")).await, 2);
+    dataset.cell(1, 1).proxy.start();
+    wait_until_refusing(port, 0).await;
+}
+
+async fn wait_until_refusing(port: u16, slot: u16) {
+    eventually("a refused direct write", Duration::from_secs(3), || async {
+        let reply = try_exec(&mut connect(port).await, ("DEL", key_in_slot(slot, "absent"))).await;
+        ensure(
+            reply.as_ref().is_err_and(|e| e.code() == Some("CLUSTERDOWN")),
+            format!("{reply:?}"),
+        )
+    })
+    .await;
 }
 
 #[test]

@@ -1,12 +1,16 @@
 //! Exports and restores moments around a move, from the nodes and from an archive.
 
 use super::{EACH_TYPE, SLOTS, SOON, assert_exports, assert_refused, run, write};
+use redoubt_client::Session;
 use redoubt_env::Env;
-use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
+use redoubt_shards::Change;
+use redoubt_tests::sharded::{CellOptions, Sharded, even_slots, key_in_slot};
 use redoubt_tests::{
     PausePoint, Server, assert_catches, assert_contains, ensure, eventually, exec, format_time, redoubt,
     succeeded, tail_of, try_connect_as, wait_for_log, words_of,
 };
+use redoubt_types::limits::LEASE;
+use redoubt_types::{HolderId, RunId};
 use std::time::Duration;
 
 fn archiving_to(url: &str) -> CellOptions {
@@ -60,6 +64,13 @@ async fn s16_a_moment_inside_a_move_has_each_key_once() {
     assert_exports(&dataset, "data", &after).await;
     succeeded(redoubt(&["archive", "verify", url, "--journal", "data-1"]).await);
 
+    dataset
+        .client()
+        .exec(("SET", key_in_slot(SLOTS[1], "later"), 1))
+        .await;
+    wait_until_archived(&dataset, 1, url).await;
+    let strict = format!("shards export data {url}/x --archive {url} --lag-max 1ms");
+    assert_refused(&dataset, &strict, "the archive of the slots 8192-16383 ends").await;
     let early = format!("shards export data {url}/x --to-time {too_early}");
     assert_refused(&dataset, &early, "nothing had been written").await;
     assert_refused(
@@ -90,6 +101,69 @@ fn catches_s16_source_is_read_after_its_give() {
     assert_catches(
         "s16_a_moment_inside_a_move_has_each_key_once",
         "s16_source_is_read_after_its_give",
+    );
+}
+
+#[tokio::test]
+async fn s18_no_cell_serves_until_an_interrupted_restore_is_repeated() {
+    let mut dataset = Sharded::start(1, 1, CellOptions::default()).await;
+    dataset.client().exec(("SET", "b", 1)).await;
+    let restore = format!(
+        "shards restore data --into new --shards 2 --dir {}",
+        dataset.nodes.dir().display()
+    );
+    // The test does the first step of that restore.
+    dataset.dataset = "new".to_owned();
+    dataset.nodes.create(&[dataset.journal_name(1)]).await;
+    let create = Change::CreateLoading(even_slots(1, 2));
+    dataset
+        .journal(1)
+        .change_shard(None, 0, &create, SOON)
+        .await
+        .unwrap();
+    let cell = dataset.add_cell(1);
+    cell.start().await;
+    wait_for_log("waits for its keys", Duration::from_secs(5), || cell.proxy.log()).await;
+    assert_refused(&dataset, "shards create new --shards 2", "being restored").await;
+    assert_refused(&dataset, "shards add new --shards 3 --yes", "being restored").await;
+    assert_refused(&dataset, "shards restore new --into other", "lacks its keys").await;
+    assert_contains(&run(&dataset, "shards list new").await, &["loading"]);
+    run(&dataset, &restore).await;
+    dataset.wait_until_serving().await;
+    assert_eq!(dataset.client().query::<u64>(("INCR", "b")).await, 2);
+}
+
+#[tokio::test]
+async fn s18_a_restore_that_was_interrupted_in_its_last_step_ends_without_its_source() {
+    let dataset = Sharded::start(0, 0, CellOptions::default()).await;
+    dataset.create_shard(1, even_slots(1, 2)).await;
+    dataset.nodes.create(&[dataset.journal_name(2)]).await;
+    let (journal, create) = (
+        dataset.journal(2).as_shard_writer(),
+        Change::CreateLoading(even_slots(2, 2)),
+    );
+    journal.change_shard(None, 0, &create, SOON).await.unwrap();
+    assert_refused(&dataset, "shards restore gone --into data", "no dataset gone").await;
+    let grant = journal
+        .acquire(HolderId::new(1).unwrap(), "restore", LEASE, SOON)
+        .await
+        .unwrap();
+    let session = Session {
+        epoch: grant.epoch,
+        run_id: RunId::from_random([1; 20]),
+        at: grant.position.tail,
+        server: "redis 7.0.0".to_owned(),
+    };
+    journal.record_session(&session, SOON).await.unwrap();
+    run(&dataset, "shards restore gone --into data").await;
+    assert!(!dataset.record(2).await.is_loading);
+}
+
+#[test]
+fn catches_s18_loading_shard_is_served() {
+    assert_catches(
+        "s18_no_cell_serves_until_an_interrupted_restore_is_repeated",
+        "s18_loading_shard_is_served",
     );
 }
 

@@ -5,12 +5,15 @@ use crate::output;
 use redoubt_client::{Client, CompactionStatus, Reason, WriterError};
 use redoubt_env::Env;
 use redoubt_types::BaseName;
+use redoubt_types::limits::COMPACTION_OFFER_EVERY;
 use std::time::Duration;
 
 /// The time limit for finding the leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the compaction's progress is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a new leader may take to hear of the running compaction. An earlier request would cause a second compaction.
+const IDLE_MAX: Duration = COMPACTION_OFFER_EVERY.saturating_mul(3);
 
 /// Requests a compaction, and waits at most `timeout` for the new base.
 ///
@@ -36,7 +39,7 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
     }
     let until = env.now().plus(timeout);
     let mut last_progress = String::new();
-    let mut has_begun = false;
+    let (mut has_begun, mut idle_since) = (false, None);
     while !until.since(env.now()).is_zero() {
         env.sleep(POLL_INTERVAL).await;
         // Read the status before the base. In the opposite order, the compaction could end between the two reads. The loop would then see
@@ -46,7 +49,8 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
             return Ok(());
         }
         let Some(compaction) = compaction else { continue };
-        if compaction.state == "idle" {
+        idle_since = (compaction.state == "idle").then(|| idle_since.unwrap_or(env.now()));
+        if idle_since.is_some_and(|since| env.now().since(since) >= IDLE_MAX) {
             // The state is idle if a new leader has not seen the request, so send it again. If that fails, the next poll repeats it.
             drop(client.compact(POLL_INTERVAL).await);
         }

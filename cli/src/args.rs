@@ -55,10 +55,6 @@ pub(crate) struct Args {
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "there is one, as long as the program runs"
-)]
 pub(crate) enum Command {
     /// Show the verdict on a journal, and its nodes, leader, tail, writer and replicas.
     Status {

@@ -64,9 +64,13 @@ async fn judge_all(
         .instances
         .values()
         .filter(|instance| instance.journal && !instance.delete);
-    let names = instances.flat_map(|instance| journals_of(instance, listed));
-    let names = Vec::from_iter(names.chain([redoubt_store::JOURNAL.to_owned()]));
     let datasets = &redoubt_dataset::survey(env, nodes, listed).await;
+    let existing = Vec::from_iter(listed.iter().map(|found| found.name.as_str()));
+    let names = instances.flat_map(|instance| {
+        let is_dataset = datasets.iter().any(|dataset| dataset.name == instance.name);
+        journals_of(instance, &existing, is_dataset)
+    });
+    let names = Vec::from_iter(names.chain([redoubt_store::JOURNAL.to_owned()]));
     let pace = &SurveyPace::new(env);
     let judge = |name: String| async move {
         let journal = JournalName::parse(&name).ok()?;
@@ -93,18 +97,19 @@ async fn judge_all(
 }
 
 /// Returns the journals to judge. These include the shards beyond the declared number, until they are deleted.
-fn journals_of(instance: &Instance, listed: &[ListedJournal]) -> BTreeSet<String> {
-    let Some(count) = instance.shards else {
-        return [instance.name.clone()].into();
-    };
-    let listed = listed.iter().map(|found| found.name.as_str());
+///
+/// The operator refuses to add or remove the key `shards`, so the existing journals count before the declaration.
+pub(crate) fn journals_of(instance: &Instance, existing: &[&str], is_dataset: bool) -> BTreeSet<String> {
     let is_shard = |name: &&str| split_name(name).is_some_and(|(dataset, _)| dataset == instance.name);
-    let mut names = BTreeSet::from_iter(listed.clone().filter(is_shard).map(str::to_owned));
-    // If the key `shards` was added and refused, the instance still has its one journal.
-    if names.is_empty() && listed.clone().any(|name| name == instance.name) {
-        return [instance.name.clone()].into();
+    let mut names = BTreeSet::from_iter(existing.iter().copied().filter(is_shard).map(str::to_owned));
+    let has_own_journal = existing.contains(&instance.name.as_str());
+    match instance.shards {
+        Some(count) if !(has_own_journal && names.is_empty()) => {
+            names.extend((1..=count).map(|number| instance.shard(number).name))
+        }
+        None if is_dataset && !has_own_journal => {}
+        _ => names = [instance.name.clone()].into(),
     }
-    names.extend((1..=count).map(|number| instance.shard(number).name));
     names
 }
 

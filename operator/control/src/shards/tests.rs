@@ -169,6 +169,21 @@ fn s18_an_unfinished_restore_is_not_completed_with_empty_shards() {
 }
 
 #[test]
+fn the_existing_journals_get_verdicts_while_a_declaration_is_refused() {
+    let judged = |keys, existing: &[&str], is_dataset| {
+        Vec::from_iter(crate::monitor::journals_of(
+            &declared("d", keys),
+            existing,
+            is_dataset,
+        ))
+    };
+    assert_eq!(judged("shards = 1", &["d-2"], true), ["d-1", "d-2"]);
+    assert_eq!(judged("shards = 1", &["d"], false), ["d"]);
+    assert_eq!(judged("port = 7000", &["d-1"], true), ["d-1"]);
+    assert_eq!(judged("port = 7000", &["d-1"], false), ["d"]);
+}
+
+#[test]
 fn an_instance_without_shards_keeps_its_name() {
     for (name, reason) in [
         ("d", SHARDS_KEY_IS_FIXED),

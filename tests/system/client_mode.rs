@@ -13,8 +13,9 @@ use crate::support::client_mode::{
 };
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Random, Server, assert_catches, assert_contains, connect, ensure, eventually, exec,
-    query, run_commands, run_pipeline, stock_server, wait_for_log, wait_for_value, write_all_types,
+    DevCluster, Options, Random, RawClient, Server, assert_catches, assert_contains, connect, ensure,
+    eventually, exec, query, run_commands, run_pipeline, stock_server, wait_for_log, wait_for_value,
+    write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -243,10 +244,32 @@ async fn a_target_equals_the_master_however_often_the_connection_breaks() {
     cluster.down().await;
 }
 
+/// Random kills can miss a gap between the two, and a later flush can hide the repeated effect.
+#[tokio::test]
+async fn an_effect_and_its_position_are_in_one_transaction() {
+    let mut cluster = cluster().await;
+    run_commands(&mut cluster.connect("proxy-1").await, "INCR counter").await;
+    let feed = Feed::new(&cluster, Server::start(&[]).await);
+    let mut monitor = RawClient::connect(feed.server.port).await;
+    monitor.exchange(&[b"MONITOR"], "+OK\r\n", SOON).await;
+    feed.assert_succeeds(&["--until-tail"]).await;
+    monitor.send(&[b"QUIT"]).await;
+    let commands = String::from_utf8(monitor.read_until_closed(SOON, "after QUIT").await).unwrap();
+    let mut transactions = commands
+        .split(r#""MULTI""#)
+        .skip(1)
+        .filter_map(|rest| Some(rest.split_once(r#""EXEC""#)?.0));
+    let transaction = transactions
+        .find(|transaction| transaction.contains("counter"))
+        .expect(&commands);
+    assert_contains(transaction, &[&format!(r#""SET" "{POSITION_KEY}""#)]);
+    cluster.down().await;
+}
+
 #[test]
 fn catches_a_position_that_is_written_separately_from_the_data() {
     assert_catches(
-        "a_target_equals_the_master_however_often_replay_is_killed",
+        "an_effect_and_its_position_are_in_one_transaction",
         "position_apart_from_the_data",
     );
 }

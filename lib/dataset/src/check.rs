@@ -45,16 +45,8 @@ pub(crate) fn creation(
         rest = &rest - slots;
     }
     require_none(&rest, "would have no owner")?;
-    for (
-        index,
-        Shard {
-            journal,
-            record,
-            tail,
-            ..
-        },
-    ) in map.shards.iter().enumerate()
-    {
+    for (index, shard) in map.shards.iter().enumerate() {
+        let (journal, record) = (&shard.journal, &shard.record);
         // Shards are created and deleted in rising order.
         let why = match wanted
             .iter()
@@ -69,7 +61,7 @@ pub(crate) fn creation(
             ),
             _ if is_loading
                 && !record.is_loading
-                && (*tail == Offset::ZERO || map.shards.len() < wanted.len()) =>
+                && (shard.tail == Offset::ZERO || map.shards.len() < wanted.len()) =>
             {
                 format!(
                     "the shard {journal} exists already: choose another name, or run `redoubt shards delete`"

@@ -138,15 +138,15 @@ impl Dataset {
         let why = format!("the archive of {journal} lacks the last writes");
         loop {
             let (responses, _) = self.nodes.status_with_vitals(journal).await;
-            // Only the leader has the replays' reports, and only its status shows the compaction.
+            // Only the leader has the replays' reports.
             let has_leader = responses
                 .iter()
-                .any(|(_, status)| status.as_ref().is_ok_and(|status| status.fold.is_some()));
-            if archived_end(&Facts::new(journal, &responses, &[]))
-                .map_or((has_leader && !needs_archive) || tail == Offset::ZERO, |end| {
-                    end >= tail
-                })
-            {
+                .any(|(_, status)| status.as_ref().is_ok_and(|status| status.role == "leader"));
+            let is_done = match archived_end(&Facts::new(journal, &responses, &[])) {
+                Some(end) => end >= tail,
+                None => tail == Offset::ZERO || (has_leader && !needs_archive),
+            };
+            if is_done {
                 return Ok(());
             }
             report(Progress::Waiting(why.clone()));

@@ -89,20 +89,20 @@ pub(super) async fn into_new_dataset(
     dataset.create_loading(&layout).await?;
     let notes = output::ProgressPrinter::new(env);
     for ((client, rdb), slots) in targets.iter().zip(&rdbs).zip(&layout) {
-        let model = owners.iter().max_by_key(|(_, owned)| (owned & slots).len());
-        let loaded = rdb.load_into(client, model.map_or(client, |(model, _)| model), |text| {
-            notes.print(&text)
-        });
-        let incomplete = |e: Failure| {
-            e.with_message(format!(
-                "{e}; {} is incomplete and does not serve: run the same command again",
-                target.into
-            ))
-        };
         if existing
             .record(client.journal())
             .is_none_or(|record| record.is_loading)
         {
+            let model = owners.iter().max_by_key(|(_, owned)| (owned & slots).len());
+            let loaded = rdb.load_into(client, model.map_or(client, |(model, _)| model), |text| {
+                notes.print(&text)
+            });
+            let incomplete = |e: Failure| {
+                e.with_message(format!(
+                    "{e}; {} is incomplete and does not serve: run the same command again",
+                    target.into
+                ))
+            };
             loaded.await.map_err(failure).map_err(incomplete)?;
         }
         output::line_about(
@@ -118,6 +118,9 @@ pub(super) async fn into_new_dataset(
 /// Whether a restore has loaded all shards, and has ended the loading of only some. Their cells may serve already.
 async fn is_partly_finished(nodes: &Client, map: &SlotMap) -> Result<bool, Error> {
     let loading = Vec::from_iter(map.shards.iter().filter(|shard| shard.record.is_loading));
+    if loading.is_empty() || loading.len() == map.shards.len() {
+        return Ok(false);
+    }
     for shard in &loading {
         // A restore records a session as the last step of a shard. An adoption records none.
         if nodes
@@ -131,7 +134,7 @@ async fn is_partly_finished(nodes: &Client, map: &SlotMap) -> Result<bool, Error
             return Ok(false);
         }
     }
-    Ok((1..map.shards.len()).contains(&loading.len()))
+    Ok(true)
 }
 
 /// Finds the moment, and prints where each slot comes from.

@@ -564,8 +564,10 @@ async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
     client.commit_base(&base, None, DEADLINE).await.unwrap();
     for i in (0..3).filter(|i| *i != stopped_node) {
         wait_for_trim(&client, &trio.nodes[i]).await;
-        trio.nodes[i].stop().await;
-        // Each of the two nodes that hold the base loses it.
+    }
+    // Both holders stop before they lose the base. Otherwise the first holder could fetch the base from the second.
+    trio.stop_all().await;
+    for i in (0..3).filter(|i| *i != stopped_node) {
         std::fs::remove_dir_all(trio.dirs[i].path().join("bases")).unwrap();
         trio.start_again(i).await;
     }

@@ -3,6 +3,7 @@
 //! A base is committed only if its manifest matches the log and a majority of the nodes hold it. The other nodes then fetch the base.
 
 use crate::cluster;
+use crate::cluster::writer::within;
 use crate::cluster::{REPLID, RUN_ID, RunningNode, Trio, append, outcome, send};
 use bytes::Bytes;
 use redoubt_client::{Chunks, Client, ClientConfig, ClientError, Description, Reason, WriterError};
@@ -55,6 +56,8 @@ async fn write(trio: &mut Trio, sets: usize, per_entry: usize) -> (usize, Vec<u8
     }
     let responses = send(&trio.nodes[leader], requests).await;
     assert!(responses.iter().all(|a| outcome(a).is_ok()), "{responses:?}");
+    // A node counts for a base only when it has applied the base's offset.
+    trio.assert_all_serve(&stream).await;
     (leader, stream)
 }
 
@@ -262,8 +265,21 @@ async fn a_corrupt_upload_is_refused_and_an_interrupted_upload_resumes() {
     let cut = client.put_base(&node.address, &good, |from| {
         chunks_of(&bytes[..BASE_CHUNK_BYTES + 9], from)
     });
-    let cut = tokio::time::timeout(Duration::from_secs(1), cut).await;
-    assert!(!matches!(cut, Ok(Ok(()))), "{cut:?}");
+    let has_first_chunk = || {
+        let files = std::fs::read_dir(trio.dirs[leader].path().join("bases")).unwrap();
+        let mut contents = files.flat_map(|file| std::fs::read(file?.path()));
+        contents.any(|content| content.starts_with(&bytes[..BASE_CHUNK_BYTES]))
+    };
+    let stored = within("the first chunk", async {
+        while !has_first_chunk() {
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
+    });
+    tokio::select! {
+        biased;
+        result = cut => assert!(result.is_err()),
+        result = stored => result.unwrap(),
+    }
     let requested_offset = std::sync::Mutex::new(None);
     for _ in 0..100 {
         let open = |from| {
@@ -393,7 +409,8 @@ fn log_bytes(trio: &Trio, i: usize) -> u64 {
     let editlogs = all
         .map(|e| e.unwrap())
         .filter(|e| e.file_name().to_string_lossy().starts_with("editlog"));
-    editlogs.map(|e| e.metadata().unwrap().len()).sum()
+    // A trim may remove a file after it is listed.
+    editlogs.flat_map(|e| e.metadata()).map(|file| file.len()).sum()
 }
 
 /// Asserts that every node serves the stream after the base, and refuses offsets before its beginning.
@@ -553,10 +570,7 @@ async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
     let (client, bytes) = (client(&trio), rdb(1));
     let base = base_at_end(&stream, 6, &bytes);
     let stopped_node = (leader + 1) % 3;
-    // Every node has the whole journal.
-    for node in &trio.nodes {
-        assert!(cluster::bytes(&cluster::tail(node, 0).await) == stream);
-    }
+    trio.assert_all_serve(&stream).await;
     trio.nodes[stopped_node].stop().await;
     for i in (0..3).filter(|i| *i != stopped_node) {
         put(&client, &trio.nodes[i], &base, &bytes).await.unwrap();

@@ -2,6 +2,7 @@
 
 use crate::cluster::power::SimNode;
 use crate::cluster::writer::{Written, acquire, bootstrap, load, read_journal, within};
+use futures_util::future::select_all;
 use redoubt_env::sim_files::SimFiles;
 use std::time::Duration;
 
@@ -18,7 +19,13 @@ async fn run(disks: impl Fn(u64) -> SimFiles, seed: u64) -> Result<usize, String
     within("bootstrap", bootstrap(&addresses)).await?;
     let mut written = Written::default();
     for round in 0..ROUNDS {
-        let (leader, grant) = within("a writer's return", acquire(&addresses, 1 + round)).await?;
+        let (leader, grant) = tokio::select! {
+            biased;
+            (error, i, _) = select_all(nodes.iter_mut().map(|node| Box::pin(node.wait_for_exit()))) => {
+                return Err(format!("round {round}: node {i} does not start: {error}"));
+            }
+            granted = within("a writer's return", acquire(&addresses, 1 + round)) => granted?,
+        };
         let tail = grant.position.unwrap().tail as usize;
         if tail < written.acked {
             return Err(format!(

@@ -23,7 +23,7 @@ use redoubt_proxy::upstream::{Control, barrier};
 use redoubt_resp::info::{parse_replication, parse_server};
 use redoubt_resp::reply::Value;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, REPLY_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
-use redoubt_types::{Db, Epoch, HolderId, Offset};
+use redoubt_types::{BootTime, Db, Epoch, HolderId, Offset};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -247,6 +247,17 @@ impl Lab {
         self.connect(&self.server.addr).await
     }
 
+    /// Waits until a script keeps the server busy.
+    pub(crate) async fn wait_until_busy(&self) {
+        loop {
+            let mut probe = self.direct_client().await;
+            probe.send_raw("PING\r\n").await;
+            if probe.read_line().await.starts_with("-BUSY") {
+                return;
+            }
+        }
+    }
+
     /// Returns the server's offset.
     pub(crate) async fn offset(&self) -> Offset {
         self.server.offset(&self.env).await
@@ -348,6 +359,13 @@ impl Client {
             Ok(Ok(_)) => assert_eq!(String::from_utf8_lossy(&got), String::from_utf8_lossy(want)),
             other => panic!("{other:?} instead of {:?}", String::from_utf8_lossy(want)),
         }
+    }
+
+    /// Asserts that the next bytes are `want`, and that the first byte does not arrive before `earliest`.
+    pub(crate) async fn expect_after(&mut self, earliest: BootTime, want: &str) {
+        self.expect(&want[..1]).await;
+        assert!(self.env.now() >= earliest, "{want:?} came too early");
+        self.expect(&want[1..]).await;
     }
 
     /// Asserts that the next bytes are `start`, and skips the rest of their last line.

@@ -203,7 +203,7 @@ async fn h11_a_client_of_resp3_that_shared_its_connection_can_end_a_script() {
     return_to_shared(&mut busy).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     busy.send(eval_command("while true do end")).await;
-    lab.env.sleep(Duration::from_millis(200)).await;
+    lab.wait_until_busy().await;
     killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
     busy.expect("-ERR Script killed by user").await;
 }
@@ -223,7 +223,7 @@ async fn h11_a_busy_script_delays_no_shared_client_and_ends_no_session() {
     let lab = Lab::committing().await;
     let (mut busy, mut other) = (lab.client().await, lab.pinged_client().await);
     busy.send(eval_command(SCRIPT)).await;
-    lab.env.sleep(Duration::from_millis(100)).await;
+    lab.wait_until_busy().await;
     other.send("GET n\r\nSET n 7\r\nECHO x\r\n").await;
     for _ in 0..3 {
         other.expect_busy().await;
@@ -238,7 +238,7 @@ async fn h11_a_shared_client_can_kill_an_endless_script() {
     let lab = Lab::committing().await;
     let (mut busy, mut other) = (lab.client().await, lab.pinged_client().await);
     busy.send(eval_command("while true do end")).await;
-    lab.env.sleep(Duration::from_millis(200)).await;
+    lab.wait_until_busy().await;
     other.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
     busy.expect("-ERR Script killed by user").await;
     assert_eq!(lab.session.ended(), None);
@@ -251,7 +251,7 @@ async fn stall(lab: &Lab) -> (Client, Client) {
         client.exchange("PING\r\n", "+PONG\r\n").await;
     }
     busy.send(eval_command("while true do end")).await;
-    lab.env.sleep(Duration::from_millis(100)).await;
+    lab.wait_until_busy().await;
     reader.send("GET n\r\n").await;
     reader.expect_busy().await;
     (busy, reader)
@@ -300,7 +300,7 @@ async fn h11_a_script_can_be_killed_after_the_shared_connection_is_lost() {
     let mut direct = lab.direct_client().await;
     let eval = eval_command("while true do end");
     direct.send(format!("CLIENT KILL ID {id}\r\n{eval}")).await;
-    lab.env.sleep(Duration::from_millis(100)).await;
+    lab.wait_until_busy().await;
     other.send("GET n\r\n").await;
     other.expect_busy().await;
     killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;

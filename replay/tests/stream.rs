@@ -164,9 +164,12 @@ async fn many_replicas_are_served_and_forgotten_when_they_disconnect() {
         raw.expect_base('b').await;
         raw.expect_bytes(&journal.bytes()).await;
     }
-    until("the address is told once", async || journal.reports().len() == 1).await;
+    until(
+        "one report of all full syncs",
+        async || matches!(&journal.reports()[..], [report] if report.full_syncs == 50),
+    )
+    .await;
     assert_eq!(journal.reports()[0].address, "127.0.0.1:7777");
-    assert_eq!(journal.reports()[0].full_syncs, 50);
     drop(replicas);
     until("none is told", async || journal.reports().is_empty()).await;
 }

@@ -11,18 +11,8 @@ const BUSY: &str = "BUSY Redis is busy running a script. You can only call SCRIP
 async fn keep_busy(lab: &Lab) -> Client {
     let mut script = lab.direct_client().await;
     script.send_raw(eval_command("while true do end")).await;
-    wait_until_busy(lab).await;
+    lab.wait_until_busy().await;
     script
-}
-
-async fn wait_until_busy(lab: &Lab) {
-    loop {
-        let mut probe = lab.direct_client().await;
-        probe.send_raw("PING\r\n").await;
-        if probe.read_line().await.starts_with("-BUSY") {
-            return;
-        }
-    }
 }
 
 async fn end_script(lab: &Lab, script: &mut Client) {
@@ -230,7 +220,7 @@ async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [C
         loader.expect("$1\r\nl\r\n").await;
     }
     caller.send_raw("FCALL endless 0\r\n").await;
-    wait_until_busy(lab).await;
+    lab.wait_until_busy().await;
     client.send("PING\r\n").await;
     client.expect_busy().await;
     (client, [loader, caller])

@@ -18,19 +18,17 @@ async fn two_clients(lab: &Lab) -> (Client, Client) {
 async fn a_pause_of_all_keeps_every_command_until_its_end() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
-    let begun = lab.env.now();
+    let end = lab.env.now().plus(Duration::from_millis(600));
     one.exchange("CLIENT PAUSE 600\r\nGET k\r\n", "+OK\r\n").await;
     other.send("PING\r\nSET k v\r\n").await;
     // As in Redis, a new client waits too, even if it sends CLIENT UNPAUSE.
     let mut third = lab.client().await;
     third.send("CLIENT UNPAUSE\r\n").await;
-    for client in [&mut one, &mut other, &mut third] {
-        client.expect_silence().await;
-    }
-    other.expect("+PONG\r\n+OK\r\n").await;
-    assert!(lab.env.now().since(begun) >= Duration::from_millis(600));
-    third.expect("+OK\r\n").await;
-    one.expect("$").await;
+    tokio::join!(
+        one.expect_after(end, "$"),
+        other.expect_after(end, "+PONG\r\n+OK\r\n"),
+        third.expect_after(end, "+OK\r\n"),
+    );
 }
 
 #[tokio::test]
@@ -114,10 +112,12 @@ async fn a_paused_client_outlasts_the_deadline_but_not_the_session() {
     let lab = Lab::with(|o| o.release_deadline = 2 * QUIET_PERIOD).await;
     let (mut one, mut other) = two_clients(&lab).await;
     for kind in ["WRITE", "ALL"] {
+        let end = lab.env.now().plus(Duration::from_secs(1));
         one.send(format!("CLIENT PAUSE 1000 {kind}\r\n")).await;
         one.expect("+OK\r\n").await;
-        other.send_unanswered("INCR n\r\n").await;
-        other.expect_line(":").await;
+        other.send("INCR n\r\n").await;
+        other.expect_after(end, ":").await;
+        other.read_line().await;
     }
     one.exchange("CLIENT PAUSE 60000\r\n", "+OK\r\n").await;
     other.send_unanswered("INCR n\r\n").await;
@@ -146,11 +146,12 @@ async fn replies_to_earlier_commands_leave_during_a_pause() {
 async fn commands_of_a_half_closed_client_run_after_the_pause() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
+    let end = lab.env.now().plus(Duration::from_millis(400));
     one.exchange("CLIENT PAUSE 400\r\n", "+OK\r\n").await;
     other.send("INCR n\r\nINCR n\r\n").await;
     other.conn.shutdown().await.unwrap();
-    other.expect_silence().await;
-    assert_eq!(other.read_to_end().await, b":1\r\n:2\r\n");
+    other.expect_after(end, ":1\r\n:2\r\n").await;
+    other.expect_end().await;
 }
 
 #[tokio::test]

@@ -22,17 +22,26 @@ async fn h12_a_wait_is_answered_when_all_before_it_is_committed() {
 
 #[tokio::test]
 async fn h12_a_wait_for_too_many_replicas_ends_at_its_timeout() {
+    let lab = Lab::committing().await;
+    let mut client = lab.client().await;
+    // The key has expired if GET runs only after the timeout.
+    client.exchange("SET k v PX 250\r\n", "+OK\r\n").await;
+    let end = lab.env.now().plus(Duration::from_millis(300));
+    client.send("WAIT 3 300\r\nGET k\r\n").await;
+    client.expect_after(end, ":1\r\n$-1\r\n").await;
+}
+
+#[tokio::test]
+async fn h12_a_wait_without_a_timeout_ends_at_the_release_deadline() {
     let lab = Lab::with(|o| o.release_deadline = Duration::from_secs(2)).await;
     lab.commit_forever();
     let (mut client, mut other) = (lab.client().await, lab.client().await);
-    client.send("INCR n\r\nWAIT 3 300\r\nINCR n\r\n").await;
-    client.expect(":1\r\n").await;
-    other.exchange("GET n\r\n", "$1\r\n1\r\n").await;
-    client.expect_silence().await;
-    client.expect(":1\r\n:2\r\n").await;
-    // Without a timeout, WAIT ends at the release deadline.
     let begun = lab.env.now();
-    client.exchange("WAIT 3 0\r\n", ":1\r\n").await;
+    client
+        .exchange("INCR n\r\nWAIT 3 0\r\nINCR n\r\n", ":1\r\n")
+        .await;
+    other.exchange("GET n\r\n", "$1\r\n1\r\n").await;
+    client.expect(":1\r\n:2\r\n").await;
     let took = lab.env.now().since(begun);
     assert!(took >= Duration::from_secs(2) && took < TIMEOUT, "{took:?}");
 }

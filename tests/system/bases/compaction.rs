@@ -367,7 +367,9 @@ async fn kills_during_compaction_lose_nothing_and_leave_no_files_behind() {
 
 #[tokio::test]
 async fn the_compact_command_compacts_at_once_and_reports_the_result() {
-    let cluster = DevCluster::start(Options::default()).await;
+    // A PING would give the empty journal something to compact.
+    let options = Options::default().flags("master", "--repl-ping-replica-period 3600");
+    let cluster = DevCluster::start(options).await;
     let endpoints = cluster.endpoints().join(",");
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
     let (code, out, err) = cluster.redoubt(&compact).await;
@@ -404,6 +406,9 @@ async fn the_compact_command_compacts_at_once_and_reports_the_result() {
     })
     .await;
     wait_equal(&mut replica, &mut master).await;
+    // The leader repeats the failed compaction by itself.
+    next_base(&cluster, Some(base.name)).await;
+    run_commands(&mut proxy, "SET another 2").await;
     succeeded(cluster.redoubt(&compact).await);
 }
 

@@ -51,10 +51,11 @@ impl HeldMove {
 
     async fn finish(&self) -> Result<(), String> {
         self.pause.release();
-        self.dataset
-            .wait_for_move(self.opened)
-            .await
-            .map_err(|dropped| dropped.why)
+        let moved = self.dataset.wait_for_move(self.opened).await;
+        moved.map_err(|dropped| dropped.why)?;
+        // The records change before the target's server does. This client follows redirections until the server has the slot.
+        self.dataset.client().exec(&["EXISTS", "b"]).await;
+        Ok(())
     }
 
     fn moved(&self) -> String {

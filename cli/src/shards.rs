@@ -97,7 +97,7 @@ pub(crate) async fn check_deletion(
     let Some((name, _)) = split_shard_name(journal) else {
         return Ok(None);
     };
-    let mut shards = all_shards(nodes, REQUEST_TIMEOUT).await?;
+    let mut shards = all_shards(env, nodes, REQUEST_TIMEOUT).await?;
     // The node that answered may lack its copy while the other nodes serve the journal. A journal that no node serves can be deleted.
     if shards.unavailable.contains(journal)
         && let Ok(Some(shard)) = nodes.of_journal(journal).shard(REQUEST_TIMEOUT).await
@@ -208,7 +208,7 @@ async fn assign(
 
 async fn delete(env: &Env, nodes: &Client, name: &str, confirm: Option<String>) -> Result<(), Failure> {
     let mut journals = confirmed_list(nodes, REQUEST_TIMEOUT).await?.journals;
-    let mut datasets = all_shards(nodes, REQUEST_TIMEOUT).await?.into_datasets();
+    let mut datasets = all_shards(env, nodes, REQUEST_TIMEOUT).await?.into_datasets();
     let map = datasets.remove(name).ok_or_else(|| unknown(name))?;
     if let Some(unread) = map
         .unavailable

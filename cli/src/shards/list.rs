@@ -139,7 +139,7 @@ pub(super) async fn run(
     name: Option<&str>,
     output: Output,
 ) -> Result<(), Failure> {
-    let mut shards = redoubt_dataset::all_shards(nodes, REQUEST_TIMEOUT).await?;
+    let mut shards = redoubt_dataset::all_shards(env, nodes, REQUEST_TIMEOUT).await?;
     let is_wanted = |journal: &JournalName| name.is_none_or(|name| super::dataset_of(journal) == name);
     shards.shards.retain(|shard| is_wanted(&shard.journal));
     let unconfirmed = shards.unavailable.iter().find(|journal| is_wanted(journal));

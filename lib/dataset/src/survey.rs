@@ -5,7 +5,7 @@ use redoubt_client::{Client, Freshness, ListedJournal};
 use redoubt_env::Env;
 use redoubt_shards::{SlotMap, split_shard_name};
 use redoubt_types::JournalName;
-use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
 use redoubt_verdict::DatasetFacts;
 use std::time::Duration;
 
@@ -25,13 +25,19 @@ pub async fn survey(env: &Env, nodes: &Client, listed: &[ListedJournal]) -> Vec<
     examine(env, &nodes, shards.unwrap_or_default(), listed).await
 }
 
-/// Returns the shards of all datasets. A shard without a quorum is listed as unavailable, and its record may be outdated or missing.
+/// Returns the shards of all datasets. A shard that has no quorum until `deadline` is listed as unavailable, and its record may be outdated
+/// or missing.
 ///
 /// # Errors
 /// When the journal `default` has no quorum.
-pub async fn all_shards(nodes: &Client, deadline: Duration) -> Result<SlotMap, Error> {
-    let nodes = default_client(nodes);
+pub async fn all_shards(env: &Env, nodes: &Client, deadline: Duration) -> Result<SlotMap, Error> {
+    let (nodes, until) = (default_client(nodes), env.now().plus(deadline));
     let mut map = nodes.slot_map(Freshness::AllConfirmed, deadline).await?;
+    // A shard is also unavailable while its leader changes.
+    while !map.unavailable.is_empty() && env.now() < until {
+        env.sleep(ROUND_PAUSE_MAX).await;
+        map = nodes.slot_map(Freshness::AllConfirmed, deadline).await?;
+    }
     if !map.unavailable.is_empty() {
         for shard in nodes.slot_map(Freshness::Any, deadline).await?.shards {
             map.insert(shard);

@@ -4,7 +4,9 @@ mod dev;
 
 use redoubt_shards::Change;
 use redoubt_tests::sharded::{CellOptions, ClusterClient, Sharded};
-use redoubt_tests::{PausePoint, Program, assert_contains, ensure, eventually, query, succeeded, words_of};
+use redoubt_tests::{
+    NodeSet, PausePoint, Program, assert_contains, ensure, eventually, query, succeeded, words_of,
+};
 use redoubt_types::HolderId;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -135,6 +137,16 @@ async fn a_creation_continues_and_wrong_requests_change_nothing() {
         left.contains("data-9") && left.matches("data-").count() == 1,
         "{left}"
     );
+}
+
+#[tokio::test]
+async fn a_listing_waits_for_the_election_of_a_shards_leader() {
+    let mut data = Sharded::start_on(NodeSet::start("").await, 2, 0, CellOptions::default()).await;
+    // The leader of `default` answers the listing, so it must stay.
+    let leaders = data.nodes.wait_for_spread_leaders().await;
+    let other = leaders.values().find(|(node, _)| *node != leaders["default"].0);
+    data.nodes.kill(other.unwrap().0).await;
+    assert_eq!(listed(&data, "slot_count").await, json!([8192, 8192]));
 }
 
 #[tokio::test]

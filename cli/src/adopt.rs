@@ -9,6 +9,7 @@ use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, TlsNet};
 use redoubt_proxy::adopt::{AdoptError, Adoption, adopt};
 use redoubt_proxy::upstream::{Login, Upstream};
+use redoubt_types::JournalName;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,20 +30,31 @@ pub(crate) async fn run(
         dir,
         bytes_per_second_max,
     };
-    until_served(env, client, &adoption, "").await?;
+    until_served(env, client, &adoption, Scope::Server).await?;
     output::note(
         "  lead all clients to the proxy now, and have the server start as a replica of its replay from now on: docs/guides/adoption.md",
     );
     Ok(())
 }
 
-/// Runs one adoption and prints its result. Each progress message begins with `prefix`, which names the shard if there are several.
+/// Whether a command adopts a single server, or all masters of a cluster.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope {
+    Server,
+    Cluster,
+}
+
+/// Runs one adoption and prints its result.
 pub(crate) async fn until_served(
     env: &Env,
     client: &Client,
     adoption: &Adoption,
-    prefix: &str,
+    scope: Scope,
 ) -> Result<(), Failure> {
+    let prefix = match scope {
+        Scope::Server => String::new(),
+        Scope::Cluster => format!("{}: ", client.journal()),
+    };
     let address = adoption.upstream.address();
     let notes = output::ProgressPrinter::new(env);
     let progress = |text: String| notes.print(&format!("{prefix}{text}"));
@@ -54,28 +66,35 @@ pub(crate) async fn until_served(
             return Err(Failure::killed(text));
         }
     };
-    let adopted = adopted.map_err(|e| match &e {
-        AdoptError::Journal(e @ ClientError::Refused { .. }) => {
-            Failure::from_client_error("nothing was adopted", e)
-        }
-        AdoptError::Journal(_) | AdoptError::Server(_) | AdoptError::NoMajority(_) => {
-            Failure::unavailable(e.to_string())
-        }
-        AdoptError::Cut if !prefix.is_empty() => cluster_is_lost("the master has restarted or was replaced"),
-        AdoptError::Lost(why) if !prefix.is_empty() => cluster_is_lost(why),
-        _ => Failure::failed(e.to_string()),
-    })?;
+    let adopted = adopted.map_err(|e| explain(&e, client.journal(), scope))?;
     let (proxy, at) = (adopted.by, adopted.at);
     let text = format!("{proxy} serves {address} from offset {at} on: what it acknowledges is durable");
     output::line_about(client.journal(), &text);
     Ok(())
 }
 
-/// The advice for a single server is a new bootstrap, which would also delete the other journals.
-fn cluster_is_lost(why: &str) -> Failure {
-    Failure::failed(format!(
-        "the adoption can't continue: {why}. If no shard has been handed over, run `redoubt shards delete` and adopt again"
-    ))
+fn explain(error: &AdoptError, journal: &JournalName, scope: Scope) -> Failure {
+    let why = match error {
+        AdoptError::Journal(e @ ClientError::Refused { .. }) => {
+            return Failure::from_client_error("nothing was adopted", e);
+        }
+        AdoptError::Journal(_) | AdoptError::Server(_) | AdoptError::NoMajority(_) => {
+            return Failure::unavailable(error.to_string());
+        }
+        // These errors advise a new bootstrap, which deletes all journals. A named journal can be deleted alone.
+        AdoptError::Cut if !journal.is_default() => "the master has restarted or was replaced",
+        AdoptError::Lost(why) if !journal.is_default() => why,
+        _ => return Failure::failed(error.to_string()),
+    };
+    let advice = match scope {
+        Scope::Server => {
+            format!("Run `redoubt journal delete {journal}`, create the journal, and adopt again")
+        }
+        Scope::Cluster => {
+            "If no client has written through a proxy, run `redoubt shards delete` and adopt again".to_owned()
+        }
+    };
+    Failure::failed(format!("the adoption can't continue: {why}. {advice}"))
 }
 
 pub(crate) fn upstream(env: &Env, running: Running) -> Result<Upstream, Failure> {
@@ -93,4 +112,24 @@ pub(crate) fn upstream(env: &Env, running: Running) -> Result<Upstream, Failure>
         login.transpose()?,
         net.transpose()?,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_journal_is_advised_a_new_bootstrap() {
+        for (journal, scope, advice) in [
+            ("default", Scope::Server, "bootstrap the journal anew"),
+            ("orders", Scope::Server, "`redoubt journal delete orders`"),
+            ("orders-1", Scope::Cluster, "If no client has written"),
+        ] {
+            for error in [AdoptError::Cut, AdoptError::Lost("a gap".to_owned())] {
+                let text = explain(&error, &JournalName::parse(journal).unwrap(), scope).to_string();
+                assert!(text.contains(advice), "{text}");
+                assert_eq!(text.contains("bootstrap"), journal == "default", "{text}");
+            }
+        }
+    }
 }

@@ -215,7 +215,11 @@ async fn adopt_unboxed(
     } else {
         adopter.copy_dataset(&mut server, &grant).await?
     };
-    let adopted = adopter.hand_over(follower, grant, keeper, chain).await?;
+    let adopted = match adopter.hand_over(follower, grant, keeper, chain).await {
+        // This error advises deleting the journal. But a proxy may have acknowledged writes before the server was lost.
+        Err(lost @ AdoptError::Lost(_)) => adopter.serving_proxy().await?.ok_or(lost)?,
+        result => result?,
+    };
     adopter.fresh_file_path("stream")?;
     Ok(adopted)
 }
@@ -392,7 +396,7 @@ impl Adopter<'_> {
             (grant, keeper) = match follower.spool_until(self.acquire_lease()).await? {
                 Ok(claimed) => claimed,
                 // A proxy may have taken the lease at that moment.
-                Err(e) => return self.serving_proxy().await.ok_or(e),
+                Err(e) => return self.serving_proxy().await.ok().flatten().ok_or(e),
             };
             chain = grant.position.tail_chain;
             if grant.position.tail != follower.committed() {
@@ -407,9 +411,8 @@ impl Adopter<'_> {
     async fn wait_for_successor(&self) -> Option<Adopted> {
         let until = self.env.now().plus(SUCCESSOR_WAIT);
         while self.env.now() < until {
-            let serving_proxy = self.serving_proxy().await;
-            if serving_proxy.is_some() {
-                return serving_proxy;
+            if let Ok(Some(adopted)) = self.serving_proxy().await {
+                return Some(adopted);
             }
             self.env.sleep(CHECK_EVERY).await;
         }
@@ -418,13 +421,12 @@ impl Adopter<'_> {
 
     /// Returns the proxy that has begun to serve, if there is one. The journal had no session record before the adoption, so any session
     /// must be a session with the adopted server.
-    async fn serving_proxy(&self) -> Option<Adopted> {
-        let journal = self.client.describe(JOURNAL_DEADLINE).await.ok()?;
-        let session = journal.writer.session?;
-        Some(Adopted {
-            by: journal.writer.holder_name,
+    async fn serving_proxy(&self) -> Result<Option<Adopted>, ClientError> {
+        let writer = self.client.describe(JOURNAL_DEADLINE).await?.writer;
+        Ok(writer.session.map(|session| Adopted {
+            by: writer.holder_name,
             at: session.at,
-        })
+        }))
     }
 
     /// Reports the progress to the nodes until the returned task is dropped.

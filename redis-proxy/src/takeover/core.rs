@@ -637,8 +637,7 @@ fn foreign_server_reason(state: &ServerState, replay: &str) -> String {
 fn unserved_adoption_reason(state: &ServerState) -> String {
     format!(
         "the journal begins with a running server's dataset, and no proxy has served that server yet, so others are left as they are: \
-         this is {state}. `redoubt adopt` goes on where it was cut short; if it can't, bootstrap the journal anew and adopt again: \
-         nothing in it was promised to anybody"
+         this is {state}. `redoubt adopt` goes on where it was cut short; if it can't, it says how to begin again"
     )
 }
 

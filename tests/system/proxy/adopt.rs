@@ -10,6 +10,7 @@ use redoubt_tests::{
     succeeded, summary, try_connect, try_query, wait_for_log, words_of, write_all_types,
 };
 use redoubt_types::Offset;
+use rustix::process::Signal;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -388,6 +389,25 @@ async fn h22_a_server_keeps_its_data_after_an_abandoned_adoption() {
     assert_eq!(kept, ("master".to_owned(), 1));
     let (code, _, err) = redoubt(&["adopt", "--endpoints", &journal.endpoints, &server.address()]).await;
     assert!(code == 1 && err.contains("bootstrap the journal anew"), "{err}");
+}
+
+#[tokio::test]
+async fn h22_an_adoption_that_loses_its_stream_after_a_proxy_has_served_succeeds() {
+    let journal = Journal::start().await;
+    let server = Server::start(&[]).await;
+    let mut direct = server.connect().await;
+    run_commands(&mut direct, "SET old 1").await;
+    let adopting = journal.adopt(&server);
+    wait_for_log("is level with the server", SOON, || adopting.log()).await;
+    adopting.signal(Signal::STOP);
+    let (_proxy, port) = journal.proxy(&server, "cell-1");
+    run_commands(&mut connect_when_serving(port).await, "SET acknowledged 1").await;
+    drop(server);
+    adopting.signal(Signal::CONT);
+    wait_for_log("what it acknowledges is durable", Duration::from_secs(7), || {
+        adopting.log()
+    })
+    .await;
 }
 
 async fn info_role(conn: &mut MultiplexedConnection) -> String {

@@ -50,11 +50,12 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
     }
     let layout = Vec::from_iter(masters.into_iter().map(|master| master.slots));
     dataset.create_loading(&layout).await?;
-    output::note("  each master needs a replay and a proxy with its --journal and --shard-bus");
+    output::note(
+        "  each master needs a replay and a proxy with its --journal and --shard-bus; start no new cell yet",
+    );
     try_join_all(adoptions.iter().map(|(client, adoption)| async move {
-        let prefix = format!("{}: ", client.journal());
-        let adopted = adopt::until_served(env, client, adoption, &prefix).await;
-        adopted.map_err(|e| e.with_message(format!("{prefix}{e}")))
+        let adopted = adopt::until_served(env, client, adoption, adopt::Scope::Cluster).await;
+        adopted.map_err(|e| e.with_message(format!("{}: {e}", client.journal())))
     }))
     .await?;
     output::note(NEXT_STEPS);

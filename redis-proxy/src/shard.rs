@@ -22,7 +22,7 @@ mod takeover;
 mod topology;
 
 pub(crate) use session::ShardSession;
-pub(crate) use takeover::ShardTakeover;
+pub(crate) use takeover::{START_AGAIN, ShardTakeover};
 
 use crate::Error;
 use crate::accept::incoming::IncomingClient;

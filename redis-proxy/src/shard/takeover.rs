@@ -23,7 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 /// Ten years.
 const NODE_TIMEOUT_MS_MIN: u64 = 315_360_000_000;
-const START_AGAIN: &str = "stop it, delete its nodes.conf and its RDB file, and start it again";
+pub(crate) const START_AGAIN: &str = "stop it, delete its nodes.conf and its RDB file, and start it again";
 const LOADING: &str =
     "the shard waits for its keys: let `redoubt shards restore` or `adopt` finish, or repeat it";
 const STOCK_SERVER: &str = "the server belongs to a stock cluster, so it can't be a standby: stop this cell once all shards have handed over. If it was not \
@@ -37,8 +37,6 @@ pub(crate) struct ShardTakeover {
     checked: Option<RunId>,
     /// The state from the last check, if the server was a master.
     master: Option<ServerState>,
-    /// The server process that had never replicated when it was compared. Saving its data counts as replication.
-    restarted: Option<RunId>,
     /// The adopted server process that has lost its slots.
     retired: Option<RunId>,
     /// The last epoch that was granted.
@@ -64,7 +62,6 @@ impl ShardTakeover {
             upstream,
             checked: None,
             master: None,
-            restarted: None,
             retired: None,
             epoch: None,
             prepared: None,
@@ -80,6 +77,10 @@ impl ShardTakeover {
         }
         if self.checked == Some(run_id) || state.unsupported().is_some() {
             return Ok(());
+        }
+        if state.is_master() && state.server.loading {
+            // A master shows its earlier replid only after the load. Until then it looks new, and its data would not be saved.
+            return Err(Event::Failed("the server is loading its data".to_owned()));
         }
         let record = self.cell.read_own_record().await?;
         let mut server = self.connect(run_id).await?;
@@ -101,7 +102,7 @@ impl ShardTakeover {
     }
 
     /// Handles the masters that the takeover would only refuse. Returns the server if the caller must save its data and demote it.
-    pub(crate) async fn compare(&mut self, last_writer: &LastWriter) -> Result<Option<RunId>, Event> {
+    pub(crate) async fn compare(&mut self, last_writer: &LastWriter) -> Result<Option<ServerState>, Event> {
         let (Some(state), Some(session)) = (self.master.take(), &last_writer.session) else {
             return Ok(None);
         };
@@ -114,19 +115,14 @@ impl ShardTakeover {
         let nodes = server.nodes().await?;
         match (nodes.is_stock(), is_known) {
             // The successor runs a later version (H17). The demotion of an adopted server feeds nothing, and only takes its slots (S17).
-            (true, true) => Ok(Some(run_id)),
+            (true, true) => Ok(Some(state)),
             (false, false) => {
-                // Each restart from its own RDB file gives a master a new replid. A process that has served has also replicated.
-                let replicated =
-                    server.numbers(["total_net_repl_input_bytes", "total_net_repl_output_bytes"]);
-                if replicated.await? == [0, 0]
-                    && nodes.stand_in.is_some()
-                    && !planted::on("s03_restarted_master_stays")
-                {
-                    self.restarted = Some(run_id);
-                }
-                if can_be_fed && self.restarted == Some(run_id) {
-                    return Ok(Some(run_id));
+                // Each restart from its own RDB file gives a master a new replid. A restarted process has not been fed yet.
+                // `CONFIG RESETSTAT` also clears this counter. That loses no data, because the caller saves the data first.
+                let has_restarted =
+                    nodes.stand_in.is_some() && server.numbers(["total_net_repl_input_bytes"]).await? == [0];
+                if can_be_fed && has_restarted && !planted::on("s03_restarted_master_stays") {
+                    return Ok(Some(state));
                 }
                 let why = format!(
                     "the server is {state}, and the journal knows neither replid. To use it without its data, {START_AGAIN}"

@@ -10,6 +10,7 @@ use crate::capture::overlap::{self, OverlapError};
 use crate::config::Config;
 use crate::settings::apply::{Applier, ApplyError, ServingGuard};
 use crate::settings::record::Recorder;
+use crate::shard::START_AGAIN;
 use crate::shard::ShardTakeover;
 use crate::upstream::Upstream;
 use redoubt_client::{Client, ClientError, Session as SessionRecord, WriterError};
@@ -29,6 +30,17 @@ const HELD_PAUSE: Duration = Duration::from_millis(100);
 const ASIDE_ATTEMPTS: u32 = 3;
 /// The pause between those attempts, so that a brief fault does not use them all up.
 const ASIDE_PAUSE: Duration = Duration::from_secs(2);
+/// The longest pause between attempts of a required save. Each attempt may fill the disk for a moment.
+const ASIDE_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Whether a demotion depends on saving the master's data.
+#[derive(Clone, Copy, PartialEq)]
+enum Save {
+    /// The journal knows the master's history, so the demotion proceeds after a few failed attempts.
+    IfPossible,
+    /// The journal does not know the master's history, so the master may hold the only copy of its data.
+    Required,
+}
 
 /// Performs the core's actions on the server and the journal, and keeps the capture link until the session begins.
 pub(super) struct Performer {
@@ -140,7 +152,7 @@ impl Performer {
                 }
                 journal_result_event(self.client.record_lineage(&step, JOURNAL_DEADLINE).await)
             }
-            Action::Demote(run_id) => self.demote(run_id).await,
+            Action::Demote(run_id) => self.demote(run_id, Save::IfPossible).await,
             Action::Release(epoch) => {
                 journal_result_event(self.client.release(epoch, self.holder, JOURNAL_DEADLINE).await)
             }
@@ -181,9 +193,13 @@ impl Performer {
 
     async fn described(&mut self, last_writer: LastWriter) -> Result<Event, Event> {
         if let Some(shard) = &mut self.shard
-            && let Some(run_id) = shard.compare(&last_writer).await?
+            && let Some(master) = shard.compare(&last_writer).await?
         {
-            return Err(match self.demote(run_id).await {
+            let save = match master.is_known(&last_writer) {
+                true => Save::IfPossible,
+                false => Save::Required,
+            };
+            return Err(match self.demote(master.server.run_id, save).await {
                 Event::Done => {
                     Event::Failed("the former master is demoted, and is inspected again".to_owned())
                 }
@@ -193,13 +209,13 @@ impl Performer {
         Ok(Event::Described(Box::new(last_writer)))
     }
 
-    async fn demote(&mut self, run_id: RunId) -> Event {
-        match self.save_diverged_dataset(run_id).await {
+    async fn demote(&mut self, run_id: RunId, save: Save) -> Event {
+        match self.save_diverged_dataset(run_id, save).await {
             Ok(()) => match &mut self.shard {
                 Some(shard) => shard.demote(run_id).await.err().unwrap_or(Event::Done),
                 None => server_result_event(self.server.demote(run_id).await),
             },
-            Err(why) => Event::Failed(why),
+            Err(event) => event,
         }
     }
 
@@ -233,8 +249,9 @@ impl Performer {
     ///
     /// # Errors
     /// When the server must not be demoted yet.
-    async fn save_diverged_dataset(&mut self, run_id: RunId) -> Result<(), String> {
-        let state = self.server.inspect().await.map_err(|e| e.to_string())?;
+    async fn save_diverged_dataset(&mut self, run_id: RunId, save: Save) -> Result<(), Event> {
+        let state = self.server.inspect().await;
+        let state = state.map_err(|e| Event::Failed(e.to_string()))?;
         if !state.is_master() || state.server.run_id != run_id {
             return Ok(());
         }
@@ -251,10 +268,23 @@ impl Performer {
                 bytes,
                 "the server had written what the journal does not have: its dataset is kept there, and the server is fed"
             ),
+            Err(why) if save == Save::Required => {
+                self.env
+                    .sleep(ASIDE_PAUSE_MAX.min(ASIDE_PAUSE * self.aside_failures))
+                    .await;
+                self.aside_failures += 1;
+                // This event makes the cell report a refusal. The cell then tries again.
+                return Err(Event::JournalGone(format!(
+                    "the journal does not know the server's history, and its data can't be saved in --aside-dir: {why}. To use \
+                     the server without its data, {START_AGAIN}"
+                )));
+            }
             Err(why) if self.aside_failures + 1 < ASIDE_ATTEMPTS => {
                 self.aside_failures += 1;
                 self.env.sleep(ASIDE_PAUSE).await;
-                return Err(format!("the former master's dataset is not kept yet: {why}"));
+                return Err(Event::Failed(format!(
+                    "the former master's dataset is not kept yet: {why}"
+                )));
             }
             Err(why) => tracing::error!(
                 "what the server had written and the journal does not have is lost, since it can't be kept in {}: {why}",

@@ -1,6 +1,7 @@
 //! Tests how a shard's server becomes a master or a replica. The key `b` is in slot 3300 of shard 1, and `a` is in slot 15495.
 
 use super::{PATIENCE, SOON, ask, refusal};
+use crate::shards::wait_until_fed;
 use redoubt_tests::sharded::{CellOptions, Sharded};
 use redoubt_tests::{
     PausePoint, RawClient, ensure, eventually, redoubt, stock_server, try_connect, try_query, wait_for_log,
@@ -106,11 +107,15 @@ async fn s03_a_restarted_master_is_fed_although_a_compaction_gave_it_a_backlog()
     assert_eq!(ask::<u64>(dataset.port(1).await, "GET b").await, 1);
 }
 
-#[tokio::test]
-async fn s03_a_master_that_restarted_twice_without_its_proxy_is_fed() {
-    let mut dataset = Sharded::start(1, 1, CellOptions::default()).await;
+/// Returns a shard whose proxy is stopped, and whose master has restarted twice. The journal knows neither of that master's replids.
+async fn restart_master_twice() -> Sharded {
+    let flags = "--key-load-delay 0 --loading-process-events-interval-bytes 1024 --rdbcompression no";
+    let mut dataset = Sharded::start(1, 1, CellOptions::default().flags("server", flags)).await;
     let cell = dataset.cell(1, 1);
     ask::<()>(cell.port, "SET b 1").await;
+    for key in 0..100 {
+        ask::<()>(cell.port, &format!("SETRANGE {key} 1024 x")).await;
+    }
     cell.proxy.stop().await;
     for _ in 0..2 {
         ask::<()>(cell.server_port, "SAVE").await;
@@ -120,24 +125,50 @@ async fn s03_a_master_that_restarted_twice_without_its_proxy_is_fed() {
         })
         .await;
     }
-    cell.proxy
-        .set_flag("--aside-dir", cell.dir().display().to_string());
-    cell.proxy.start();
+    dataset
+}
+
+async fn assert_saved_and_fed(mut dataset: Sharded) {
+    let cell = dataset.cell(1, 1);
     wait_for_log("its dataset is kept", PATIENCE, || cell.proxy.log()).await;
     assert_eq!(ask::<u64>(dataset.port(1).await, "GET b").await, 1);
 }
 
-/// A demotion closes the server's connections, so each try opens another.
-async fn wait_until_fed(port: u16) {
-    eventually("a replica", SOON, || async {
-        let info = async { try_query::<String>(&mut try_connect(port).await?, "INFO").await };
-        ensure(
-            info.await
-                .is_ok_and(|info| info.contains("master_link_status:up")),
-            "its link is down",
-        )
+#[tokio::test]
+async fn s03_a_master_that_still_loads_an_unknown_history_is_saved_and_fed() {
+    let mut dataset = restart_master_twice().await;
+    let cell = dataset.cell(1, 1);
+    cell.server.set_flag("--key-load-delay", "200000");
+    cell.server.restart().await;
+    cell.proxy
+        .set_flag("--aside-dir", cell.dir().display().to_string());
+    cell.proxy.start();
+    wait_for_log("the server is loading its data", SOON, || cell.proxy.log()).await;
+    ask::<()>(cell.server_port, "CONFIG SET key-load-delay 0").await;
+    assert_saved_and_fed(dataset).await;
+}
+
+#[tokio::test]
+async fn s03_a_master_with_an_unknown_history_is_not_fed_until_it_is_saved() {
+    let mut dataset = restart_master_twice().await;
+    let cell = dataset.cell(1, 1);
+    cell.proxy.set_flag("--aside-dir", "/dev/null/none");
+    cell.proxy.start();
+    wait_for_log_with_all(&["refused: ", "--aside-dir"], SOON, || cell.proxy.log()).await;
+    cell.proxy.kill().await;
+    // An interrupted save, or a compaction, reads the server in this way.
+    let mut reader = RawClient::connect(cell.server_port).await;
+    reader.send(&[b"SYNC"]).await;
+    eventually("a transfer", SOON, || async {
+        let info: String = ask(cell.server_port, "INFO").await;
+        ensure(!info.contains("total_net_repl_output_bytes:0"), "none")
     })
     .await;
+    drop(reader);
+    cell.proxy
+        .set_flag("--aside-dir", cell.dir().display().to_string());
+    cell.proxy.start();
+    assert_saved_and_fed(dataset).await;
 }
 
 /// Hands both shards over. The second has no slots. The first is at its memory limit, where a server queues no command.

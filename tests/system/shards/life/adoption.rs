@@ -1,6 +1,7 @@
 //! Adopts a stock Redis Cluster.
 
 use super::{SLOTS, SOON, assert_refused, run};
+use crate::shards::wait_until_fed;
 use redoubt_tests::sharded::{CellOptions, ClusterClient, Sharded, StockCluster, key_in_slot};
 use redoubt_tests::{
     Server, assert_catches, assert_contains, config_set, connect, ensure, eventually, exec, stock_server,
@@ -78,6 +79,9 @@ async fn s17_a_cluster_is_adopted_under_load_and_its_servers_lose_their_slots() 
         0
     );
     let hand_over = async {
+        for cell in &dataset.cells[2..] {
+            wait_until_fed(cell.server_port).await;
+        }
         tokio::join!(
             run(&dataset, "failover --journal data-1"),
             run(&dataset, "failover --journal data-2")

@@ -63,15 +63,18 @@ impl Nodes {
     }
 
     pub(crate) fn start(&mut self, name: &str, address: &str, extra_args: &[&str]) {
-        let data = self.data(name).to_string_lossy().into_owned();
-        let log = self.dir.path().join(format!("{name}.log"));
+        let program = self.start_in(name, name, address, extra_args);
+        self.running
+            .insert(name.to_owned(), (program, address.to_owned()));
+    }
+
+    fn start_in(&self, dir: &str, name: &str, address: &str, extra_args: &[&str]) -> Program {
+        let data = self.data(dir).to_string_lossy().into_owned();
+        let log = self.dir.path().join(format!("{dir}.log"));
         let args = format!(
             "--name {name} --listen {address} --dir {data} --segment-bytes=65536 --cache-bytes=65536"
         );
-        let args = words_of(&args);
-        let program = Program::start("redoubt-journal", &[&args, extra_args].concat(), &log);
-        self.running
-            .insert(name.to_owned(), (program, address.to_owned()));
+        Program::start("redoubt-journal", &[&words_of(&args), extra_args].concat(), &log)
     }
 
     /// Kills a node and returns its address.
@@ -116,9 +119,7 @@ impl Nodes {
             .arg(&copy)
             .status();
         assert!(copied.unwrap().success());
-        let (data, address) = (copy.to_string_lossy().into_owned(), free_address());
-        let args = ["--name", name, "--listen", &address, "--dir", &data];
-        Program::start("redoubt-journal", &args, &self.dir.path().join("copy.log"))
+        self.start_in("copy", name, &free_address(), &[])
     }
 
     pub(crate) fn address(&self, name: &str) -> String {

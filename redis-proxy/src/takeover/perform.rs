@@ -57,6 +57,8 @@ pub(super) struct Performer {
     aside_dir: PathBuf,
     /// The number of failed attempts in a row to save a dataset.
     aside_failures: u32,
+    /// The server process that those failures belong to.
+    aside_server: Option<RunId>,
     link: Option<Link>,
     pub(super) applier: Arc<Applier>,
     /// Set once the server has the journal's users and parameters, until the session begins or the epoch is given up.
@@ -87,6 +89,7 @@ impl Performer {
             server: Server::new(env.clone(), upstream.clone(), &config.replay),
             upstream,
             aside_failures: 0,
+            aside_server: None,
             link: None,
             env,
         }
@@ -254,6 +257,9 @@ impl Performer {
         let state = state.map_err(|e| Event::Failed(e.to_string()))?;
         if !state.is_master() || state.server.run_id != run_id {
             return Ok(());
+        }
+        if self.aside_server.replace(run_id) != Some(run_id) {
+            self.aside_failures = 0;
         }
         let former_master = FormerMaster {
             env: &self.env,

@@ -86,15 +86,13 @@ fn explain(error: &AdoptError, journal: &JournalName, scope: Scope) -> Failure {
         AdoptError::Lost(why) if !journal.is_default() => why,
         _ => return Failure::failed(error.to_string()),
     };
-    let advice = match scope {
-        Scope::Server => {
-            format!("Run `redoubt journal delete {journal}`, create the journal, and adopt again")
-        }
-        Scope::Cluster => {
-            "If no client has written through a proxy, run `redoubt shards delete` and adopt again".to_owned()
-        }
+    let reset = match scope {
+        Scope::Server => format!("`redoubt journal delete {journal}`, create the journal,"),
+        Scope::Cluster => "`redoubt shards delete`".to_owned(),
     };
-    Failure::failed(format!("the adoption can't continue: {why}. {advice}"))
+    Failure::failed(format!(
+        "the adoption can't continue: {why}. If no client has written through a proxy, run {reset} and adopt again"
+    ))
 }
 
 pub(crate) fn upstream(env: &Env, running: Running) -> Result<Upstream, Failure> {
@@ -123,7 +121,7 @@ mod tests {
         for (journal, scope, advice) in [
             ("default", Scope::Server, "bootstrap the journal anew"),
             ("orders", Scope::Server, "`redoubt journal delete orders`"),
-            ("orders-1", Scope::Cluster, "If no client has written"),
+            ("orders-1", Scope::Cluster, "`redoubt shards delete`"),
         ] {
             for error in [AdoptError::Cut, AdoptError::Lost("a gap".to_owned())] {
                 let text = explain(&error, &JournalName::parse(journal).unwrap(), scope).to_string();

@@ -391,10 +391,11 @@ async fn h22_a_server_keeps_its_data_after_an_abandoned_adoption() {
     assert!(code == 1 && err.contains("bootstrap the journal anew"), "{err}");
 }
 
+/// This test is slow because the command tries for 5 s to reach the lost server.
 #[tokio::test]
 async fn h22_an_adoption_that_loses_its_stream_after_a_proxy_has_served_succeeds() {
     let journal = Journal::start().await;
-    let server = Server::start(&[]).await;
+    let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
     let mut direct = server.connect().await;
     run_commands(&mut direct, "SET old 1").await;
     let adopting = journal.adopt(&server);

@@ -2,6 +2,7 @@
 
 use crate::args::Health;
 use crate::declared::DeclaredReader;
+use crate::election::{ElectionWait, lacks_confirmation, lacks_leader};
 use crate::failure::Failure;
 use crate::output::{self, Output, size};
 use crate::shards::list::DatasetView;
@@ -41,6 +42,8 @@ pub(crate) struct JournalHealth {
     backup_age_ms: Option<u64>,
     #[serde(skip)]
     archived_end: Option<Offset>,
+    #[serde(skip)]
+    is_electing: bool,
 }
 
 impl Survey {
@@ -68,12 +71,15 @@ impl Survey {
             facts.datasets = datasets;
             facts.standbys_min = args.standbys;
             declared.add_needs(&mut facts);
+            let view = View {
+                journal: Some(name.to_string()),
+                verdict: Verdict::of(&facts),
+                ..View::new(&responses, env.wall())
+            };
+            let own = listed.iter().find(|journal| journal.name == name);
             JournalHealth {
-                view: View {
-                    journal: Some(name.to_string()),
-                    verdict: Verdict::of(&facts),
-                    ..View::new(&responses, env.wall())
-                },
+                is_electing: lacks_confirmation(&responses, &view) || own.is_some_and(lacks_leader),
+                view,
                 virtual_ips: declared.virtual_ips(name.as_str()),
                 backup_age_ms: None,
                 archived_end: archived_end(&facts),
@@ -118,10 +124,12 @@ async fn backup_age(env: &Env, nodes: &Client, journal: &JournalHealth) -> Optio
 pub(crate) async fn run(env: &Env, args: &Health, output: Output) -> Result<(), Failure> {
     let nodes = crate::client(env, args.nodes());
     let mut declared = DeclaredReader::new(env, &nodes);
+    let wait = ElectionWait::new(env);
     let mut survey = loop {
         let survey = Survey::take(env, &nodes, args, &mut declared).await;
+        let is_electing = survey.journals.iter().any(|journal| journal.is_electing);
         // Ask again if host names were still being looked up.
-        if !env.net().finish_look_ups().await {
+        if !(env.net().finish_look_ups().await || (is_electing && wait.pause().await)) {
             break survey;
         }
     };

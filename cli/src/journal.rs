@@ -39,7 +39,7 @@ pub(crate) async fn run(env: &Env, command: JournalCommand) -> Result<(), Failur
             timeout,
             ..
         } => create_all(env, &client, &names, limits, timeout).await,
-        JournalCommand::List { output, .. } => list::run(&client, output).await,
+        JournalCommand::List { output, .. } => list::run(env, &client, output).await,
         JournalCommand::Quota { name, limits, .. } => set_quota(&client, &name, limits).await,
         JournalCommand::Delete { asked, .. } => delete::run(env, &client, asked).await,
     }

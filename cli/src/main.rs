@@ -17,6 +17,7 @@ mod compact;
 mod declared;
 mod dev;
 mod duration;
+mod election;
 mod events;
 mod failover;
 mod failure;

@@ -5,6 +5,7 @@ mod view;
 
 use crate::args::Journal;
 use crate::declared::DeclaredReader;
+use crate::election::{ElectionWait, lacks_confirmation, lacks_leader};
 use crate::failure::{self, Failure};
 use crate::journal::list::Summary;
 use crate::output::{self, Output};
@@ -15,9 +16,8 @@ use redoubt_types::ClusterId;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_verdict::{Facts, Verdict};
 use std::time::Duration;
-use view::NodeResponse;
 
-pub(crate) use view::{ForeignNodes, View};
+pub(crate) use view::{ForeignNodes, NodeResponse, View};
 
 /// The warning that follows each suggestion to bootstrap, because a node that has lost its data looks like a new node.
 const WIPED_NODE_WARNING: &str = "Do not bootstrap a member that has lost its data: that makes a second cluster. List the other nodes in \
@@ -31,14 +31,18 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     let endpoints = journal.endpoints.join(",");
     let (wanted, name) = (journal.cluster, journal.journal.clone());
     let client = crate::client(env, journal);
+    let wait = ElectionWait::new(env);
     let ((mut responses, vitals), list, existence_check) = loop {
         let results = tokio::join!(
             client.status_with_vitals(&name),
             client.journals(Duration::ZERO),
             refuse_unknown(&client)
         );
+        let ((responses, _), list, _) = &results;
+        let is_electing = lacks_confirmation(responses, &View::new(responses, env.wall()))
+            || list.iter().flat_map(|list| &list.journals).any(lacks_leader);
         // Ask again if host names were still being looked up, so that a slow name server does not make the nodes look unreachable.
-        if !env.net().finish_look_ups().await {
+        if !(env.net().finish_look_ups().await || (is_electing && wait.pause().await)) {
             break results;
         }
     };

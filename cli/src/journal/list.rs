@@ -5,6 +5,7 @@ use crate::failure::Failure;
 use crate::output::{self, Output, size};
 use crate::verify::print_json;
 use redoubt_client::{Client, JournalList, ListedJournal, Writer};
+use redoubt_env::Env;
 use serde::Serialize;
 
 pub(super) const UNCONFIRMED: &str = "no quorum confirms the list of journals: the nodes must be bootstrapped, and a majority must run and reach each other";
@@ -107,8 +108,8 @@ fn troubles(journal: &ListedJournal) -> Vec<String> {
         .collect()
 }
 
-pub(super) async fn run(nodes: &Client, output: Output) -> Result<(), Failure> {
-    let list = nodes.journals(REQUEST_TIMEOUT / 2).await;
+pub(super) async fn run(env: &Env, nodes: &Client, output: Output) -> Result<(), Failure> {
+    let list = crate::election::list_journals(env, nodes, REQUEST_TIMEOUT / 2).await;
     let list = list.map_err(|e| Failure::from_client_error("no node lists the journals", &e))?;
     let view = ListView {
         confirmed: list.confirmed,

@@ -151,7 +151,7 @@ pub(super) async fn run(
     if let Some(name) = name.filter(|_| shards.shards.is_empty()) {
         return Err(failure.unwrap_or_else(|| super::unknown(name)));
     }
-    let listed = nodes.journals(REQUEST_TIMEOUT).await;
+    let listed = crate::election::list_journals(env, nodes, REQUEST_TIMEOUT).await;
     let listed = listed.map_err(|e| Failure::from_client_error("can't list the journals", &e))?;
     let datasets = redoubt_dataset::examine(env, nodes, shards, &listed.journals).await;
     let views = DatasetView::of(&datasets, &JournalName::default());

@@ -140,13 +140,29 @@ async fn a_creation_continues_and_wrong_requests_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_listing_waits_for_the_election_of_a_shards_leader() {
+async fn reports_wait_for_the_election_of_a_shards_leader() {
     let mut data = Sharded::start_on(NodeSet::start("").await, 2, 0, CellOptions::default()).await;
     // The leader of `default` answers the listing, so it must stay.
     let leaders = data.nodes.wait_for_spread_leaders().await;
-    let other = leaders.values().find(|(node, _)| *node != leaders["default"].0);
-    data.nodes.kill(other.unwrap().0).await;
-    assert_eq!(listed(&data, "slot_count").await, json!([8192, 8192]));
+    let statuses = data.nodes.client("default").status().await;
+    let leads_default = |node: usize| statuses[node].1.as_ref().unwrap().role == "leader";
+    let other = leaders.iter().find(|(_, (node, _))| !leads_default(*node));
+    let (shard, (leader, _)) = other.unwrap();
+    let (status, health) = (
+        format!("status --journal {shard}"),
+        ["health", "--journal", shard, "--output", "json"],
+    );
+    data.nodes.kill(*leader).await;
+    let (counts, _, (_, health, _)) = tokio::join!(
+        listed(&data, "slot_count"),
+        run(&data, &status),
+        data.admin(&health)
+    );
+    assert_eq!(counts, json!([8192, 8192]));
+    assert_eq!(
+        serde_json::from_str::<Value>(&health).unwrap()["journals"][0]["confirmed"],
+        true
+    );
 }
 
 #[tokio::test]

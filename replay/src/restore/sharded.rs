@@ -101,7 +101,7 @@ impl DatasetMoment {
             });
         }
         let (mut parts, mut is_written) = (Vec::new(), Ok(()));
-        for part in owners::choose(&histories, origin)? {
+        for part in owners::choose(&histories, origin, moment)? {
             let client = &shards[part.shard];
             let point = match &points[part.shard] {
                 Some(point) if point.position.at == part.at => point.clone(),

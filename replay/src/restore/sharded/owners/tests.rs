@@ -1,3 +1,5 @@
+mod model;
+
 use super::*;
 use redoubt_shards::{Change, Incoming, SlotRecord};
 use redoubt_types::{ClusterId, WallTime};
@@ -49,7 +51,11 @@ fn read(origin: Origin, cuts: &[(&Shard, u64)]) -> Result<(usize, u64), OwnerErr
         cut: Some(Offset::new(*cut)),
         continues: *cut < TAIL,
     };
-    let parts = choose(&Vec::from_iter(cuts.iter().map(history)), origin)?;
+    let moment = match cuts.iter().all(|(_, cut)| *cut == TAIL) {
+        true => Moment::Tail,
+        false => Moment::Time(WallTime::default()),
+    };
+    let parts = choose(&Vec::from_iter(cuts.iter().map(history)), origin, moment)?;
     assert_eq!(
         parts.iter().map(|part| part.slots.len()).sum::<usize>(),
         SLOT_COUNT.into()
@@ -84,6 +90,19 @@ fn s16_any_two_cuts_around_a_move_give_one_whole_copy() {
 }
 
 #[test]
+fn s16_a_take_at_the_cut_does_not_count_after_a_later_move() {
+    let (mut a, mut b, mut c) = (shard("d-1", "0-16383"), shard("d-2", ""), shard("d-3", ""));
+    move_slot(&mut a, &mut b, 100);
+    move_slot(&mut b, &mut c, 200);
+    assert_eq!(
+        read(Origin::Nodes, &[(&a, 100), (&b, 50), (&c, 200)]),
+        Ok((0, 100))
+    );
+    let without_b = read(Origin::Nodes, &[(&a, 100), (&c, 200)]);
+    assert_eq!(without_b, Err(OwnerError::NoOwner(Slots::from_iter([0]))));
+}
+
+#[test]
 fn s16_only_an_archive_has_the_time_of_a_removed_shard() {
     let (mut a, mut removed, mut again) = (shard("d-1", "0-16383"), shard("d-2", ""), shard("d-2", ""));
     move_slot(&mut a, &mut removed, 100);
@@ -97,7 +116,9 @@ fn s16_only_an_archive_has_the_time_of_a_removed_shard() {
     assert_eq!(read(Origin::Nodes, &[(&a, 250), (&again, 0)]), Ok((0, 250)));
     let from_archive = |x, y, z| read(Origin::Archive, &[(&a, x), (&archived, y), (&again, z)]);
     assert_eq!(from_archive(150, 150, 0), Ok((1, 150)));
-    assert_eq!(from_archive(200, TAIL, 0), Ok((0, 200)));
+    // Nothing shows whether the Take at the cut came before the moment.
+    assert_eq!(from_archive(200, TAIL, 0), Ok((1, TAIL)));
+    assert_eq!(from_archive(201, TAIL, 0), Ok((0, 201)));
     assert_eq!(from_archive(TAIL, TAIL, TAIL), Ok((2, TAIL)));
 }
 

@@ -152,26 +152,7 @@ impl Scratch {
         config: &ScratchConfig,
         databases: u64,
     ) -> Result<(Self, Vec<(String, u64)>), ScratchError> {
-        let (dir, lock) = make_dir(env, &config.dir).map_err(|source| ScratchError::Directory {
-            dir: config.dir.clone(),
-            source,
-        })?;
-        let child = match Child::start(command(config, &dir, databases)) {
-            Ok(child) => child,
-            Err(source) => {
-                remove(env, &dir);
-                let program = config.server.clone();
-                return Err(ScratchError::Start { program, source });
-            }
-        };
-        let mut scratch = Scratch {
-            env: env.clone(),
-            child,
-            dir,
-            server: None,
-            identity: None,
-            _lock: lock,
-        };
+        let mut scratch = Self::spawn(env, config, databases, None)?;
         let mut server = scratch.wait_for_connection(config).await?;
         let (identity, modules) = server.identity().await?;
         let dump = server.function_dump().await?;
@@ -182,6 +163,59 @@ impl Scratch {
         scratch.server = Some(server);
         scratch.identity = Some(identity);
         Ok((scratch, modules))
+    }
+
+    /// Starts a server from the file `rdb`, or else empty, and waits until it has loaded. The file must be below the directory of `config`.
+    ///
+    /// # Errors
+    /// When the server can't start, or refuses the file.
+    pub(crate) async fn load(
+        env: &Env,
+        config: &ScratchConfig,
+        rdb: Option<&Path>,
+    ) -> Result<(Self, ServerConnection), ScratchError> {
+        let mut scratch = Self::spawn(env, config, DATABASES, rdb)?;
+        let until = env.now().plus(SCRATCH_SAVE_DEADLINE);
+        loop {
+            let mut server = scratch.wait_for_connection(config).await?;
+            match server.identity().await {
+                Ok((identity, _)) if !identity.loading => return Ok((scratch, server)),
+                _ if until.since(env.now()).is_zero() => {
+                    return Err(ServerError::Silent("INFO".to_owned(), SCRATCH_SAVE_DEADLINE).into());
+                }
+                // The server is loading, or is exiting. The next round reports an exit with the server's reason.
+                _ => env.sleep(SCRATCH_POLL_EVERY).await,
+            }
+        }
+    }
+
+    fn spawn(
+        env: &Env,
+        config: &ScratchConfig,
+        databases: u64,
+        rdb: Option<&Path>,
+    ) -> Result<Self, ScratchError> {
+        let (dir, lock) = make_dir(env, &config.dir).map_err(|source| ScratchError::Directory {
+            dir: config.dir.clone(),
+            source,
+        })?;
+        let linked = rdb.map_or(Ok(()), |rdb| std::fs::hard_link(rdb, dir.join(RDB)));
+        let child = match linked.and_then(|()| Child::start(command(config, &dir, databases))) {
+            Ok(child) => child,
+            Err(source) => {
+                remove(env, &dir);
+                let program = config.server.clone();
+                return Err(ScratchError::Start { program, source });
+            }
+        };
+        Ok(Scratch {
+            env: env.clone(),
+            child,
+            dir,
+            server: None,
+            identity: None,
+            _lock: lock,
+        })
     }
 
     /// If this scratch server is a Valkey, returns the version that the replay announces to the live server. A live Valkey uses the
@@ -406,12 +440,17 @@ fn processes_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
         .collect()
 }
 
-/// Returns the last line of the server's log.
+/// Returns the line of the server's log that refuses an RDB, or else the last line.
 fn last_line(env: &Env, log: &Path) -> String {
     const LOG_BYTES_MAX: usize = 1024 * 1024;
     let log = redoubt_env::files::read_small(env.files().as_ref(), log, LOG_BYTES_MAX).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
-    log.lines().last().unwrap_or_default().trim().to_owned()
+    let refusal = log.lines().find(|line| line.contains("error in RDB"));
+    refusal
+        .or(log.lines().last())
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
 }
 
 /// Returns the output of `program --version`.

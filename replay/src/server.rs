@@ -2,11 +2,13 @@
 
 use crate::config::{SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX};
 use crate::keyspace::keys_by_db;
+use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_resp::info::{
     InfoError, ReplicationInfo, ServerInfo, parse_info, parse_replication, parse_server,
 };
 use redoubt_resp::reply::{ReplyError, Value};
+use redoubt_resp::stream::encode_command;
 use redoubt_resp_client::{Connection, Error};
 use std::io;
 use std::time::Duration;
@@ -161,6 +163,20 @@ impl ServerConnection {
     pub(crate) async fn function_dump(&mut self) -> Result<Vec<u8>, ServerError> {
         let reply = self.call(&["FUNCTION", "DUMP"]).await?;
         Ok(reply.as_bytes().unwrap_or_default().to_vec())
+    }
+
+    /// Loads a function library. Returns the server's reason if it refuses the library.
+    pub(crate) async fn load_library(&mut self, code: &[u8]) -> Result<Option<String>, ServerError> {
+        let mut command = BytesMut::new();
+        encode_command(&[b"FUNCTION", b"LOAD", code], &mut command);
+        let exchange = async {
+            self.conn.write(&command).await?;
+            self.conn.reply().await
+        };
+        let reply = self.env.timeout(SERVER_DEADLINE, exchange).await;
+        let reply = reply.map_err(|_| ServerError::Silent("FUNCTION LOAD".to_owned(), SERVER_DEADLINE))?;
+        let reply = reply.map_err(|error| ServerError::Unexpected(error.to_string()))?;
+        Ok(reply.as_error().map(str::to_owned))
     }
 
     /// Makes the server write its RDB in the foreground. It answers no client meanwhile.

@@ -132,14 +132,14 @@ impl DatasetMoment {
     /// files behind.
     ///
     /// # Errors
-    /// When a shard can't be restored, or the files can't be written.
+    /// When a shard can't be restored, the files can't be written, or a server does not load them.
     pub async fn merge(
         &self,
         layout: &[Slots],
         scratch: &ScratchConfig,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<Vec<MergedRdb>, ShardedError> {
-        let mut merger = Merger::new(&self.env, &scratch.dir, layout)?;
+        let mut merger = Merger::new(&self.env, scratch, layout)?;
         for (part, point) in &self.parts {
             let client = &self.shards[part.shard];
             let progress = |text: String| progress(format!("{}: {text}", client.journal()));
@@ -160,6 +160,6 @@ impl DatasetMoment {
                 )
                 .await?;
         }
-        Ok(merger.finish()?)
+        Ok(Box::pin(merger.finish()).await?)
     }
 }

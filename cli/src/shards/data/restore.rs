@@ -218,10 +218,12 @@ async fn merge(
         restore::config(source.scratch.clone(), dir),
         output::ProgressPrinter::new(env),
     );
-    moment
-        .merge(layout, &config, &|text| notes.print(&text))
-        .await
-        .map_err(failure)
+    // The printer would drop a warning that differs from the last one only in a number.
+    let print = |text: String| match text.contains(": warning: ") {
+        true => output::note(&format!("  {text}")),
+        false => notes.print(&text),
+    };
+    moment.merge(layout, &config, &print).await.map_err(failure)
 }
 
 fn describe(rdb: &MergedRdb) -> String {

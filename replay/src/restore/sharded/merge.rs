@@ -1,17 +1,21 @@
 //! Copies the keys of chosen slots from several RDB files into new files. It holds one value in memory at a time.
+//!
+//! A stock server must load each new file. So a scratch server decides which function libraries fit together, and then loads the file.
 
-use crate::config::RDB_READ_BYTES;
+use crate::config::{RDB_READ_BYTES, ScratchConfig};
 use crate::restore::{RestoreError, publish};
-use crate::scratch::{make_dir, remove};
+use crate::scratch::{Scratch, make_dir, remove};
 use redoubt_env::files::{DirLock, File, Mode};
 use redoubt_env::{Env, planted};
-use redoubt_rdb::{Item, RdbReader, RdbWriter, Summary};
+use redoubt_rdb::{Item, KeyItem, RdbReader, RdbWriter, Summary};
 use redoubt_shards::{Slots, slot_of};
 use redoubt_types::BaseChecksum;
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// A file may exceed the largest input by this much, and a scratch server still loads it.
+const LOAD_MARGIN_BYTES: u64 = 256 * 1024 * 1024;
 
 /// A private directory for one file. Dropping it removes the directory.
 pub(super) struct WorkDir {
@@ -78,20 +82,25 @@ impl OutputFile {
 
 pub(super) struct Merger {
     env: Env,
+    scratch: ScratchConfig,
     outputs: Vec<OutputFile>,
     /// One writer for each output, once the first input has shown the format's version.
     writers: Vec<RdbWriter>,
     /// The server that has made the inputs.
     server: Option<String>,
-    /// The code of each function library, by name.
-    libraries: BTreeMap<String, Vec<u8>>,
+    /// The code of each function library.
+    libraries: Vec<Vec<u8>>,
+    /// The size of the largest input.
+    input_bytes_max: u64,
+    /// Whether module data that belongs to no key is left out.
+    lacks_module_data: bool,
 }
 
 impl Merger {
-    /// Creates one file below `dir` for each item of `layout`.
-    pub(super) fn new(env: &Env, dir: &Path, layout: &[Slots]) -> io::Result<Self> {
+    /// Creates one file in the directory of `scratch` for each item of `layout`.
+    pub(super) fn new(env: &Env, scratch: &ScratchConfig, layout: &[Slots]) -> io::Result<Self> {
         let create = |slots: &Slots| {
-            let (path, _lock) = make_dir(env, dir)?;
+            let (path, _lock) = make_dir(env, &scratch.dir)?;
             let dir = WorkDir {
                 env: env.clone(),
                 path,
@@ -108,10 +117,13 @@ impl Merger {
         };
         Ok(Merger {
             env: env.clone(),
+            scratch: scratch.clone(),
             outputs: layout.iter().map(create).collect::<io::Result<_>>()?,
             writers: Vec::new(),
             server: None,
-            libraries: BTreeMap::new(),
+            libraries: Vec::new(),
+            input_bytes_max: 0,
+            lacks_module_data: false,
         })
     }
 
@@ -130,12 +142,17 @@ impl Merger {
             writer
         });
         self.server.clone_from(&summary.server);
+        self.input_bytes_max = self.input_bytes_max.max(summary.bytes);
         let file = self.env.files().open(path, Mode::Read)?;
         let (mut reader, mut buffer, mut at) = (RdbReader::new(), vec![0; RDB_READ_BYTES], 0);
-        let mut warnings = BTreeSet::new();
+        let (mut libraries, mut has_module_data) = (Vec::new(), false);
         while let len @ 1.. = file.read_at(&mut buffer, at)? {
             at += len as u64;
-            let read = reader.feed_items(&buffer[..len], |item| warnings.extend(self.add_item(item, slots)));
+            let read = reader.feed_items(&buffer[..len], |item| match item {
+                Item::Key(key) => self.add_key(&key, slots),
+                Item::Function(code) => libraries.push(code.to_vec()),
+                Item::ModuleAux => has_module_data = true,
+            });
             read.map_err(io::Error::other)?;
             for (output, writer) in self.outputs.iter_mut().zip(&mut self.writers) {
                 output.append(&writer.take_bytes())?;
@@ -143,63 +160,92 @@ impl Merger {
             // Let the caller cancel.
             tokio::task::yield_now().await;
         }
-        warnings.into_iter().for_each(warn);
-        reader.finish().map(drop).map_err(io::Error::other)
+        reader.finish().map_err(io::Error::other)?;
+        if has_module_data {
+            self.lacks_module_data = true;
+            warn("warning: module data that belongs to no key is left out".to_owned());
+        }
+        self.add_libraries(libraries, warn).await
     }
 
-    /// Returns a warning if the item can't be kept.
-    fn add_item(&mut self, item: Item<'_>, slots: &Slots) -> Option<String> {
-        match item {
-            Item::Key(key) => {
-                let slot = slot_of(key.key);
-                if slots.contains(slot) || planted::on("s16_copies_are_restored") {
-                    let index = self
-                        .outputs
-                        .iter()
-                        .position(|output| output.slots.contains(slot))?;
-                    self.writers[index].add_key(&key);
-                }
-                None
-            }
-            Item::Function(code) => {
-                let name = library_name(code);
-                let kept = self
-                    .libraries
-                    .entry(name.clone())
-                    .or_insert_with(|| code.to_vec());
-                (kept != code).then(|| format!("warning: its function library {name} is left out, because an earlier shard has another version"))
-            }
-            Item::ModuleAux => Some("warning: module data that belongs to no key is left out".to_owned()),
+    fn add_key(&mut self, key: &KeyItem<'_>, slots: &Slots) {
+        let slot = slot_of(key.key);
+        if (slots.contains(slot) || planted::on("s16_copies_are_restored"))
+            && let Some(index) = self.outputs.iter().position(|output| output.slots.contains(slot))
+        {
+            self.writers[index].add_key(key);
         }
     }
 
-    pub(super) fn finish(self) -> io::Result<Vec<MergedRdb>> {
-        let finish = |(mut output, mut writer): (OutputFile, RdbWriter)| {
-            self.libraries.values().for_each(|code| writer.add_function(code));
+    /// Keeps the libraries that a server accepts beside the earlier libraries. Only running a library shows the names of its functions.
+    async fn add_libraries(
+        &mut self,
+        mut libraries: Vec<Vec<u8>>,
+        warn: &(dyn Fn(String) + Send + Sync),
+    ) -> io::Result<()> {
+        libraries.retain(|code| !self.libraries.contains(code));
+        if libraries.is_empty() {
+            return Ok(());
+        }
+        let failed = |why: String| {
+            io::Error::other(format!(
+                "the scratch server can't load the function libraries: {why}"
+            ))
+        };
+        let started = Scratch::load(&self.env, &self.scratch, None).await;
+        let (_scratch, mut server) = started.map_err(|error| failed(error.to_string()))?;
+        for code in std::mem::take(&mut self.libraries).into_iter().chain(libraries) {
+            match server
+                .load_library(&code)
+                .await
+                .map_err(|error| failed(error.to_string()))?
+            {
+                None => self.libraries.push(code),
+                // This error has no code of its own.
+                Some(why) if why.ends_with("already exists") => {
+                    let code = String::from_utf8_lossy(&code);
+                    let first_line = code.lines().next().unwrap_or_default();
+                    warn(format!(
+                        "warning: its function library {first_line:?} is left out, because it conflicts with an earlier shard's: {why}"
+                    ));
+                }
+                Some(why) => return Err(failed(why)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the files, and checks that a server loads them.
+    pub(super) async fn finish(self) -> io::Result<Vec<MergedRdb>> {
+        let mut files = Vec::new();
+        for (mut output, mut writer) in self.outputs.into_iter().zip(self.writers) {
+            self.libraries.iter().for_each(|code| writer.add_function(code));
             output.append(&writer.finish())?;
             output.file.sync_data()?;
             let summary = output.reader.finish().map_err(io::Error::other)?;
-            Ok(MergedRdb {
+            // The keys of many shards may not fit this machine's memory. A server wrote those bytes itself, so they need no check,
+            // unless a module may miss its other data.
+            let may_miss_data = self.lacks_module_data && summary.unread.keys > 0;
+            if may_miss_data || summary.bytes <= self.input_bytes_max + LOAD_MARGIN_BYTES {
+                let loaded = Scratch::load(&self.env, &self.scratch, Some(&output.dir.rdb())).await;
+                loaded.map_err(|error| {
+                    io::Error::other(format!(
+                        "a server does not load the result: {error}. `redoubt export --journal SHARD` writes one shard's complete file"
+                    ))
+                })?;
+            }
+            files.push(MergedRdb {
                 dir: output.dir,
                 summary: Summary {
                     server: self.server.clone(),
                     ..summary
                 },
                 checksum: output.checksum.get(),
-            })
-        };
-        self.outputs.into_iter().zip(self.writers).map(finish).collect()
+            });
+        }
+        Ok(files)
     }
 }
 
-/// Returns the name in a library's first line, such as `#!lua name=mine`. Any word of that line may be quoted.
-fn library_name(code: &[u8]) -> String {
-    let code = String::from_utf8_lossy(code);
-    let line = code.lines().next().unwrap_or_default();
-    line.rsplit('=')
-        .next()
-        .unwrap_or_default()
-        .replace(['"', '\''], "")
-        .trim()
-        .to_owned()
-}
+#[cfg(test)]
+mod tests;

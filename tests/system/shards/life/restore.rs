@@ -105,6 +105,56 @@ fn catches_s16_source_is_read_after_its_give() {
 }
 
 #[tokio::test]
+async fn s16_a_key_is_exported_although_its_slot_later_moved_empty_to_an_idle_shard() {
+    let options = CellOptions::default().flags("server", "--repl-ping-replica-period 3600");
+    let (dataset, plain) = (Sharded::start(3, 1, options).await, Server::start(&[]).await);
+    let (expected, moment) = (write(&dataset, &plain, "SET s 1").await, now().await);
+    dataset.move_slots(1, 2, SLOTS[0]).await;
+    dataset.client().exec(("DEL", key_in_slot(SLOTS[0], "s"))).await;
+    dataset.move_slots(2, 3, SLOTS[0]).await;
+    assert_exports(&dataset, &format!("data --to-time {moment}"), &expected).await;
+}
+
+#[tokio::test]
+async fn an_export_loads_although_the_shards_have_conflicting_libraries() {
+    let dataset = Sharded::start(2, 1, CellOptions::default()).await;
+    for (shard, first_line, function) in [
+        (1, "name=a", "f"),
+        (1, "name=b", "g"),
+        (2, "name=same_function1", "f"),
+        (2, "name=same_function2", "G"),
+        (2, r#"NAME="\x61""#, "same_library"),
+        (2, "name=A", "other_library"),
+    ] {
+        let code = format!(
+            "#!lua {first_line}\nredis.register_function('{function}', function() return {shard} end)"
+        );
+        // A library need not be UTF-8.
+        let code = [code.as_bytes(), b" -- \xff"].concat();
+        exec(&mut dataset.connect(shard).await, ("FUNCTION", "LOAD", code)).await;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().to_str().unwrap();
+    let (code, _, err) = dataset
+        .admin(&["shards", "export", "data", &format!("{dir}/all.rdb")])
+        .await;
+    assert_eq!(code, 0, "{err}");
+    let plain = Server::start(&["--dir", dir, "--dbfilename", "all.rdb"]).await;
+    let mut conn = plain.connect().await;
+    for (function, shard) in [("f", 1), ("g", 1), ("other_library", 2)] {
+        let call = redis::cmd("FCALL")
+            .arg((function, 0))
+            .query_async(&mut conn)
+            .await;
+        assert_eq!(call, Ok(shard));
+    }
+    assert_contains(
+        &err,
+        &["same_function1", "same_function2", "Library 'a' already exists"],
+    );
+}
+
+#[tokio::test]
 async fn s18_no_cell_serves_until_an_interrupted_restore_is_repeated() {
     let mut dataset = Sharded::start(1, 1, CellOptions::default()).await;
     dataset.client().exec(("SET", "b", 1)).await;

@@ -4,7 +4,6 @@ use super::StandbyReason;
 use super::serving_cell::WriterLocation;
 use super::warnings::{Audit, Warnings};
 use crate::settings::apply::Applier;
-use crate::takeover::compatibility::fitness_of;
 use crate::takeover::server::Server;
 use crate::takeover::server_state::ServerState;
 use redoubt_client::{CatchUp, Cell, Client, Upstream, Writer, WriterError};
@@ -175,7 +174,7 @@ impl Reporter {
                         unfit,
                         warnings,
                     };
-                    (observation, fitness_of(&server_state).to_string())
+                    (observation, server_state.description())
                 }
                 Err(error) => {
                     let observation = ServerObservation {

@@ -10,7 +10,7 @@ use redoubt_resp::compatibility::ServerCapabilities;
 /// The settings that decide, together with INFO, whether a replica's data equals its master's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// `databases`.
+    /// `databases`, or 0 if cluster mode allows only database 0. The parameter means nothing then: Redis 7.0 reports 16, and 7.2 reports 1.
     pub databases: u64,
     /// `replica-read-only`. If it is on, only the master has written to the replica.
     pub read_only: bool,
@@ -36,10 +36,20 @@ pub fn why_not_compactable(dump: &[u8]) -> Option<String> {
 }
 
 impl ServerState {
+    /// Describes the server for a session record or a report. A stream that uses only database 0 needs no number of databases.
+    pub(crate) fn description(&self) -> String {
+        fitness_of(self).to_string().replace(", 0 databases", "")
+    }
+
     /// Returns why this server must not replicate from a journal whose last session is `last`, or `None` if it may.
     pub fn not_to_be_fed(&self, last: Option<&Session>) -> Option<String> {
         let last = ServerCapabilities::parse(&last?.server)?;
-        fitness_of(self)
+        // An earlier release or a restore may have recorded a number of databases for a shard.
+        let databases = match self.settings.databases {
+            0 => last.databases().unwrap_or_default(),
+            count => count,
+        };
+        ServerCapabilities::new(&self.server, databases, self.settings.modules.clone())
             .passes_over(&last)
             .filter(|_| !planted::on("h17_any_server"))
     }

@@ -31,7 +31,6 @@
 mod phase;
 
 use super::actions::{Action, Event, Moment, SessionStart};
-use super::compatibility::fitness_of;
 use super::server_state::{LastWriter, NotPromotable, Promotion, ServerState};
 use crate::session::EndReason;
 use phase::{FeedProgress, HeldEpoch, Phase};
@@ -485,7 +484,7 @@ impl Takeover {
             epoch: held.grant.epoch,
             run_id: state.server.run_id,
             at: held.last_writer.tail,
-            server: fitness_of(&state).to_string(),
+            server: state.description(),
         };
         self.phase = Phase::RecordingSession(held, state);
         Action::RecordSession(record)

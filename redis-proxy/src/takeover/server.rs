@@ -82,7 +82,7 @@ impl Server {
         let modules = parse_info(text).fields().filter(|(name, _)| *name == b"module");
         let settings = Settings {
             modules: modules.filter_map(|(_, fields)| parse_module(fields)).collect(),
-            databases: self.config_get("databases").await?.parse().unwrap_or_default(),
+            databases: self.databases().await?,
             read_only: self.config_get("replica-read-only").await? == "yes",
             ignores_maxmemory: self.config_get("replica-ignore-maxmemory").await? == "yes",
         };
@@ -93,12 +93,22 @@ impl Server {
         })
     }
 
+    /// Returns the value of [`Settings::databases`].
+    async fn databases(&mut self) -> Result<u64, ServerError> {
+        if !self.is_in_cluster_mode {
+            return Ok(self.config_get("databases").await?.parse().unwrap_or_default());
+        }
+        let count = self.config_get("cluster-databases").await?.parse().ok();
+        Ok(count.filter(|count| *count > 1).unwrap_or_default())
+    }
+
     /// Returns the server's settings that are not replicated through the stream, each as `name=value`. Omits the settings that the proxy's
     /// Redis user has no permission to read.
     pub(crate) async fn settings(&mut self) -> Vec<String> {
         let mut settings = Vec::new();
         for name in ["databases", "maxmemory", "maxmemory-policy"] {
-            if let Ok(value) = self.config_get(name).await {
+            let has_effect = !(self.is_in_cluster_mode && name == "databases");
+            if has_effect && let Ok(value) = self.config_get(name).await {
                 settings.push(format!("{name}={value}"));
             }
         }

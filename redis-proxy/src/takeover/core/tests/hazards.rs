@@ -132,6 +132,23 @@ fn h17_a_replica_incompatible_with_the_last_master_is_not_promoted() {
 }
 
 #[test]
+fn h17_a_server_in_cluster_mode_fits_any_recorded_number_of_databases() {
+    let mut state = replica(50, 2, 500);
+    state.settings.databases = 0;
+    assert_eq!(state.description(), "redis 7.0.15");
+    for (server, fits) in [
+        ("redis 7.0.15, 16 databases", true),
+        ("redis 7.0.15, 1 databases", true),
+        ("redis 7.0.15", true),
+        ("redis 7.2.4, 1 databases", false),
+    ] {
+        let mut last = record(1, 40, 0).unwrap();
+        last.server = server.into();
+        assert_eq!(state.not_to_be_promoted(Some(&last)).is_none(), fits, "{server}");
+    }
+}
+
+#[test]
 fn h17_an_older_master_of_the_journals_history_is_not_even_fed() {
     let mut core = core();
     let mut stale = master(50, 1, None, 400);

@@ -3,10 +3,12 @@
 //! | modules | job |
 //! |---|---|
 //! | `takeover`, `server`, `nodes`, `bus` | Make a server in cluster mode a replica or the master, with the slots of the shard's record |
+//! | `adopted` | Keep a server of a stock cluster serving, and notice when that cluster moves its slots |
 //! | `records`, `routes` | Keep the slot map, and change the shard's record |
 //! | `commands`, `redirect`, `topology` | Show clients the dataset in place of the server's own cluster |
 //! | `link`, `publish`, `moves` | Talk to the masters of the other shards |
 
+mod adopted;
 mod bus;
 pub(crate) mod commands;
 mod link;

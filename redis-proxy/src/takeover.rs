@@ -47,7 +47,6 @@ use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE, RPC_DEADLIN
 use redoubt_types::{Epoch, HolderId};
 use server::Server;
 use std::future::pending;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -77,6 +76,8 @@ pub struct Cell {
     server_observation: watch::Sender<ServerObservation>,
     /// The epoch that must end because a handover to another cell was requested.
     hand_over: watch::Sender<Option<Epoch>>,
+    /// Why the current session refuses a handover. Empty if it allows one.
+    hand_over_refusal: watch::Sender<String>,
     /// Whether a handover has paused the server's writes since the last session began.
     has_paused_writes: AtomicBool,
     serving: watch::Sender<Option<Arc<Session>>>,
@@ -130,6 +131,7 @@ impl Cell {
             standby_reason: watch::Sender::default(),
             server_observation: watch::Sender::default(),
             hand_over: watch::Sender::default(),
+            hand_over_refusal: watch::Sender::default(),
             has_paused_writes: AtomicBool::new(false),
             serving,
             sessions,
@@ -187,6 +189,7 @@ impl Cell {
             },
             writer_location: self.writer_location.clone(),
             standby_reason: status.standby_reason.clone(),
+            hand_over_refusal: self.hand_over_refusal.subscribe(),
         };
         let reports = reporter.run(self.server_observation.clone(), self.hand_over.clone());
         let env = &self.env;
@@ -415,9 +418,21 @@ impl Cell {
         }
         let mut hand_over = self.hand_over.subscribe();
         let (env, leaving) = (self.env.clone(), Arc::clone(&session));
+        let mut adopted = self
+            .performer
+            .shard
+            .as_mut()
+            .and_then(|shard| shard.adopted.take());
         let handed_over = async {
-            let requested = hand_over.wait_for(|epoch| *epoch == Some(grant.epoch));
-            if requested.await.is_err() {
+            if let Some(adopted) = &mut adopted {
+                adopted
+                    .wait_for_handover(hand_over, &self.hand_over_refusal)
+                    .await;
+            } else if hand_over
+                .wait_for(|epoch| *epoch == Some(grant.epoch))
+                .await
+                .is_err()
+            {
                 pending::<()>().await;
             }
             tracing::info!(epoch = %grant.epoch, "another cell is to take over");
@@ -439,10 +454,14 @@ impl Cell {
                 () = handed_over => {}
             }
         };
-        let reason = capture.run(append, pin!(stop)).await;
+        let reason = capture.run(append, stop).await;
         self.serving.send_replace(None);
         serving_guard.end(&session);
         tracing::info!(epoch = %grant.epoch, %reason, "the session ended");
+        if let Some(adopted) = adopted {
+            adopted.finish().await;
+            self.hand_over_refusal.send_replace(String::new());
+        }
         reason
     }
 

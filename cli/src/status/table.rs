@@ -36,7 +36,12 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
         text.push_str(&cells(&view.cells, columns));
         for cell in &view.cells {
             if let Some(why) = &cell.unfit {
-                text.push_str(&format!("\n {} can't take over: {why}", cell.name));
+                let verb = if cell.writes && !cell.server.is_empty() {
+                    "hand"
+                } else {
+                    "take"
+                };
+                text.push_str(&format!("\n {} can't {verb} over: {why}", cell.name));
             }
             if !cell.differs.is_empty() {
                 let settings = cell.differs.join(", ");

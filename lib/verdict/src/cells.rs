@@ -12,6 +12,12 @@ pub fn is_silent(report_age: Duration) -> bool {
     report_age > REPORT_AGE_MAX
 }
 
+/// Returns the reason why a serving cell refuses a handover, if it does.
+pub fn hand_over_refusal(cell: &Cell) -> Option<&str> {
+    let serves = cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master);
+    (serves && !cell.unfit.is_empty()).then_some(&cell.unfit)
+}
+
 /// Leaves out the capabilities that follow the version in a cell's description of its server.
 pub fn product_and_version(server: &str) -> &str {
     server.split(',').next().unwrap_or_default()
@@ -43,7 +49,13 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             ));
             continue;
         }
-        if !cell.unfit.is_empty() {
+        if let Some(why) = hand_over_refusal(cell) {
+            problems.push(Problem::new(
+                Kind::CellUnfit,
+                format!("Cell {name} can't hand over: {}", sentence_end(why)),
+                format!("Do that, and then run {}.", facts.command("failover")),
+            ));
+        } else if !cell.unfit.is_empty() {
             unfit += 1;
             problems.push(Problem::new(
                 Kind::CellUnfit,

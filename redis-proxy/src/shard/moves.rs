@@ -158,7 +158,8 @@ impl Mover {
             return Ok(());
         }
         if self.shard.is_adopted {
-            return Err(std::io::Error::other(ADOPTED).into());
+            // The stock cluster sets this server's slots, and `adopted.rs` compares them with the record.
+            return Ok(());
         }
         let (mut server, (own, importing)) = (self.connect().await?, &slots);
         self.server_slots = None;

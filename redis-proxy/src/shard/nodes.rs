@@ -7,10 +7,10 @@ use redoubt_shards::Slots;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Nodes {
     pub(super) own_id: String,
-    pub(super) bus_port: u16,
     pub(super) is_master: bool,
     pub(super) own_slots: Slots,
     pub(super) importing: Slots,
+    pub(super) migrating: Slots,
     /// The stand-in's `ip:port@bus-port`, if the server knows the stand-in.
     pub(super) stand_in: Option<String>,
     pub(super) stand_in_slots: Slots,
@@ -19,6 +19,7 @@ pub(super) struct Nodes {
     pub(super) handshakes: Vec<String>,
     /// The number of all other nodes.
     pub(super) others: usize,
+    pub(super) other_slots: Slots,
     pub(super) epoch_max: u64,
 }
 
@@ -38,11 +39,10 @@ impl Nodes {
             nodes.epoch_max = nodes.epoch_max.max(epoch.parse().ok()?);
             if has_flag("myself") {
                 (nodes.own_id, nodes.is_master, nodes.own_slots) = (id.to_owned(), has_flag("master"), slots);
-                nodes.bus_port = address.split_once('@')?.1.parse().ok()?;
-                nodes.importing = marks
-                    .iter()
-                    .filter_map(|mark| mark[1..].split_once("-<-")?.0.parse::<u16>().ok())
-                    .collect();
+                [nodes.importing, nodes.migrating] = ["-<-", "->-"].map(|arrow| {
+                    let slot_of = |mark: &&str| mark[1..].split_once(arrow)?.0.parse::<u16>().ok();
+                    marks.iter().filter_map(slot_of).collect()
+                });
             } else if id == STAND_IN {
                 (nodes.stand_in, nodes.stand_in_slots) = (Some(address.to_owned()), slots);
                 nodes.is_stand_in_connected = link == "connected";
@@ -50,6 +50,7 @@ impl Nodes {
                 nodes.handshakes.push(id.to_owned());
             } else {
                 nodes.others += 1;
+                nodes.other_slots = &nodes.other_slots | &slots;
             }
         }
         Some(nodes).filter(|nodes| !nodes.own_id.is_empty())
@@ -75,8 +76,8 @@ mod tests {
         ))
         .unwrap();
         assert_eq!(
-            (nodes.bus_port, nodes.epoch_max, nodes.stand_in.as_deref()),
-            (17201, 21, Some("::1:7301@7401"))
+            (nodes.epoch_max, nodes.stand_in.as_deref()),
+            (21, Some("::1:7301@7401"))
         );
         assert_eq!(
             [&nodes.own_slots, &nodes.importing, &nodes.stand_in_slots].map(Slots::to_string),

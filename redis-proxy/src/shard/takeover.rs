@@ -1,5 +1,6 @@
 //! Performs the steps of a takeover that differ for a server in cluster mode.
 
+use super::adopted::AdoptedServer;
 use super::bus::Mode;
 use super::nodes::Nodes;
 use super::server::{ClusterServer, on_ranges, words};
@@ -11,7 +12,7 @@ use crate::takeover::perform::journal_error_event;
 use crate::takeover::server_state::{LastWriter, ServerState};
 use crate::upstream::{Control, Upstream};
 use redoubt_env::net::is_loopback;
-use redoubt_env::{Task, planted};
+use redoubt_env::{Env, Task, planted};
 use redoubt_resp::info::parse_info;
 use redoubt_shards::Slots;
 use redoubt_types::{Epoch, RunId};
@@ -22,7 +23,13 @@ use std::time::Duration;
 const DEADLINE: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 /// Ten years.
-const NODE_TIMEOUT_MS_MIN: u64 = 315_360_000_000;
+pub(super) const NODE_TIMEOUT_MS_MIN: u64 = 315_360_000_000;
+/// Valkey first connects to a node when a tenth of the timeout has passed since 1970.
+const VALKEY_NODE_TIMEOUT_MS_MAX: u64 = 50 * NODE_TIMEOUT_MS_MIN;
+/// With a lower limit, a few packets make the server close its link to the stand-in.
+const LINK_BUFFER_BYTES_MIN: u64 = 16 * 1024;
+/// Without `cluster-port`, the bus listens this far above `port`.
+const BUS_PORT_OFFSET: u16 = 10_000;
 pub(crate) const START_AGAIN: &str = "stop it, delete its nodes.conf and its RDB file, and start it again";
 const LOADING: &str =
     "the shard waits for its keys: let `redoubt shards restore` or `adopt` finish, or repeat it";
@@ -42,6 +49,8 @@ pub(crate) struct ShardTakeover {
     /// The last epoch that was granted.
     pub(crate) epoch: Option<Epoch>,
     prepared: Option<Prepared>,
+    /// Set if the next session serves an adopted server.
+    pub(crate) adopted: Option<AdoptedServer>,
 }
 
 impl From<Failure> for Event {
@@ -65,6 +74,7 @@ impl ShardTakeover {
             retired: None,
             epoch: None,
             prepared: None,
+            adopted: None,
         }
     }
 
@@ -151,7 +161,7 @@ impl ShardTakeover {
 
     /// Commits `Begin`, and gives the master the slots of the record (S4).
     pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), Event> {
-        self.prepared = None;
+        (self.prepared, self.adopted) = (None, None);
         let (cell, epoch) = (Arc::clone(&self.cell), self.epoch.ok_or(Event::Done)?);
         let secret = cell.begin(epoch).await?;
         let (mut own, mut importing) = cell.routes.borrow().server_slots();
@@ -168,29 +178,27 @@ impl ShardTakeover {
                 (own, importing) = (Slots::all(), Slots::default());
             }
             server.set_slots(&own, &importing).await?;
-            bus = Some(
-                cell.stand_in
-                    .connect(&cell.env, nodes.bus_port, 0)
-                    .await
-                    .map_err(Failure::from)?,
-            );
+            let port = bus_port(&mut server).await?;
+            let conn = cell.stand_in.connect(&cell.env, port, 0).await;
+            bus = Some((conn.map_err(Failure::from)?, port));
             wait_until(&mut server, "connect to --shard-bus", |nodes| {
                 nodes.is_stand_in_connected
             })
             .await?;
-        } else if nodes.own_slots != own || !nodes.importing.is_empty() {
-            let why = format!(
-                "the adopted server has the slots {}, but its shard has {own}: undo the migration",
-                nodes.own_slots
-            );
-            return Err(Failure::Refused(why).into());
+        } else {
+            let mut adopted = AdoptedServer {
+                cell: Arc::clone(&cell),
+                upstream: self.upstream.clone(),
+                run_id,
+                epoch,
+                connection: None,
+            };
+            adopted.prepare(server).await?;
+            self.adopted = Some(adopted);
         }
         cell.routes
             .send_modify(|routes| (routes.open, routes.server_id) = (own, nodes.own_id));
-        self.prepared = Some(Prepared {
-            secret,
-            bus: bus.map(|conn| (conn, nodes.bus_port)),
-        });
+        self.prepared = Some(Prepared { secret, bus });
         Ok(())
     }
 
@@ -204,27 +212,13 @@ impl ShardTakeover {
     }
 
     async fn connect(&mut self, run_id: RunId) -> Result<ClusterServer, Failure> {
-        let env = self.cell.env.clone();
-        let control = Control::connect(&env, &self.upstream, DEADLINE).await?;
-        let mut server = ClusterServer {
-            env,
-            control,
-            deadline: DEADLINE,
-            has_clients: false,
-        };
-        let info = server.text("INFO").await?;
-        let info = parse_info(info.as_bytes());
-        match (info.get("run_id") == Some(run_id.as_str()), info.get("cluster_enabled")) {
-            (false, _) => Err(Failure::Interrupted("the server has restarted".to_owned())),
-            (true, Some("1")) => Ok(server),
-            (true, _) => Err(Failure::Refused("the server is not in cluster mode: start it with `cluster-enabled yes`, and without `replicaof`".to_owned())),
-        }
+        connect(&self.cell.env, &self.upstream, run_id).await
     }
 
     /// Checks that only the proxy can change the server's view of the cluster (S1, S2).
     async fn check_isolation(&mut self, server: &mut ClusterServer, nodes: &Nodes) -> Result<(), Failure> {
         type Rule = (&'static str, &'static str, fn(&str) -> bool);
-        let rules: [Rule; 7] = [
+        let rules: [Rule; 8] = [
             ("bind", "127.0.0.1", |hosts| {
                 hosts
                     .split(' ')
@@ -237,6 +231,11 @@ impl ShardTakeover {
             ("cluster-replica-no-failover", "yes", |value| value == "yes"),
             ("cluster-require-full-coverage", "no", |value| value == "no"),
             ("cluster-allow-replica-migration", "yes", |value| value != "no"),
+            ("cluster-link-sendbuf-limit", "0", |bytes| {
+                !bytes
+                    .parse()
+                    .is_ok_and(|bytes| (1..LINK_BUFFER_BYTES_MIN).contains(&bytes))
+            }),
             ("cluster-databases", "1", |value| matches!(value, "" | "1")),
             ("tls-cluster", "no", |value| value != "yes"),
         ];
@@ -245,6 +244,14 @@ impl ShardTakeover {
             if !allows(&server.parameter(name).await?) {
                 missing.push(format!("`{name} {wanted}`"));
             }
+        }
+        let timeout_ms = server
+            .parameter("cluster-node-timeout")
+            .await?
+            .parse()
+            .unwrap_or(0);
+        if timeout_ms > VALKEY_NODE_TIMEOUT_MS_MAX && server.text("INFO").await?.contains("valkey_version:") {
+            missing.push(format!("`cluster-node-timeout {NODE_TIMEOUT_MS_MIN}`"));
         }
         let address = self.cell.stand_in.address();
         Err(Failure::Refused(match &nodes.stand_in {
@@ -290,13 +297,52 @@ impl ShardTakeover {
         // Only a master that loses its last slot becomes a replica. A claim skips importing slots (S5).
         server.set_slots(&Slots::all(), &Slots::default()).await?;
         let _bus = stand_in
-            .connect(&self.cell.env, nodes.bus_port, nodes.epoch_max + 1)
+            .connect(&self.cell.env, bus_port(server).await?, nodes.epoch_max + 1)
             .await?;
         wait_until(server, "become a replica", |nodes| !nodes.is_master).await?;
         // A handover may have paused the server. Without the right to end that pause, it ends within a second.
         drop(server.call("CLIENT UNPAUSE").await);
         Ok(())
     }
+}
+
+/// Connects to the server process `run_id`.
+pub(super) async fn connect(env: &Env, upstream: &Upstream, run_id: RunId) -> Result<ClusterServer, Failure> {
+    let mut server = ClusterServer {
+        env: env.clone(),
+        control: Control::connect(env, upstream, DEADLINE).await?,
+        deadline: DEADLINE,
+        has_clients: false,
+    };
+    let info = server.text("INFO").await?;
+    let info = parse_info(info.as_bytes());
+    match (
+        info.get("run_id") == Some(run_id.as_str()),
+        info.get("cluster_enabled"),
+    ) {
+        (false, _) => Err(Failure::Interrupted("the server has restarted".to_owned())),
+        (true, Some("1")) => Ok(server),
+        (true, _) => Err(Failure::Refused(
+            "the server is not in cluster mode: start it with `cluster-enabled yes`, and without `replicaof`"
+                .to_owned(),
+        )),
+    }
+}
+
+/// Returns the port on which the server's bus listens. `CLUSTER NODES` shows `cluster-announce-bus-port` instead.
+async fn bus_port(server: &mut ClusterServer) -> Result<u16, Failure> {
+    let port = match server.parameter("cluster-port").await?.parse() {
+        Ok(0) | Err(_) => server
+            .parameter("port")
+            .await?
+            .parse::<u16>()
+            .ok()
+            .and_then(|port| port.checked_add(BUS_PORT_OFFSET)),
+        Ok(port) => Some(port),
+    };
+    port.ok_or_else(|| {
+        Failure::Refused("the server's bus port is unknown: set its `cluster-port`".to_owned())
+    })
 }
 
 /// Closes the connections of earlier sessions. Their unread commands could otherwise change slots or keys later (S12).

@@ -63,6 +63,8 @@ pub(crate) struct Reporter {
     pub(crate) upstream: Upstream,
     pub(crate) writer_location: watch::Sender<WriterLocation>,
     pub(crate) standby_reason: watch::Receiver<StandbyReason>,
+    /// Why the serving cell refuses a handover. The cell reports this as `unfit`.
+    pub(crate) hand_over_refusal: watch::Receiver<String>,
 }
 
 /// Returns why the server in `server_state` can't take over from `last_writer`, or an empty string if it can.
@@ -208,7 +210,10 @@ impl Reporter {
                 holder: self.holder,
                 address: self.address.clone(),
                 offset: observation.offset,
-                unfit: observation.unfit.clone(),
+                unfit: match is_master && observation.unfit.is_empty() {
+                    true => self.hand_over_refusal.borrow().clone(),
+                    false => observation.unfit.clone(),
+                },
                 server,
                 settings: settings.clone(),
                 sentinel: self.sentinel.clone(),

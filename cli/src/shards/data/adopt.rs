@@ -58,6 +58,16 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
         adopted.map_err(|e| e.with_message(format!("{}: {e}", client.journal())))
     }))
     .await?;
+    let change = match stock_cluster::masters(env, &args.server.server, &upstream_of).await {
+        Ok(masters) if masters.iter().map(|master| &master.slots).eq(&layout) => None,
+        Ok(_) => Some("slots have moved".to_owned()),
+        Err(e) => Some(e.to_string()),
+    };
     output::note(NEXT_STEPS);
+    if let Some(change) = change {
+        return Err(Failure::failed(format!(
+            "the proxies serve, but the cluster has changed meanwhile: {change}. Follow the advice of `redoubt health` first"
+        )));
+    }
     Ok(())
 }

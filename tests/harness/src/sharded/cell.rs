@@ -57,7 +57,7 @@ impl CellOptions {
     pub(super) fn cluster_server(&self, port: u16, bus_port: u16, flags: &str, dir: &Path) -> Process {
         let line = format!(
             "--port {port} --bind 127.0.0.1 --dir {} --enable-debug-command local --repl-diskless-sync-delay 0 \
-             --cluster-enabled yes --cluster-port {bus_port} --cluster-require-full-coverage no {flags}",
+             --cluster-enabled yes --cluster-port {bus_port} {flags}",
             dir.display()
         );
         let mut server = self.process("server", &self.server_path(), &line, dir);
@@ -117,7 +117,7 @@ impl ShardCell {
             options.server_path()
         );
         let server = "--cluster-node-timeout 315360000000 --cluster-replica-no-failover yes \
-                      --propagation-error-behavior panic-on-replicas";
+                      --cluster-require-full-coverage no --propagation-error-behavior panic-on-replicas";
         ShardCell {
             name: name.to_owned(),
             journal: journal.to_owned(),

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 const FIRST_USER: u32 = 61_200;
 const FLAGS: &str = "--appendonly yes --appendfsync always --cluster-node-timeout 1500 --cluster-allow-replica-migration no \
-                     --loglevel warning";
+                     --cluster-require-full-coverage no --loglevel warning";
 
 #[derive(Clone)]
 struct Master {

@@ -6,6 +6,7 @@ mod commands;
 mod hazards;
 mod life;
 mod security;
+mod servers;
 
 use redoubt_tests::{ensure, eventually, try_connect, try_query};
 use std::time::Duration;

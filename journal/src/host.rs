@@ -15,6 +15,7 @@ pub(crate) mod heartbeats;
 pub(crate) mod lifecycle;
 pub(crate) mod place_leaders;
 pub(crate) mod poll_copies;
+mod questions;
 pub(crate) mod sync_members;
 
 pub(crate) use copy_handle::{CopyHandle, CopyState, OpenCopy};
@@ -27,6 +28,7 @@ use crate::space::budget::DiskNeeds;
 use crate::storage::Options;
 use place_leaders::Placement;
 use poll_copies::Surveys;
+use questions::Questions;
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, JournalName};
 use std::collections::BTreeMap;
@@ -52,6 +54,7 @@ pub(super) struct Host {
     pub(super) budget: Budget,
     pub(super) audit: AuditLog,
     pub(super) peers: Peers,
+    pub(super) questions: Questions,
     opening: Semaphore,
     named: Mutex<NamedCopies>,
 }
@@ -75,6 +78,7 @@ impl Host {
             default: CopyHandle::new(JournalName::default(), DEFAULT_NUMBER),
             catalog: watch::Sender::default(),
             surveys: Surveys::default(),
+            questions: Questions::default(),
             disk_needs: DiskNeeds::default(),
             budget: Budget::new(config.limits.reader_memory_bytes()),
             audit: AuditLog::new(&env),

@@ -18,6 +18,7 @@ use redoubt_proto::v1::groups_server::GroupsServer;
 use redoubt_proto::v1::journal_server::JournalServer;
 use redoubt_proto::v1::raft_server::RaftServer;
 use redoubt_proto::v1::settings_server::SettingsServer;
+use redoubt_proto::v1::shard_masters_server::ShardMastersServer;
 use redoubt_proto::v1::shards_server::ShardsServer;
 use redoubt_security::limits::LOBBY_MAX;
 use redoubt_types::limits::{
@@ -162,6 +163,7 @@ pub(crate) async fn serve(
         .add_service(CatalogServer::new(router.clone()))
         .add_service(SettingsServer::new(router.clone()))
         .add_service(ShardsServer::new(router.clone()))
+        .add_service(ShardMastersServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))
         .serve_with_incoming(incoming(&host.env, listener, port_open, to_frames));

@@ -11,6 +11,7 @@ mod members;
 mod raft;
 mod raft_groups;
 mod settings;
+mod shard_masters;
 mod shards;
 mod support;
 

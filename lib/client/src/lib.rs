@@ -55,7 +55,7 @@ pub use redoubt_proto::settings::{
 };
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use replays::{ReplayResponse, Upstream, own_network};
-pub use shards::Freshness;
+pub use shards::{Freshness, JournalSpace};
 pub use status::VitalsByNode;
 pub use survey::SurveyPace;
 pub use tail::{TailEvent, TailedEntry, Tailer};

@@ -11,6 +11,7 @@ use redoubt_proto::v1::catalog_client::CatalogClient;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::settings_client::SettingsClient;
+use redoubt_proto::v1::shard_masters_client::ShardMastersClient;
 use redoubt_proto::v1::shards_client::ShardsClient;
 use redoubt_types::limits::{
     CONNECT_DEADLINE, GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX,
@@ -226,6 +227,11 @@ impl Nodes {
     /// Returns a client of the node's Shards service.
     pub(crate) fn shards(&self, node: usize) -> Result<ShardsClient<Channel>, NodeFault> {
         Ok(ShardsClient::new(self.channel(node)?))
+    }
+
+    /// Returns a client of the node's ShardMasters service.
+    pub(crate) fn shard_masters(&self, node: usize) -> Result<ShardMastersClient<Channel>, NodeFault> {
+        Ok(ShardMastersClient::new(self.channel(node)?))
     }
 
     /// Returns a client of the node's Settings service.

@@ -1,5 +1,10 @@
 //! Reads and changes the slot records of sharded datasets.
 
+mod copies;
+mod masters;
+
+pub use masters::JournalSpace;
+
 use crate::client::{Client, NodeResponse};
 use crate::error::WriterError;
 use crate::nodes::NodeFault;
@@ -28,6 +33,17 @@ pub enum Freshness<'a> {
 
 fn shard_from(message: v1::Shard) -> Result<Shard, NodeFault> {
     wire::shard_from(message).ok_or_else(|| NodeFault("it sent an invalid slot record".to_owned()))
+}
+
+fn map_from(response: v1::ListShardsResponse) -> Result<SlotMap, NodeFault> {
+    let mut map = SlotMap::default();
+    for shard in response.shards {
+        map.insert(shard_from(shard)?);
+    }
+    let names = response.unavailable.iter();
+    map.unavailable
+        .extend(names.flat_map(|name| JournalName::parse(name)));
+    Ok(map)
 }
 
 impl Client {
@@ -62,17 +78,7 @@ impl Client {
     ) -> Result<SlotMap, WriterError> {
         let nodes = &self.inner.nodes;
         let send = |node, cluster_id, timeout| async move {
-            let mut request = v1::ListShardsRequest {
-                cluster_id,
-                journal: self.inner.journal.clone(),
-                ..Default::default()
-            };
-            match freshness {
-                Freshness::Any => {}
-                Freshness::ChangedFrom(revisions) => request.known_revisions = Some(revisions),
-                Freshness::Confirmed(journal) => request.confirm.push(journal.to_string()),
-                Freshness::AllConfirmed => request.confirm_all = true,
-            }
+            let request = self.list_request(cluster_id, freshness);
             let mut service = nodes.shards(node)?;
             let Some(response) = nodes
                 .call(timeout, if_known(service.list_shards(request)))
@@ -80,22 +86,29 @@ impl Client {
             else {
                 return self.confirm_earlier_release(node, timeout).await;
             };
-            if let Some(refused) = response.refused {
-                return Ok(NodeResponse::refused(&refused));
+            match &response.refused {
+                Some(refused) => Ok(NodeResponse::refused(refused)),
+                None => map_from(response).map(NodeResponse::Done),
             }
-            let mut map = SlotMap::default();
-            for shard in response.shards {
-                map.insert(shard_from(shard)?);
-            }
-            map.unavailable.extend(
-                response
-                    .unavailable
-                    .iter()
-                    .flat_map(|name| JournalName::parse(name)),
-            );
-            Ok(NodeResponse::Done(map))
         };
-        self.call_leader(deadline, send).await
+        let mut map = self.call_leader(deadline, send).await?;
+        self.confirm_elsewhere(&mut map, freshness).await;
+        Ok(map)
+    }
+
+    fn list_request(&self, cluster_id: String, freshness: Freshness<'_>) -> v1::ListShardsRequest {
+        let mut request = v1::ListShardsRequest {
+            cluster_id,
+            journal: self.inner.journal.clone(),
+            ..Default::default()
+        };
+        match freshness {
+            Freshness::Any => {}
+            Freshness::ChangedFrom(revisions) => request.known_revisions = Some(revisions),
+            Freshness::Confirmed(journal) => request.confirm.push(journal.to_string()),
+            Freshness::AllConfirmed => request.confirm_all = true,
+        }
+        request
     }
 
     /// Returns this journal's record with its transfers, as a quorum confirms it. Returns `None` if the journal is no shard.

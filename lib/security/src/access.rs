@@ -35,6 +35,8 @@ pub fn needed(path: &str) -> Role {
         ("redoubt.v1.Settings", "PutSettings") => Role::Writer,
         ("redoubt.v1.Shards", "ListShards" | "GetShard") => Role::Reader,
         ("redoubt.v1.Shards", "ChangeShard") => Role::Writer,
+        ("redoubt.v1.ShardMasters", "ListCopies" | "GetSpace") => Role::Reader,
+        ("redoubt.v1.ShardMasters", "NextQuestion") => Role::Writer,
         _ => Role::Admin,
     }
 }
@@ -76,6 +78,7 @@ mod tests {
         }
         assert_eq!(needed("/redoubt.v1.Catalog/ListJournals"), Role::Reader);
         assert_eq!(needed("/redoubt.v1.Groups/Beat"), Role::Node);
+        assert_eq!(needed("/redoubt.v1.ShardMasters/AskMaster"), Role::Admin);
         assert_eq!(needed(""), Role::Admin);
         assert_eq!(needed("/redoubt.v1.Journal/Other"), Role::Admin);
     }

@@ -70,6 +70,27 @@ pub struct Dropped {
     pub why: String,
 }
 
+/// Precedes the list of slots in a reason. The reason is part of the log, so this text must never change.
+const SLOW_SLOTS: &str = "these slots need a pause of their own: ";
+/// So many slots fit into a reason.
+const SLOW_SLOTS_MAX: usize = 64;
+
+impl Dropped {
+    /// Returns the reason for a move that is too slow because of `slots`.
+    pub fn why_slow(slots: &Slots) -> String {
+        format!(
+            "{SLOW_SLOTS}{}",
+            Slots::from_iter(slots.iter().take(SLOW_SLOTS_MAX))
+        )
+    }
+
+    /// Returns the slots that made the move too slow, if its source has found any.
+    pub fn slow_slots(&self) -> Slots {
+        let listed = self.why.strip_prefix(SLOW_SLOTS);
+        listed.and_then(|slots| slots.parse().ok()).unwrap_or_default()
+    }
+}
+
 /// The kind of reason for a dropped move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DropCause {

@@ -1,10 +1,12 @@
 //! Converts slot records and their changes to and from their messages. Each `…_from` function returns `None` for an invalid message.
 
 use crate::{
-    CellAddress, Change, DropCause, Dropped, Incoming, Master, Outgoing, Shard, SlotRecord, Slots, Transfer,
+    Answer, CellAddress, Change, DropCause, Dropped, Incoming, Master, Outgoing, Question, Shard, SlotRecord,
+    Slots, SlowSlot, Transfer,
 };
-use redoubt_proto::v1::{self, dropped_move::Cause, shard_change as message};
+use redoubt_proto::v1::{self, dropped_move::Cause, master_answer, master_question, shard_change as message};
 use redoubt_types::{Epoch, JournalName, Offset, WallTime};
+use std::time::Duration;
 
 /// The gRPC metadata with which a writer declares that it obeys slot records. A shard's journal accepts no other writer (S4).
 pub const SHARD_WRITER_KEY: &str = "redoubt-shard";
@@ -276,5 +278,62 @@ pub fn change_from(change: message::Change) -> Option<Change> {
         M::Take(generation) => Change::Take(generation),
         M::Abandon(_) => Change::Abandon,
         M::Drop(dropped) => dropped_from(dropped).map(|dropped| Change::Drop(dropped.cause, dropped.why))?,
+    })
+}
+
+/// Converts a question to its message.
+pub fn question_to(question: &Question) -> v1::MasterQuestion {
+    let question = Some(match question {
+        Question::Measure(slots) => master_question::Question::Measure(slots_to(slots)),
+        Question::ListLeftovers => master_question::Question::ListLeftovers(message::Empty {}),
+        Question::Discard(slots) => master_question::Question::Discard(slots_to(slots)),
+    });
+    v1::MasterQuestion { question }
+}
+
+/// Reads a question.
+pub fn question_from(message: v1::MasterQuestion) -> Option<Question> {
+    match message.question? {
+        master_question::Question::Measure(slots) => slots_from(slots).map(Question::Measure),
+        master_question::Question::ListLeftovers(_) => Some(Question::ListLeftovers),
+        master_question::Question::Discard(slots) => slots_from(slots).map(Question::Discard),
+    }
+}
+
+/// Converts an answer, or the reason for a failure, to its message.
+pub fn answer_to(result: &Result<Answer, String>) -> v1::MasterAnswer {
+    let answer = result.clone().unwrap_or_default();
+    let slow_slot = |slow: &SlowSlot| master_answer::SlowSlot {
+        slot: slow.slot.into(),
+        bytes: slow.bytes,
+        pause_ms: slow.pause.as_millis() as u64,
+    };
+    v1::MasterAnswer {
+        error: result.as_ref().err().cloned(),
+        pause_ms: answer.pause.as_millis() as u64,
+        slow_slots: answer.slow_slots.iter().map(slow_slot).collect(),
+        keys: answer.keys,
+        measured_keys: answer.measured_keys,
+        leftover_slots: Some(slots_to(&answer.leftover_slots)),
+        leftover_keys: answer.leftover_keys,
+    }
+}
+
+/// Reads an answer.
+pub fn answer_from(message: v1::MasterAnswer) -> Option<Answer> {
+    let slow_slot = |slow: &master_answer::SlowSlot| {
+        Some(SlowSlot {
+            slot: slow.slot.try_into().ok()?,
+            bytes: slow.bytes,
+            pause: Duration::from_millis(slow.pause_ms),
+        })
+    };
+    Some(Answer {
+        pause: Duration::from_millis(message.pause_ms),
+        slow_slots: message.slow_slots.iter().map(slow_slot).collect::<Option<_>>()?,
+        keys: message.keys,
+        measured_keys: message.measured_keys,
+        leftover_slots: slots_from(message.leftover_slots.unwrap_or_default())?,
+        leftover_keys: message.leftover_keys,
     })
 }

@@ -15,10 +15,10 @@ use redoubt_shards::{Change, SlotRecord, split_shard_name, wire};
 use redoubt_types::JournalName;
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 /// How long a listing waits for a change or a quorum. The caller waits twice as long.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The largest change that holds text. The record is part of every checkpoint.
 const TEXT_BYTES_MAX: usize = 4096;
 
@@ -101,6 +101,28 @@ fn describe(change: &Change) -> String {
 }
 
 impl Router {
+    /// Lists this node's records, if `check_role` accepts its copy of the request's journal.
+    pub(super) async fn list(
+        &self,
+        request: &Request<v1::ListShardsRequest>,
+        check_role: fn(&JournalCopy) -> Result<(), Refusal>,
+    ) -> Result<v1::ListShardsResponse, Status> {
+        let (access, r) = (Access::from_request(request)?, request.get_ref());
+        let open = self.0.copy_by_name(&r.journal).open_copy()?;
+        if !open.copy.journal().is_default() {
+            access.require_journal(&r.journal)?;
+        }
+        let list = async {
+            check(&open.copy, &r.cluster_id, &r.journal)?;
+            check_role(&open.copy)?;
+            self.list_records(&open.copy, access, r).await
+        };
+        Ok(list.await.unwrap_or_else(|refused| v1::ListShardsResponse {
+            refused: Some(refused),
+            ..Default::default()
+        }))
+    }
+
     /// A role in one shard lets the caller read the records of that shard's whole dataset.
     async fn list_records(
         &self,
@@ -108,8 +130,6 @@ impl Router {
         access: Access,
         r: &v1::ListShardsRequest,
     ) -> Result<v1::ListShardsResponse, Refusal> {
-        check(copy, &r.cluster_id, &r.journal)?;
-        copy.leads().map_err(proposal_refusal)?;
         if r.confirm_all {
             // The catalog says which journals exist.
             let default = self
@@ -203,18 +223,8 @@ impl shards_server::Shards for Router {
         &self,
         request: Request<v1::ListShardsRequest>,
     ) -> RpcResult<v1::ListShardsResponse> {
-        let (access, r) = (Access::from_request(&request)?, request.get_ref());
-        let open = self.0.copy_by_name(&r.journal).open_copy()?;
-        if !open.copy.journal().is_default() {
-            access.require_journal(&r.journal)?;
-        }
-        let listed = self.list_records(&open.copy, access, r).await;
-        Ok(Response::new(listed.unwrap_or_else(|refused| {
-            v1::ListShardsResponse {
-                refused: Some(refused),
-                ..Default::default()
-            }
-        })))
+        let leads = |copy: &JournalCopy| copy.leads().map_err(proposal_refusal);
+        self.list(&request, leads).await.map(Response::new)
     }
 
     async fn get_shard(&self, request: Request<v1::GetShardRequest>) -> RpcResult<v1::GetShardResponse> {

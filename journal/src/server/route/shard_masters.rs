@@ -1,0 +1,103 @@
+//! Implements the gRPC service `redoubt.v1.ShardMasters`, which serves the shards' masters and passes questions to them.
+
+use super::shards::WAIT_MAX;
+use super::{Router, RpcResult};
+use crate::raft::JournalCopy;
+use crate::server::request::check;
+use crate::server::responses::{proposal_refusal, refusal};
+use redoubt_proto::v1::{self, Reason, Refusal, shard_masters_server};
+use redoubt_shards::{Question, wire};
+use tonic::{Request, Response};
+
+fn check_leader(copy: &JournalCopy, cluster_id: &str, journal: &str) -> Result<(), Refusal> {
+    check(copy, cluster_id, journal)?;
+    copy.leads().map_err(proposal_refusal)
+}
+
+#[tonic::async_trait]
+impl shard_masters_server::ShardMasters for Router {
+    async fn list_copies(
+        &self,
+        request: Request<v1::ListShardsRequest>,
+    ) -> RpcResult<v1::ListCopiesResponse> {
+        let listed = self.list(&request, |_| Ok(())).await?;
+        let leads = |journal: &&String| {
+            let open = self.0.copy_by_name(journal).open_copy();
+            open.is_ok_and(|open| open.copy.journal().as_str() == *journal && open.copy.leads().is_ok())
+        };
+        let journals = listed.shards.iter().map(|shard| &shard.journal);
+        Ok(Response::new(v1::ListCopiesResponse {
+            led: journals.filter(leads).cloned().collect(),
+            listed: Some(listed),
+        }))
+    }
+
+    async fn get_space(&self, request: Request<v1::GetShardRequest>) -> RpcResult<v1::GetSpaceResponse> {
+        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
+        let (copy, usage) = (&open.copy, *open.copy.usage());
+        let base_bytes = copy.state().admission.base().map_or(0, |base| base.bytes);
+        let volume = self.0.env.files().volume(&self.0.config.dir);
+        Ok(Response::new(v1::GetSpaceResponse {
+            refused: check_leader(copy, &r.cluster_id, &r.journal).err(),
+            quota_bytes: usage.quota.disk_bytes,
+            used_bytes: usage.disk_bytes(),
+            needed_bytes: base_bytes + copy.since_base().0,
+            free_bytes: volume.ok().map(|volume| volume.free),
+        }))
+    }
+
+    async fn ask_master(&self, request: Request<v1::AskMasterRequest>) -> RpcResult<v1::AskMasterResponse> {
+        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
+        let question = r.question.clone().unwrap_or_default();
+        let action = match wire::question_from(question.clone()) {
+            Some(Question::Discard(slots)) => {
+                let action = format!("discard the leftovers in the slots {slots:.100}");
+                Some(self.0.audit.begin(&request, &r.journal, &action)?)
+            }
+            _ => None,
+        };
+        let ask = async {
+            check_leader(&open.copy, &r.cluster_id, &r.journal)?;
+            let (env, journal) = (&self.0.env, open.copy.journal());
+            let silent = format!("no master of {journal} answers: check that an upgraded cell serves it");
+            let answer = self.0.questions.ask(env, journal, question).await;
+            let answer = answer.ok_or_else(|| refusal(Reason::Invalid, silent))?;
+            match &answer.error {
+                Some(why) => Err(refusal(Reason::Invalid, format!("{journal}: {why}"))),
+                None => Ok(answer),
+            }
+        };
+        let (answer, refused) = match ask.await {
+            Ok(answer) => (Some(answer), None),
+            Err(refused) => (None, Some(refused)),
+        };
+        if let Some(action) = action {
+            action.end_with_response(refused.as_ref());
+        }
+        Ok(Response::new(v1::AskMasterResponse { refused, answer }))
+    }
+
+    async fn next_question(
+        &self,
+        request: Request<v1::NextQuestionRequest>,
+    ) -> RpcResult<v1::NextQuestionResponse> {
+        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.into_inner());
+        let (copy, questions) = (&open.copy, &self.0.questions);
+        let epoch = copy.state().shard.master.as_ref().map(|it| it.epoch.get());
+        let mut response = v1::NextQuestionResponse::default();
+        if let Err(refused) = check_leader(copy, &r.cluster_id, &r.journal) {
+            response.refused = Some(refused);
+        } else if epoch != Some(r.epoch) {
+            response.refused = Some(refusal(Reason::Fenced, "the slot record names another master"));
+        } else {
+            if let Some(answer) = r.answer {
+                questions.answer(copy.journal(), r.id, answer);
+            }
+            let next = questions.take(copy.journal());
+            if let Ok(Some((id, question))) = self.0.env.timeout(WAIT_MAX, next).await {
+                (response.id, response.question) = (id, Some(question));
+            }
+        }
+        Ok(Response::new(response))
+    }
+}

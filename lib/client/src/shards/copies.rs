@@ -1,0 +1,155 @@
+//! Reads the slot records from all nodes. One node's copy of another shard's journal can be outdated for any length of time, for example
+//! while that node is cut off from the journal's leader.
+
+use super::{Freshness, map_from};
+use crate::client::Client;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use redoubt_shards::SlotMap;
+use redoubt_types::JournalName;
+use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
+use std::collections::BTreeMap;
+
+/// The records of one node.
+struct Copies {
+    map: SlotMap,
+    /// The journals that the node leads.
+    led: Vec<String>,
+}
+
+impl Copies {
+    fn leads(&self, journal: &JournalName) -> bool {
+        self.led.iter().any(|name| name == journal.as_str())
+    }
+}
+
+/// Returns the newest records, or `None` if no node leads `own`. Only leaders show which shards exist, because an outdated node may still
+/// have a deleted shard.
+fn newest<'a>(own: &JournalName, nodes: impl Iterator<Item = &'a Copies> + Clone) -> Option<SlotMap> {
+    let mut map = nodes.clone().find(|node| node.leads(own))?.map.clone();
+    let shards = || {
+        let nodes = nodes.clone();
+        nodes.flat_map(|node| node.map.shards.iter().map(move |shard| (node, shard)))
+    };
+    for (_, shard) in shards().filter(|(node, shard)| node.leads(&shard.journal)) {
+        map.insert(shard.clone());
+    }
+    for (_, shard) in shards() {
+        let known = map.shards.iter().find(|known| known.journal == shard.journal);
+        if known.map_or(map.unavailable.contains(&shard.journal), |known| {
+            known.cluster == shard.cluster
+        }) {
+            map.insert(shard.clone());
+        }
+    }
+    Some(map)
+}
+
+impl Client {
+    /// Calls `on_map` with the newest records of this shard's dataset whenever they may have changed, for ever. The client MUST know its
+    /// cluster.
+    pub async fn follow_slot_map(&self, mut on_map: impl FnMut(SlotMap)) {
+        let poll = |node, known: Option<u64>| async move {
+            let freshness = known.map_or(Freshness::Any, Freshness::ChangedFrom);
+            let copies = self.list_copies(node, freshness).await;
+            if copies.is_none() {
+                self.inner.env.sleep(ROUND_PAUSE_MAX).await;
+            }
+            (node, copies)
+        };
+        let (mut polls, mut nodes) = (FuturesUnordered::new(), BTreeMap::new());
+        loop {
+            for node in polls.len()..self.inner.nodes.known_count() {
+                polls.push(poll(node, None));
+            }
+            let Some((node, copies)) = polls.next().await else {
+                return;
+            };
+            polls.push(poll(node, copies.as_ref().map(|it: &Copies| it.map.revisions())));
+            nodes.insert(node, copies);
+            if let Some(map) = newest(self.journal(), nodes.values().flatten()) {
+                on_map(map);
+            }
+        }
+    }
+
+    /// Lets other nodes confirm the records that the first node could not confirm.
+    pub(super) async fn confirm_elsewhere(&self, map: &mut SlotMap, freshness: Freshness<'_>) {
+        let mut missing = match freshness {
+            Freshness::Confirmed(journal) if map.record(journal).is_none() => vec![journal.clone()],
+            Freshness::AllConfirmed => map.unavailable.clone(),
+            _ => return,
+        };
+        let nodes = 0..self.inner.nodes.known_count();
+        let mut answers = FuturesUnordered::from_iter(nodes.map(|node| self.list_copies(node, freshness)));
+        while !missing.is_empty()
+            && let Some(answer) = answers.next().await
+        {
+            for shard in answer.into_iter().flat_map(|copies| copies.map.shards) {
+                if missing.contains(&shard.journal) {
+                    missing.retain(|journal| *journal != shard.journal);
+                    map.unavailable.retain(|journal| *journal != shard.journal);
+                    map.insert(shard);
+                }
+            }
+        }
+    }
+
+    async fn list_copies(&self, node: usize, freshness: Freshness<'_>) -> Option<Copies> {
+        let nodes = &self.inner.nodes;
+        let request = self.list_request(self.inner.cluster_id(), freshness);
+        let mut service = nodes.shard_masters(node).ok()?;
+        let rpc = crate::settings::if_known(service.list_copies(request.clone()));
+        let (listed, led) = match nodes.call(RPC_DEADLINE, rpc).await.ok()? {
+            Some(response) => (response.listed?, response.led),
+            // A node of an earlier release answers only as this journal's leader.
+            None => {
+                let mut service = nodes.shards(node).ok()?;
+                let listed = nodes.call(RPC_DEADLINE, service.list_shards(request)).await;
+                (listed.ok()?, vec![self.journal().to_string()])
+            }
+        };
+        let map = map_from(Some(listed).filter(|listed| listed.refused.is_none())?).ok()?;
+        Some(Copies { map, led })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use redoubt_shards::{Shard, SlotRecord, shard_name};
+    use redoubt_types::{ClusterId, Offset};
+
+    /// Each shard is its number, its cluster and its revision.
+    fn node(led: &[&str], shards: &[(u32, u8, u64)]) -> Copies {
+        let shard = |&(number, cluster, revision): &(u32, u8, u64)| {
+            let mut record = SlotRecord::default();
+            record.revision = revision;
+            Shard {
+                journal: shard_name("d", number).unwrap(),
+                cluster: ClusterId::new([cluster; 16]),
+                record,
+                tail: Offset::ZERO,
+            }
+        };
+        Copies {
+            map: SlotMap {
+                shards: shards.iter().map(shard).collect(),
+                unavailable: Vec::new(),
+            },
+            led: led.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    #[test]
+    fn any_node_supplies_a_newer_record_and_only_a_leader_another_shard() {
+        let own = shard_name("d", 1).unwrap();
+        let nodes = [
+            node(&[], &[(1, 1, 4), (2, 1, 9), (3, 1, 8), (5, 1, 7)]),
+            node(&["d-1"], &[(1, 1, 5), (2, 1, 3), (3, 1, 6)]),
+            node(&["d-3", "d-4"], &[(3, 2, 1), (4, 1, 2)]),
+        ];
+        let expected = node(&[], &[(1, 1, 5), (2, 1, 9), (3, 2, 1), (4, 1, 2)]);
+        assert_eq!(newest(&own, nodes.iter()), Some(expected.map));
+        assert_eq!(newest(&own, nodes[..1].iter()), None);
+    }
+}

@@ -78,6 +78,11 @@ pub(crate) async fn run(env: &Env, command: ShardsCommand) -> Result<(), Failure
             let dataset = open(env, &placement.name, nodes).await?;
             assign(env, &dataset, &placement, consent).await
         }
+        ShardsCommand::Discard {
+            shard,
+            consent,
+            nodes,
+        } => discard(env, &open(env, dataset_of(&shard), nodes).await?, &shard, consent).await,
         ShardsCommand::Delete { name, confirm, nodes } => {
             delete(env, &connect(env, nodes).await?, &name, confirm).await
         }
@@ -203,6 +208,22 @@ async fn assign(
         dataset.assign(slots, to, &map).await?;
     }
     output::line(&format!("{to} owns the slots {slots}"));
+    Ok(())
+}
+
+async fn discard(env: &Env, dataset: &Dataset, shard: &JournalName, consent: Consent) -> Result<(), Failure> {
+    let found = dataset.leftovers(shard).await?;
+    let (count, slots) = (found.leftover_keys, found.leftover_slots);
+    if count > 0 {
+        output::line(&format!(
+            "Plan:\n  delete the leftover keys of {shard} ({count}) in the slots {slots}"
+        ));
+        if !agrees(env, consent).await? {
+            return Ok(());
+        }
+        dataset.discard(shard, &slots).await?;
+    }
+    output::line(&format!("{shard} has no leftovers"));
     Ok(())
 }
 

@@ -223,7 +223,8 @@ impl Capture {
                 self.last_received_at = self.env.now();
                 self.acks.captured(self.last_received_at);
                 if let Some(shard) = self.session.shard.get() {
-                    shard.on_captured(self.buffer.captured(), self.buffer.unscanned());
+                    // After an error these bytes stay unscanned, so they are never appended and release no reply (S19).
+                    shard.on_captured(self.buffer.captured(), self.buffer.unscanned())?;
                 }
                 let (buffer, wall) = (&mut self.buffer, self.env.wall());
                 let filled = self.session.clean.index(|index| buffer.filled(wall, index));

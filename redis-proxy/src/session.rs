@@ -182,7 +182,8 @@ impl Session {
         since.max(BootTime::new(restarted_at))
     }
 
-    fn restart_deadline(&self, now: BootTime) {
+    /// Restarts the release deadline, because the server is known to be at work.
+    pub(crate) fn restart_deadline(&self, now: BootTime) {
         let now = now.since_boot().as_nanos() as u64;
         self.deadline_restarted_at.fetch_max(now, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Serves one shard of a dataset. docs/internals/shards.md gives the protocol, and the hazards S1 to S18.
+//! Serves one shard of a dataset. docs/internals/shards.md gives the protocol, and the hazards S1 to S21.
 //!
 //! | modules | job |
 //! |---|---|
@@ -6,11 +6,14 @@
 //! | `adopted` | Keep a server of a stock cluster serving, and notice when that cluster moves its slots |
 //! | `records`, `routes` | Keep the slot map, and change the shard's record |
 //! | `commands`, `redirect`, `topology` | Show clients the dataset in place of the server's own cluster |
+//! | `guard`, `first_key`, `unanswered` | Keep writes out of the slots that the shard does not own |
 //! | `link`, `publish`, `moves` | Talk to the masters of the other shards |
 
 mod adopted;
 mod bus;
 pub(crate) mod commands;
+mod first_key;
+mod guard;
 mod link;
 mod moves;
 mod nodes;
@@ -22,9 +25,11 @@ mod server;
 mod session;
 mod takeover;
 mod topology;
+mod unanswered;
 
 pub(crate) use session::ShardSession;
 pub(crate) use takeover::{START_AGAIN, ShardTakeover};
+pub(crate) use unanswered::UnansweredCommands;
 
 use crate::Error;
 use crate::accept::incoming::IncomingClient;
@@ -33,7 +38,7 @@ use crate::config::Config;
 use crate::standby::peer_tls::PeerPort;
 use redoubt_client::{Client, WriterError};
 use redoubt_env::Env;
-use redoubt_shards::{CellAddress, split_shard_name};
+use redoubt_shards::{CellAddress, Dropped, Slots, split_shard_name};
 use redoubt_types::JournalName;
 use routes::Routes;
 use std::net::SocketAddr;
@@ -69,6 +74,9 @@ enum Failure {
     Interrupted(String),
     #[error("the slots were frozen for too long")]
     TooSlow,
+    /// The move is too slow because of these slots.
+    #[error("{}", Dropped::why_slow(.0))]
+    SlowSlots(Slots),
 }
 
 impl ShardCell {

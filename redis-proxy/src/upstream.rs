@@ -15,7 +15,7 @@ pub(crate) mod stopped;
 
 pub use crate::compat::in_upstream::*;
 pub use check_identity::{ProveError, Proven, prove, prove_for_client};
-pub(crate) use check_identity::{connect_unproven, reject_busy_replies};
+pub(crate) use check_identity::{connect_unproven, prove_open, reject_busy_replies};
 pub use control::Control;
 pub use login::{DEFAULT_USER, Login, Upstream};
 

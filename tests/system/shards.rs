@@ -5,10 +5,12 @@ mod clients;
 mod commands;
 mod hazards;
 mod life;
+mod limits;
 mod security;
 mod servers;
 
-use redoubt_tests::{ensure, eventually, try_connect, try_query};
+use redoubt_tests::sharded::Sharded;
+use redoubt_tests::{assert_contains, ensure, eventually, succeeded, try_connect, try_query, words_of};
 use std::time::Duration;
 
 /// Waits until the server on `port` follows its replay. A demotion closes the server's connections, so each try opens another.
@@ -22,4 +24,15 @@ async fn wait_until_fed(port: u16) {
         )
     })
     .await;
+}
+
+/// Runs `redoubt`, which must succeed, and returns its stdout.
+async fn run(dataset: &Sharded, line: &str) -> String {
+    succeeded(dataset.admin(&words_of(line)).await)
+}
+
+async fn assert_fails(dataset: &Sharded, line: &str, expected_code: i32, text: &str) {
+    let (code, out, err) = dataset.admin(&words_of(line)).await;
+    assert_eq!(code, expected_code, "{line}: {out}{err}");
+    assert_contains(&err, &[text]);
 }

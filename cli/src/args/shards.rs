@@ -88,6 +88,16 @@ pub(crate) enum ShardsCommand {
         #[command(flatten)]
         nodes: DatasetNodes,
     },
+    /// Delete a shard's leftovers: its keys in the slots of other shards. They may exist nowhere else.
+    Discard {
+        /// The shard, such as orders-3.
+        #[arg(value_parser = shard)]
+        shard: JournalName,
+        #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
+        nodes: DatasetNodes,
+    },
     /// Delete a whole dataset: the journals of all its shards. Asks for the name again. Archives are kept.
     Delete {
         /// The dataset.

@@ -6,13 +6,16 @@ use super::{agrees, explain_cells, open};
 use crate::args::{Consent, Moving};
 use crate::failure::Failure;
 use crate::output::{self, ProgressPrinter};
+use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use redoubt_dataset::{Dataset, Error, Move, Progress, plan};
 use redoubt_env::Env;
-use redoubt_shards::{SlotMap, split_shard_name};
+use redoubt_shards::{Answer, SlotMap, split_shard_name};
 use redoubt_types::JournalName;
 use redoubt_types::limits::ROUND_PAUSE_MAX;
+use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 /// One command that moves slots.
 pub(super) struct Mover {
@@ -37,8 +40,9 @@ impl Mover {
         &self,
         plan: impl FnOnce(&SlotMap) -> Result<Vec<Move>, Error>,
     ) -> Result<(), Failure> {
-        let moves = plan(&self.settled().await?)?;
-        match self.propose(moves.iter().map(describe)).await? {
+        let map = self.settled().await?;
+        let moves = plan(&map)?;
+        match self.propose(moves.iter().map(describe), &map, &moves).await? {
             true => self.run(&moves).await,
             false => Ok(()),
         }
@@ -71,7 +75,10 @@ impl Mover {
             plan::grow(&map, &added)?
         };
         let creations = added.iter().map(|shard| format!("create the shard {shard}"));
-        if !self.propose(creations.chain(moves.iter().map(describe))).await? {
+        if !self
+            .propose(creations.chain(moves.iter().map(describe)), &map, &moves)
+            .await?
+        {
             return Ok(());
         }
         for number in numbers {
@@ -100,6 +107,8 @@ impl Mover {
                     .iter()
                     .map(describe)
                     .chain([format!("delete the journal {shard}")]),
+                &map,
+                &moves,
             )
             .await?
         {
@@ -126,14 +135,29 @@ impl Mover {
         self.dataset.settled(&self.reporter(ProgressBar::hidden())).await
     }
 
-    /// Prints the steps, and returns whether they should run.
-    async fn propose(&self, steps: impl Iterator<Item = String>) -> Result<bool, Failure> {
+    /// Prints the steps and the pauses of their moves, and returns whether they should run.
+    async fn propose(
+        &self,
+        steps: impl Iterator<Item = String>,
+        map: &SlotMap,
+        moves: &[Move],
+    ) -> Result<bool, Failure> {
         let steps = Vec::from_iter(steps);
         if steps.is_empty() {
             output::line("nothing to do");
             return Ok(false);
         }
         output::line(&format!("Plan:\n  {}", steps.join("\n  ")));
+        let sources = BTreeSet::from_iter(moves.iter().map(|planned| &planned.source));
+        let pauses = sources.into_iter().map(|source| async move {
+            describe_pauses(source, self.dataset.expected_pauses(map, moves, source).await)
+        });
+        if !moves.is_empty() {
+            output::line(&format!(
+                "Expected pause:\n  {}",
+                join_all(pauses).await.concat().join("\n  ")
+            ));
+        }
         agrees(&self.env, self.consent).await
     }
 
@@ -205,4 +229,25 @@ fn describe(
 ) -> String {
     let noun = if slots.len() == 1 { "slot" } else { "slots" };
     format!("move {} {noun} from {source} to {target}: {slots}", slots.len())
+}
+
+/// Returns one line for a source's batches, and one for each of its slow slots.
+fn describe_pauses(source: &JournalName, answer: Result<Answer, Error>) -> Vec<String> {
+    let answer = match answer {
+        Ok(answer) => answer,
+        Err(why) => return vec![format!("{source}: unknown ({why})")],
+    };
+    let about = |pause: Duration| format!("about {:.1} s", pause.as_secs_f64().max(0.1));
+    let mut lines = vec![format!("{source}: {} for each batch", about(answer.pause))];
+    lines.extend(answer.slow_slots.iter().map(|slow| {
+        let (slot, pause, size) = (slow.slot, about(slow.pause), output::size(slow.bytes));
+        format!("{source}: {pause} for slot {slot}, if clients write its large keys ({size})")
+    }));
+    if answer.measured_keys < answer.keys {
+        let (measured, keys) = (answer.measured_keys, answer.keys);
+        lines.push(format!(
+            "{source}: only {measured} of {keys} keys are measured, so other slots may have large keys too"
+        ));
+    }
+    lines
 }

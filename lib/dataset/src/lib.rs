@@ -5,6 +5,7 @@
 mod check;
 mod moves;
 pub mod plan;
+mod questions;
 mod shards;
 mod survey;
 

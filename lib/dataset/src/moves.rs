@@ -22,6 +22,37 @@ pub enum Progress {
 
 pub(crate) type Report<'a> = &'a (dyn Fn(Progress) + Sync);
 
+/// Chooses the batches of one step of a plan.
+pub(crate) struct Pace {
+    batch: usize,
+    /// The slots that move alone.
+    slow: Slots,
+}
+
+impl Pace {
+    pub(crate) fn new(batch: usize) -> Pace {
+        Pace {
+            batch: batch.max(1),
+            slow: Slots::default(),
+        }
+    }
+
+    pub(crate) fn next_batch(&self, rest: &Slots) -> Slots {
+        match (rest & &self.slow).iter().next() {
+            Some(slot) => Slots::from_iter([slot]),
+            None => rest.iter().take(self.batch).collect(),
+        }
+    }
+
+    /// Records that `batch` was too slow. Without a slow slot, the clients write too much to all its slots.
+    pub(crate) fn slow_down(&mut self, batch: &Slots, slow: &Slots) {
+        match batch & slow {
+            none if none.is_empty() => self.batch = batch.len() / 2,
+            slow => self.slow = &self.slow | &slow,
+        }
+    }
+}
+
 impl Dataset {
     /// Waits until no move is under way, and returns a map in which each slot has one owner. Plans start from this map.
     ///
@@ -58,26 +89,27 @@ impl Dataset {
         report: Report<'_>,
         is_wanted: impl Fn() -> bool,
     ) -> Result<bool, Error> {
-        let (mut rest, mut size) = (planned.clone(), batch);
+        let (mut rest, mut pace) = (planned.clone(), Pace::new(batch));
         while !rest.slots.is_empty() && is_wanted() {
-            let moved = self.run_batch(&rest, size, report).await?;
-            rest.slots = &rest.slots - &moved;
-            // A batch that was halved grows again, because often only one slot is slow.
-            size = batch.min(moved.len() * 2);
+            rest.slots = &rest.slots - &self.run_next(&rest, &mut pace, report).await?;
         }
         Ok(rest.slots.is_empty())
     }
 
-    /// Moves the first slots of `planned`, at most `batch`, and returns them. Waits for earlier moves of both shards, repeats an interrupted
-    /// move, and halves a batch that is too slow.
+    /// Moves at most `batch` slots of `planned`, and returns them. Waits for earlier moves of both shards, and repeats an interrupted move.
+    /// If the batch is too slow, it moves only a slow slot that the source has named, or else half of the batch.
     ///
     /// # Errors
     /// When a slot has two owners or none, the plan is outdated, a proxy refuses the move, or the patience ends.
     pub async fn run_batch(&self, planned: &Move, batch: usize, report: Report<'_>) -> Result<Slots, Error> {
+        self.run_next(planned, &mut Pace::new(batch), report).await
+    }
+
+    async fn run_next(&self, planned: &Move, pace: &mut Pace, report: Report<'_>) -> Result<Slots, Error> {
         let Move { source, target, .. } = planned;
-        let mut slots = Slots::from_iter(planned.slots.iter().take(batch.max(1)));
         let (mut opened, mut first_interruption) = (None, None);
         loop {
+            let slots = pace.next_batch(&planned.slots);
             let map = self.wait_until_idle(&[source, target], report).await?;
             let (from, to) = (check::shard(&map, source)?, check::target(&map, target)?);
             let missing = &slots - &to.record.slots;
@@ -106,9 +138,7 @@ impl Dataset {
                 );
                 match dropped.cause {
                     DropCause::Refused => return Err(Error::Refused(why)),
-                    DropCause::TooSlow if slots.len() > 1 => {
-                        slots = slots.iter().take(slots.len() / 2).collect()
-                    }
+                    DropCause::TooSlow if slots.len() > 1 => pace.slow_down(&slots, &dropped.slow_slots()),
                     _ => {
                         self.pause(*first_interruption.get_or_insert(self.env.now()), why.clone())
                             .await?

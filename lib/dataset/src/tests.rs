@@ -206,3 +206,18 @@ fn given_slots_return_only_to_their_source_and_only_if_the_target_lost_the_move(
     assert_eq!(check::ownership(&map), Ok(()));
     assert_refused(check::assignment(&map, &moving, &name(1)), "moving to data-2");
 }
+
+#[test]
+fn a_slow_slot_moves_alone_and_the_other_slots_keep_their_batch() {
+    let (mut pace, mut rest) = (moves::Pace::new(8), redoubt_shards::Slots::from_iter(0..20));
+    let mut batches = Vec::new();
+    for slow in [Some("3,5"), None, None, None, Some(""), None, None, None] {
+        let batch = pace.next_batch(&rest);
+        match slow {
+            Some(slow) => pace.slow_down(&batch, &slow.parse().unwrap()),
+            None => rest = &rest - &batch,
+        }
+        batches.push(batch.to_string());
+    }
+    assert_eq!(batches.join(" "), "0-7 3 5 0-2,4,6-9 10-17 10-13 14-17 18-19");
+}

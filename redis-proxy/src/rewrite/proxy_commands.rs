@@ -12,7 +12,7 @@ const MARKED_SUFFIX: &[u8] = b" \"redoubt\"";
 const MARKED_PREFIXES: [&[u8]; 2] = [b"\"INFO\" ", b"\"PING\" "];
 /// Lists the *followers* of each marked command. Followers are the commands that the proxy sends next on the same connection and that can't
 /// carry the marker word. The server's output may omit some followers.
-const FOLLOWERS: [(&[u8], Followers); 5] = [
+const FOLLOWERS: [(&[u8], Followers); 6] = [
     // These commands check that a connection reaches the session's server process.
     (b"\"INFO\" \"server\" \"redoubt\"", &[b"\"CLIENT\" \"INFO\""]),
     // The capture link.
@@ -27,6 +27,8 @@ const FOLLOWERS: [(&[u8], Followers); 5] = [
     ),
     // A connection that is handed to clients.
     (b"\"INFO\" \"reset\" \"redoubt\"", &[b"\"RESET\""]),
+    // The check of a shard's slots.
+    (b"\"INFO\" \"nodes\" \"redoubt\"", &[b"\"CLUSTER\" \"NODES\""]),
     // A new shared connection.
     (b"\"PING\" \"redoubt\"", &[b"\"COMMAND\""]),
     (

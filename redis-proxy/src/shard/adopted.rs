@@ -34,7 +34,7 @@ pub(crate) struct AdoptedServer {
 
 impl AdoptedServer {
     /// Makes the server ready for a session.
-    pub(super) async fn prepare(&mut self, mut server: ClusterServer) -> Result<(), Failure> {
+    pub(super) async fn prepare(&mut self, server: &mut ClusterServer) -> Result<(), Failure> {
         let nodes = server.nodes().await?;
         let deleted = &(&self.cell.record().slots - &nodes.own_slots) - &nodes.other_slots;
         if !deleted.is_empty() {
@@ -47,7 +47,6 @@ impl AdoptedServer {
         let independence =
             format!("CONFIG SET cluster-require-full-coverage no cluster-node-timeout {NODE_TIMEOUT_MS_MIN}");
         server.call_all(&[words(independence)]).await?;
-        self.connection = Some(server);
         self.compare().await.map(drop)
     }
 

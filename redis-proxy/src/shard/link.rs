@@ -5,6 +5,7 @@
 //!
 //! Each message is an array of strings. The first string is its name.
 
+use super::moves::Job;
 use super::server::Command;
 use super::{Failure, ShardCell};
 use crate::accept::incoming::IncomingClient;
@@ -141,7 +142,10 @@ async fn serve_link(common: &ThreadContext, link: Link) -> Option<()> {
                 }
             }
             // Two shards that offer moves to each other must not wait for each other.
-            b"OFFER" if shard.cell.record().open_move().is_none() => return shard.offers.try_send(link).ok(),
+            b"OFFER" if shard.cell.record().open_move().is_none() => {
+                let wants_all_limits = message.next().is_some();
+                return shard.jobs.try_send(Job::Offer(link, wants_all_limits)).ok();
+            }
             _ => return None,
         }
     }

@@ -5,8 +5,8 @@
 //!
 //! | message from the source | the target's action | answer |
 //! |---|---|---|
-//! | `OFFER` | | `OK` and its free memory |
-//! | `ACCEPT source id slots` | Commits Accept, and empties the slots | `OK` |
+//! | `OFFER [ALL]` | | `OK` and its free memory, or all its limits |
+//! | `ACCEPT source id slots` | Checks that the slots are empty, and commits Accept | `OK` |
 //! | `FUNCTIONS dump` | Loads the functions | `OK` |
 //! | `CLEAR slots` | Empties the slots | `OK` |
 //! | `KEYS [key expiry dump]…` | Stores the keys. An empty dump deletes its key | `OK`, once all copies so far are committed and intact |
@@ -14,32 +14,49 @@
 //!
 //! The target may answer `REFUSED why` or `INTERRUPTED why` instead.
 
+mod copier;
 mod keys;
+mod measure;
+mod questions;
+mod room;
 mod source;
 mod target;
 mod touched;
+mod watch;
 
+pub(super) use questions::relay_questions;
 pub(super) use touched::TouchedKeys;
 
 use super::link::Link;
+use super::nodes::Nodes;
 use super::server::ClusterServer;
 use super::{Failure, ShardCell, ShardSession};
-use crate::hold::clean_reads::command_keys::KeyedCommands;
 use crate::session::{EndReason, Session};
-use crate::upstream::prove;
+use crate::upstream::{Control, ProveError, Proven, prove, prove_open};
+use bytes::Bytes;
 use redoubt_client::WriterError;
 use redoubt_env::planted;
 use redoubt_security::PacedLog;
-use redoubt_shards::{Change, SlotRecord, Slots};
+use redoubt_shards::{Answer, Change, Question, SlotRecord, Slots};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc, oneshot};
 
-/// The time limit for one pipeline. The server may need long for a huge key.
+/// The time limit for one pipeline.
 const SERVER_DEADLINE: Duration = Duration::from_secs(60);
 /// The pause before a step that waits for another shard, or has failed, is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The interval between two checks of the server's slots, which a script can change.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 const ADOPTED: &str = "the master is still the adopted server: run `redoubt failover` for each shard first";
+
+/// Work that others ask of the mover.
+pub(super) enum Job {
+    /// A source offers a move. The flag says whether it understands all limits of the target.
+    Offer(Link, bool),
+    Question(Question, oneshot::Sender<Result<Answer, String>>),
+}
 
 /// The task that performs a session's moves.
 pub(super) struct Mover {
@@ -50,7 +67,10 @@ pub(super) struct Mover {
     server_slots: Option<(Slots, Slots)>,
     /// The last outgoing move that this session has tried, with the change that drops it.
     tried: Option<(u64, Change)>,
-    command_table: Option<Arc<KeyedCommands>>,
+    /// The connection for all steps that must not fail when clients fill the server's `maxclients`. The mutex only makes the mover `Sync`.
+    server: Mutex<Option<ClusterServer>>,
+    /// The large keys of the slots that have made a move too slow.
+    hot_keys: BTreeSet<Bytes>,
 }
 
 impl Mover {
@@ -63,17 +83,24 @@ impl Mover {
             cell,
             server_slots,
             tried: None,
-            command_table: None,
+            server: Mutex::new(None),
+            hot_keys: BTreeSet::new(),
         }
     }
 
     /// Runs until the session must end.
-    pub(super) async fn run(mut self, mut offers: mpsc::Receiver<Link>) -> EndReason {
+    pub(super) async fn run(mut self, control: Control, mut jobs: mpsc::Receiver<Job>) -> EndReason {
         let (mut changes, env) = (self.cell.routes.subscribe(), self.cell.env.clone());
-        let (log, mut offer) = (PacedLog::new(&env), None);
+        let (log, mut job, mut check_at) = (PacedLog::new(&env), None, env.now().plus(CHECK_EVERY));
+        let proven = prove_open(&self.session, &env, control).await;
+        *self.server.get_mut() = self.set_up(proven).await.ok();
         loop {
             changes.mark_unchanged();
-            match self.step(offer.take()).await {
+            if env.now() >= check_at {
+                self.check_slots(&log).await;
+                check_at = env.now().plus(CHECK_EVERY);
+            }
+            match self.step(job.take()).await {
                 Ok(()) => {}
                 Err(Failure::Journal(WriterError::Fenced(why))) => return EndReason::Fenced(why),
                 Err(failure @ Failure::Server(_)) => return EndReason::ServerChanged(failure.to_string()),
@@ -85,21 +112,44 @@ impl Mover {
             }
             tokio::select! {
                 biased;
-                Some(link) = offers.recv() => offer = Some(link),
+                Some(next) = jobs.recv() => job = Some(next),
                 _ = changes.changed() => {}
                 () = env.sleep(RETRY_PAUSE), if self.cell.record().is_moving() => {}
+                () = env.sleep_until(check_at) => {}
             }
         }
     }
 
-    async fn step(&mut self, mut offer: Option<Link>) -> Result<(), Failure> {
+    /// Makes the next step correct the server's slots, if anything but the mover has changed them.
+    async fn check_slots(&mut self, log: &PacedLog) {
+        if let Some((own, importing)) = self.server_slots.clone().filter(|_| !self.shard.is_adopted)
+            && let Ok((_, nodes)) = self.server().await
+            && !nodes.has_exactly(&own, &importing)
+        {
+            log.warn(
+                "a script or a direct client has changed the server's slots, so the proxy sets them again"
+                    .to_owned(),
+            );
+            self.server_slots = None;
+        }
+    }
+
+    async fn step(&mut self, mut job: Option<Job>) -> Result<(), Failure> {
         self.cell.disown_superseded(self.session.epoch).await?;
         if let Some(outgoing) = self.record()?.open_move() {
-            offer = None;
+            job = None;
             self.decide(outgoing).await?;
         }
-        if let Some(link) = &mut offer {
-            self.receive(link).await?;
+        let mut offer = None;
+        match job {
+            Some(Job::Offer(link, wants_all_limits)) => {
+                self.receive(offer.insert(link), wants_all_limits).await?
+            }
+            Some(Job::Question(question, asker)) => match self.answer(question).await {
+                Err(failure @ Failure::Server(_)) => return Err(failure),
+                answer => drop(asker.send(answer.map_err(|failure| failure.to_string()))),
+            },
+            None => {}
         }
         self.settle_incoming().await?;
         self.follow_record().await?;
@@ -130,12 +180,26 @@ impl Mover {
     }
 
     async fn connect(&self) -> Result<ClusterServer, Failure> {
-        let env = self.cell.env.clone();
-        let proven = prove(&self.session, &env)
-            .await
-            .map_err(|e| Failure::Interrupted(e.to_string()))?;
+        self.set_up(prove(&self.session, &self.cell.env).await).await
+    }
+
+    /// Returns the lasting connection once it has answered, with the server's view of the cluster.
+    async fn server(&mut self) -> Result<(&mut ClusterServer, Nodes), Failure> {
+        if let Some(mut server) = self.server.get_mut().take()
+            && let Ok(nodes) = server.nodes().await
+        {
+            return Ok((self.server.get_mut().insert(server), nodes));
+        }
+        let mut server = self.connect().await?;
+        let nodes = server.nodes().await;
+        let nodes = nodes.map_err(|failure| Failure::Interrupted(failure.to_string()))?;
+        Ok((self.server.get_mut().insert(server), nodes))
+    }
+
+    async fn set_up(&self, proven: Result<Proven, ProveError>) -> Result<ClusterServer, Failure> {
+        let proven = proven.map_err(|e| Failure::Interrupted(e.to_string()))?;
         let mut server = ClusterServer {
-            env,
+            env: self.cell.env.clone(),
             control: proven.control.without_reply_limit(),
             deadline: SERVER_DEADLINE,
             has_clients: true,
@@ -150,6 +214,9 @@ impl Mover {
     /// Gives the server the slots of the record. This ends a freeze, so the frozen move MUST be decided (S10).
     async fn follow_record(&mut self) -> Result<(), Failure> {
         let slots = self.cell.routes.borrow().server_slots();
+        if self.server_slots.as_ref() != Some(&slots) {
+            self.shard.guard(|guard| guard.set_owned(slots.0.clone()));
+        }
         self.set_slots(slots).await
     }
 
@@ -161,14 +228,13 @@ impl Mover {
             // The stock cluster sets this server's slots, and `adopted.rs` compares them with the record.
             return Ok(());
         }
-        let (mut server, (own, importing)) = (self.connect().await?, &slots);
+        let (cell, (own, importing)) = (Arc::clone(&self.cell), &slots);
         self.server_slots = None;
+        let server = self.server().await?.0;
         // A `MOVED` must wait from before the server loses the slot, until the server has it.
-        self.cell
-            .routes
-            .send_modify(|routes| routes.open = &routes.open & own);
+        cell.routes.send_modify(|routes| routes.open = &routes.open & own);
         server.set_slots(own, importing).await?;
-        self.cell.routes.send_modify(|routes| routes.open = own.clone());
+        cell.routes.send_modify(|routes| routes.open = own.clone());
         self.server_slots = Some(slots);
         Ok(())
     }

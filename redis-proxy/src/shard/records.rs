@@ -19,7 +19,7 @@ impl ShardCell {
     /// Reads the slot map, and adds it to the routes.
     pub(super) async fn fetch(&self, freshness: Freshness<'_>) -> Result<SlotMap, WriterError> {
         let map = self.client.slot_map(freshness, DEADLINE).await?;
-        self.routes.send_if_modified(|routes| routes.merge(&map));
+        self.routes.send_if_modified(|routes| routes.merge(&map, &[]));
         Ok(map)
     }
 
@@ -120,13 +120,19 @@ impl ShardCell {
 
     /// Keeps the routes current, for ever.
     pub(super) async fn follow_map(&self) {
-        let mut freshness = Freshness::Any;
-        loop {
-            match self.fetch(freshness).await {
-                Ok(map) => freshness = Freshness::ChangedFrom(map.revisions()),
-                Err(_) => self.env.sleep(RETRY_PAUSE).await,
-            }
-        }
+        let names = |map: &SlotMap| {
+            let shards = map.shards.iter().map(|shard| &shard.journal);
+            Vec::from_iter(shards.chain(&map.unavailable).cloned())
+        };
+        let mut before = names(self.routes.borrow().map());
+        let merge = |map: SlotMap| {
+            // A shard that only a fetch has shown may be newer than `map`.
+            let mut deleted = std::mem::replace(&mut before, names(&map));
+            deleted.retain(|journal| !before.contains(journal));
+            self.routes
+                .send_if_modified(|routes| routes.merge(&map, &deleted));
+        };
+        self.client.follow_slot_map(merge).await;
     }
 
     /// Keeps the record's list of standbys equal to the cells that report to the leader, for ever.

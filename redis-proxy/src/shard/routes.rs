@@ -50,13 +50,12 @@ impl Routes {
         &self.map
     }
 
-    /// Adds the newer records of a whole map, and forgets deleted shards. Returns whether anything has changed.
-    pub(super) fn merge(&mut self, map: &SlotMap) -> bool {
+    /// Adds the newer records of `map`, and forgets the `deleted` shards. Returns whether anything has changed.
+    pub(super) fn merge(&mut self, map: &SlotMap, deleted: &[JournalName]) -> bool {
         let count = self.map.shards.len();
-        let exists = |journal: &JournalName| {
-            *journal == self.own || map.record(journal).is_some() || map.unavailable.contains(journal)
-        };
-        self.map.shards.retain(|shard| exists(&shard.journal));
+        self.map
+            .shards
+            .retain(|shard| shard.journal == self.own || !deleted.contains(&shard.journal));
         let mut has_changed = self.map.shards.len() < count;
         for shard in &map.shards {
             has_changed |= self.map.insert(shard.clone());

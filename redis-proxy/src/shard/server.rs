@@ -3,7 +3,7 @@
 use super::Failure;
 use super::bus::STAND_IN;
 use super::nodes::Nodes;
-use crate::upstream::Control;
+use crate::upstream::{Control, OWN};
 use bytes::Bytes;
 use redoubt_env::Env;
 use redoubt_resp::info::parse_info;
@@ -101,7 +101,13 @@ impl ClusterServer {
     }
 
     pub(super) async fn nodes(&mut self) -> Result<Nodes, Failure> {
-        let text = self.text("CLUSTER NODES").await?;
+        // The first command hides both from `MONITOR`.
+        let commands = [
+            vec!["INFO".into(), "nodes".into(), OWN.into()],
+            words("CLUSTER NODES"),
+        ];
+        let reply = self.call_all(&commands).await?.pop().unwrap_or(Value::Null);
+        let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
         Ok(Nodes::parse(&text)
             .ok_or_else(|| io::Error::other(format!("its CLUSTER NODES is unreadable: {text:.200}")))?)
     }
@@ -143,7 +149,7 @@ impl ClusterServer {
         self.call_all(&[ended, mark_importing(&(&(importing - &before.importing) - &lost))].concat())
             .await?;
         let after = self.nodes().await?;
-        if (&after.own_slots, &after.stand_in_slots, &after.importing) != (own, &foreign, importing) {
+        if !after.has_exactly(own, importing) {
             return Err(
                 io::Error::other(format!("it has the slots {} instead of {own}", after.own_slots)).into(),
             );

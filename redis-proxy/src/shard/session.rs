@@ -1,13 +1,18 @@
 //! Starts the tasks of a shard's session, and holds the state that they share with capture and the clients.
 
 use super::bus::Mode;
-use super::link::Link;
-use super::moves::{Mover, TouchedKeys};
+use super::first_key::FirstKeys;
+use super::guard::SlotGuard;
+use super::moves::{Job, Mover, TouchedKeys, relay_questions};
+use super::unanswered::{Unanswered, UnansweredCommands};
 use super::{ShardCell, publish};
-use crate::session::Session;
+use crate::hold::clean_reads::command_keys::KeyedCommands;
+use crate::session::{EndReason, Session};
+use crate::upstream::Control;
 use bytes::Bytes;
-use redoubt_env::Task;
 use redoubt_env::net::{BoxFuture, Conn};
+use redoubt_env::{Task, simulation};
+use redoubt_resp::reply::Value;
 use redoubt_types::Offset;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,6 +23,12 @@ pub(super) struct Prepared {
     pub(super) secret: String,
     /// A connection to the server's bus, and its port. An adopted server has none.
     pub(super) bus: Option<(Box<dyn Conn>, u16)>,
+    /// A connection that the server has accepted before any client's.
+    pub(super) control: Control,
+    /// The server's reply to `COMMAND`.
+    pub(super) commands: Value,
+    /// The server's offset once it had the record's slots, and no client.
+    pub(super) start: Offset,
 }
 
 /// The shard's part of a session.
@@ -26,8 +37,11 @@ pub(crate) struct ShardSession {
     pub(super) secret: String,
     /// Whether the server still belongs to its stock cluster.
     pub(super) is_adopted: bool,
-    /// Takes the links of sources that offer a move.
-    pub(super) offers: mpsc::Sender<Link>,
+    /// Takes the work that others ask of the mover.
+    pub(super) jobs: mpsc::Sender<Job>,
+    pub(super) keyed_commands: Arc<KeyedCommands>,
+    pub(super) unanswered: Unanswered,
+    guard: Mutex<SlotGuard>,
     /// Takes the messages that other shards have published.
     pub(super) arrivals: mpsc::Sender<Bytes>,
     /// Set during a move.
@@ -48,14 +62,19 @@ impl Drop for ServingGuard {
 impl ShardSession {
     /// Attaches the shard to `session`. Its tasks run until the result is dropped.
     pub(super) fn start(cell: Arc<ShardCell>, session: &Arc<Session>, prepared: Prepared) -> Task<()> {
-        let (offers, offered) = mpsc::channel(1);
+        let (jobs, asked) = mpsc::channel(1);
+        let first_keys = Arc::new(FirstKeys::of(&prepared.commands));
+        let owned = cell.routes.borrow().open.clone();
         let [(arrivals, arrived), (publications, published)] =
             [(); 2].map(|()| mpsc::channel(publish::BATCH_MAX));
         let shard = Arc::new(ShardSession {
             cell: Arc::clone(&cell),
             secret: prepared.secret,
             is_adopted: prepared.bus.is_none(),
-            offers,
+            jobs: jobs.clone(),
+            keyed_commands: Arc::new(KeyedCommands::of(&prepared.commands)),
+            unanswered: Unanswered::new(Arc::clone(&first_keys)),
+            guard: Mutex::new(SlotGuard::new(first_keys, prepared.start, owned)),
             arrivals,
             touched: Mutex::default(),
             caches: Mutex::default(),
@@ -78,6 +97,7 @@ impl ShardSession {
                 tokio::join!(
                     cell.follow_map(),
                     cell.list_standbys(session.epoch),
+                    relay_questions(&cell, session.epoch, &jobs),
                     publish::send(&cell, &session, published),
                     publish::deliver(&cell, prepared.bus, arrived)
                 )
@@ -85,17 +105,40 @@ impl ShardSession {
             tokio::select! {
                 biased;
                 _ = session.wait_end() => {}
-                reason = mover.run(offered) => session.end(reason),
+                reason = mover.run(prepared.control, asked) => session.end(reason),
                 _ = others => {}
             }
         })
     }
 
-    /// Passes captured bytes that begin at `start` to the move, if there is one.
-    pub(crate) fn on_captured(&self, start: Offset, bytes: &[u8]) {
+    /// Passes captured bytes that begin at `start` to the move, if there is one, and to the guard.
+    ///
+    /// # Errors
+    /// When the bytes write to another shard's slot. They must not be appended (S19).
+    pub(crate) fn on_captured(&self, start: Offset, bytes: &[u8]) -> Result<(), EndReason> {
+        // The move comes first. So a write that the guard has seen before the last round is among that round's keys.
         if let Some(touched) = &mut *self.touched() {
             touched.feed(start, bytes);
         }
+        // A stock migration into an adopted server must reach the journal, because it deletes the other copy.
+        if self.is_adopted {
+            return Ok(());
+        }
+        self.guard(|guard| guard.feed(start, bytes)).map_err(|slot| {
+            simulation::reached("a write comes after its slot has moved");
+            EndReason::BadStream(format!(
+                "a blocked client or a script has written to slot {slot}, which this shard does not own"
+            ))
+        })
+    }
+
+    pub(super) fn guard<T>(&self, action: impl FnOnce(&mut SlotGuard) -> T) -> T {
+        action(&mut self.guard.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the tracker for a new dedicated connection.
+    pub(crate) fn track_connection(&self) -> UnansweredCommands {
+        self.unanswered.of_connection()
     }
 
     pub(super) fn touched(&self) -> MutexGuard<'_, Option<TouchedKeys>> {

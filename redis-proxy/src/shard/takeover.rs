@@ -15,7 +15,7 @@ use redoubt_env::net::is_loopback;
 use redoubt_env::{Env, Task, planted};
 use redoubt_resp::info::parse_info;
 use redoubt_shards::Slots;
-use redoubt_types::{Epoch, RunId};
+use redoubt_types::{Epoch, Offset, RunId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -193,12 +193,20 @@ impl ShardTakeover {
                 epoch,
                 connection: None,
             };
-            adopted.prepare(server).await?;
+            adopted.prepare(&mut server).await?;
             self.adopted = Some(adopted);
         }
+        let commands = server.call("COMMAND").await?;
+        let [start] = server.numbers(["master_repl_offset"]).await?;
         cell.routes
             .send_modify(|routes| (routes.open, routes.server_id) = (own, nodes.own_id));
-        self.prepared = Some(Prepared { secret, bus });
+        self.prepared = Some(Prepared {
+            secret,
+            bus,
+            control: server.control,
+            commands,
+            start: Offset::new(start),
+        });
         Ok(())
     }
 

@@ -66,7 +66,16 @@ pub enum ProveError {
 /// When the server refuses or can't be reached, or when another process answers. If another process answers, this function also ends the
 /// session.
 pub async fn prove(session: &Session, env: &Env) -> Result<Proven, ProveError> {
-    let mut control = Control::connect(env, &session.upstream, PROVE_DEADLINE).await?;
+    let control = Control::connect(env, &session.upstream, PROVE_DEADLINE).await?;
+    prove_open(session, env, control).await
+}
+
+/// Like [`prove`], for a connection that is open already.
+pub(crate) async fn prove_open(
+    session: &Session,
+    env: &Env,
+    mut control: Control,
+) -> Result<Proven, ProveError> {
     loop {
         let sent_at = session.mark(env.now());
         let commands: &[&[&[u8]]] = &[&[b"INFO", b"server", OWN], &[b"CLIENT", b"INFO"]];

@@ -62,9 +62,10 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Whether the command's first key has a fixed position.
-    pub(crate) fn has_fixed_first_key(&self) -> bool {
-        matches!(self.fields.get(3), Some(Value::Int(first)) if *first > 0)
+    /// Returns the position of the command's first key, if that position is fixed.
+    pub(crate) fn fixed_first_key(&self) -> Option<usize> {
+        let position = self.fields.get(3)?.as_int()?;
+        usize::try_from(position).ok().filter(|position| *position > 0)
     }
 
     /// Returns the command's key specifications.

@@ -2,11 +2,10 @@
 
 mod dev;
 
+use super::{assert_fails, run};
 use redoubt_shards::Change;
 use redoubt_tests::sharded::{CellOptions, ClusterClient, Sharded};
-use redoubt_tests::{
-    NodeSet, PausePoint, Program, assert_contains, ensure, eventually, query, succeeded, words_of,
-};
+use redoubt_tests::{NodeSet, PausePoint, Program, assert_contains, ensure, eventually, query, words_of};
 use redoubt_types::HolderId;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -24,16 +23,6 @@ async fn assert_keys(mut client: ClusterClient) {
     for key in 0..KEYS {
         assert_eq!(client.query::<usize>(("GET", key)).await, key);
     }
-}
-
-async fn run(data: &Sharded, line: &str) -> String {
-    succeeded(data.admin(&words_of(line)).await)
-}
-
-async fn assert_fails(data: &Sharded, line: &str, expected_code: i32, text: &str) {
-    let (code, out, err) = data.admin(&words_of(line)).await;
-    assert_eq!(code, expected_code, "{line}: {out}{err}");
-    assert_contains(&err, &[text]);
 }
 
 /// Starts a command, and waits until it has printed `text`.

@@ -14,6 +14,7 @@ macro_rules! catches {
     )*};
 }
 
+mod guard;
 mod moves;
 mod takeover;
 

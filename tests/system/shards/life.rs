@@ -4,9 +4,10 @@ mod adoption;
 mod bases;
 mod restore;
 
+use super::{assert_fails, run};
 use redoubt_rdb::Summary;
 use redoubt_tests::sharded::{Sharded, key_in_slot};
-use redoubt_tests::{Server, assert_contains, exec, server_summary, succeeded, summary, words_of};
+use redoubt_tests::{Server, exec, server_summary, summary, words_of};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -15,15 +16,8 @@ const SLOTS: [u16; 3] = [5, 500, 16000];
 const EACH_TYPE: &str =
     "SET s 1|SET ttl v PXAT 99999999999999|RPUSH l a b|SADD set a|ZADD z 1 a|HSET h f v|XADD x 1-1 f v";
 
-/// Runs `redoubt`, which must succeed, and returns its stdout.
-async fn run(dataset: &Sharded, line: &str) -> String {
-    succeeded(dataset.admin(&words_of(line)).await)
-}
-
 async fn assert_refused(dataset: &Sharded, line: &str, reason: &str) {
-    let (code, out, err) = dataset.admin(&words_of(line)).await;
-    assert_eq!(code, 1, "{line}: {out}{err}");
-    assert_contains(&err, &[reason]);
+    assert_fails(dataset, line, 1, reason).await;
 }
 
 /// Runs `commands` in each of [`SLOTS`], on the dataset and on a plain server. Returns the plain server's content.

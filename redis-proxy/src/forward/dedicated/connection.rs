@@ -171,11 +171,12 @@ impl Connection {
         session: Arc<Session>,
         (client, input): (Box<dyn Conn>, BytesMut),
         upstream: Box<dyn Conn>,
-        requests: Requests,
+        mut requests: Requests,
         replies: Replies,
         group_search: Option<GroupSearch>,
     ) -> Self {
         let env = common.env.clone();
+        requests.unanswered = session.shard.get().map(|shard| shard.track_connection());
         Connection {
             send_permit: SendPermit::new(Arc::clone(&session)),
             paused: pause::Watcher::new(Arc::clone(&session), env.clone()),

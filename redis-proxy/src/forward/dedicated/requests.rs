@@ -25,6 +25,7 @@ use crate::inspect::{CommandAction, RefusalCode, inspect, names_set_repl};
 use crate::rewrite::server_info::Redacted;
 use crate::settings::changes::{Forwarded, Step};
 use crate::settings::names::changed_by;
+use crate::shard::UnansweredCommands;
 use crate::shard::commands::{ASKING_REPLACEMENT, describes_cluster, is_asking};
 use bytes::{BufMut, BytesMut};
 use command_kind::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
@@ -115,6 +116,8 @@ pub struct Requests {
     last_whole_command: u64,
     /// The number of the last command that may block.
     last_blocking_command: u64,
+    /// Set for a shard, while replies can be matched to commands.
+    pub(super) unanswered: Option<UnansweredCommands>,
     /// Whether replies can no longer be matched to commands.
     uncountable: bool,
     /// A WAIT that is answered once its pause is over.
@@ -166,6 +169,7 @@ impl Requests {
             commands: 0,
             last_whole_command: 0,
             last_blocking_command: 0,
+            unanswered: None,
             uncountable: false,
             paused: None,
             multi: None,
@@ -247,6 +251,9 @@ impl Requests {
         for (number, reply) in (reply_count + 1..).zip(replies) {
             let is_error = matches!(reply.kind, b'-' | b'!');
             self.client_state.identity.on_reply(number, is_error);
+            if let Some(unanswered) = &mut self.unanswered {
+                unanswered.on_replies(number);
+            }
             if let Some(observer) = &mut observer {
                 observer(number, is_error);
             }
@@ -381,7 +388,10 @@ impl Requests {
                     match reply_pattern(&head) {
                         ReplyPattern::AtOnce => {}
                         ReplyPattern::MayBlock => self.last_blocking_command = self.commands,
-                        ReplyPattern::NoneOrMany => self.uncountable = true,
+                        ReplyPattern::NoneOrMany => (self.uncountable, self.unanswered) = (true, None),
+                    }
+                    if let Some(unanswered) = &mut self.unanswered {
+                        unanswered.on_command(self.commands, &head, || self.scanner.whole_head());
                     }
                     if let Some(plain) = &self.plain {
                         let need = plain.anonymous_need(&head);

@@ -77,7 +77,7 @@ fn kind_of(command: &Command<'_>) -> Option<KeyAccess> {
     const HIDDEN_KEY_FLAGS: &[&str] = &["movablekeys", "module", "blocking", "may_replicate"];
     let specifications = command.key_specifications();
     let unclear = command.has_any_flag(&["module"]) || specifications.iter().any(is_inexact_key_spec);
-    if !command.has_fixed_first_key() || unclear {
+    if command.fixed_first_key().is_none() || unclear {
         None
     } else if command.has_any_flag(&["write"]) {
         // All arguments of a write count as keys, so their positions don't matter.

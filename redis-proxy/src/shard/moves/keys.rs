@@ -1,26 +1,31 @@
-//! Lists, watches and deletes the keys of moving slots.
+//! Lists, reads and deletes the keys of moving slots.
 
-use super::touched::Changes;
-use super::{Mover, TouchedKeys};
-use crate::hold::clean_reads::command_keys::KeyedCommands;
+use super::SERVER_DEADLINE;
+use crate::session::Session;
 use crate::shard::Failure;
 use crate::shard::link::strings;
 use crate::shard::server::{ClusterServer, Command, words};
 use crate::shard::session::commit_barrier;
 use bytes::Bytes;
 use redoubt_resp::reply::Value;
-use redoubt_shards::{Slots, slot_of};
-use redoubt_types::Offset;
-use std::collections::BTreeMap;
+use redoubt_shards::Slots;
 use std::io;
-use std::sync::Arc;
+use std::time::Duration;
 
 /// How many slots are listed in one pipeline.
 pub(super) const LISTED_SLOTS_MAX: usize = 32;
 /// The most keys in one pipeline, so that the server's clients wait only briefly.
 pub(super) const BATCH_KEYS_MAX: usize = 512;
-/// The number of slots whose keys are measured, and the number of keys in each.
-const SAMPLE: (usize, u32) = (64, 4);
+/// The memory from which the copy of one key takes about as long as a whole pause.
+pub(super) const LARGE_KEY_BYTES: u64 = 8 * 1024 * 1024;
+/// The size from which the commands for some keys may keep the server silent.
+const SILENT_BYTES: u64 = 1024 * 1024;
+const SILENCE_EXCUSED_EVERY: Duration = Duration::from_millis(500);
+
+/// Returns the longest time that a working server needs for keys of this size: a second for each megabyte.
+pub(super) fn time_for(bytes: u64) -> Duration {
+    Duration::from_micros(bytes)
+}
 
 fn number(reply: &Value) -> u64 {
     reply.as_int().unwrap_or(0).unsigned_abs()
@@ -69,77 +74,44 @@ impl ClusterServer {
             .collect())
     }
 
-    /// Estimates the memory of the slots' keys from a sample.
-    pub(super) async fn estimate_bytes(&mut self, slots: &Slots) -> Result<u64, Failure> {
-        let commands = Vec::from_iter(
-            slots
-                .iter()
-                .map(|slot| words(format!("CLUSTER COUNTKEYSINSLOT {slot}"))),
-        );
-        let counts = self.call_all(&commands).await?;
-        let counts = BTreeMap::from_iter(
-            slots
-                .iter()
-                .zip(counts.iter().map(number))
-                .filter(|(_, count)| *count > 0),
-        );
-        let sample = Vec::from_iter(counts.keys().copied().step_by(counts.len() / SAMPLE.0 + 1));
-        let keys = self.keys(&sample, SAMPLE.1).await?;
-        let (mut sampled_bytes, mut sampled_keys) = (0, 0);
-        for (key, bytes) in keys.iter().zip(self.sizes(&keys).await?) {
-            let weight = counts
-                .get(&slot_of(key))
-                .map_or(0, |count| count.div_ceil(SAMPLE.1.into()));
-            sampled_bytes += bytes * weight;
-            sampled_keys += weight;
-        }
-        Ok(sampled_bytes / sampled_keys.max(1) * counts.values().sum::<u64>())
-    }
-}
-
-impl Mover {
-    /// Begins to note flushes, and the keys of `slots` that change from now on.
-    pub(super) async fn watch_keys(
+    /// Like [`ClusterServer::call_asking`], for keys of this size. The server's silence meanwhile does not end the session.
+    pub(super) async fn call_on_keys(
         &mut self,
-        server: &mut ClusterServer,
-        slots: Slots,
-    ) -> Result<(), Failure> {
-        if self.command_table.is_none() {
-            self.command_table = Some(Arc::new(KeyedCommands::of(&server.call("COMMAND").await?)));
+        session: &Session,
+        commands: Vec<Command>,
+        bytes: u64,
+    ) -> Result<Vec<Value>, Failure> {
+        let env = self.env.clone();
+        self.deadline = SERVER_DEADLINE + time_for(bytes);
+        let mut call = std::pin::pin!(self.call_asking(commands));
+        loop {
+            match env.timeout(SILENCE_EXCUSED_EVERY, &mut call).await {
+                Ok(replies) => return replies,
+                Err(_) if bytes >= SILENT_BYTES => session.restart_deadline(env.now()),
+                Err(_) => {}
+            }
         }
-        *self.shard.touched() = Some(TouchedKeys::new(
-            slots,
-            self.command_table.clone().unwrap_or_default(),
-        ));
-        let [start] = server.numbers(["master_repl_offset"]).await?;
-        if let Some(touched) = &mut *self.shard.touched() {
-            touched.start_at(Offset::new(start));
-        }
-        Ok(())
     }
 
-    /// Returns the changes that the server has executed since the last call, once they are committed.
-    pub(super) async fn committed_changes(&self) -> Result<Changes, Failure> {
-        commit_barrier(&self.session).await;
-        let changes = self.shard.touched().as_mut().and_then(TouchedKeys::take);
-        self.check_not_flushed().map(|()| changes.unwrap_or_default())
+    /// Returns the slots that have keys, with the number of their keys.
+    pub(super) async fn counts(&mut self, slots: &Slots) -> Result<Vec<(u16, u64)>, Failure> {
+        let count = |slot| words(format!("CLUSTER COUNTKEYSINSLOT {slot}"));
+        let counts = self.call_all(&Vec::from_iter(slots.iter().map(count))).await?;
+        let counts = slots.iter().zip(counts.iter().map(number));
+        Ok(counts.filter(|(_, count)| *count > 0).collect())
     }
 
-    pub(super) fn check_not_flushed(&self) -> Result<(), Failure> {
-        match self.shard.touched().as_mut().is_none_or(TouchedKeys::was_flushed) {
-            true => Err(Failure::Interrupted(format!(
-                "a client flushed {}",
-                self.cell.journal()
-            ))),
-            false => Ok(()),
-        }
+    /// Returns the number of keys outside `slots`. No client may write meanwhile.
+    pub(super) async fn count_others(&mut self, slots: &Slots) -> Result<u64, Failure> {
+        let inside = self.counts(slots).await?.iter().map(|(_, count)| count).sum();
+        Ok(number(&self.call("DBSIZE").await?).saturating_sub(inside))
     }
 
     /// Deletes all keys of these importing slots, and waits for the commit.
-    pub(super) async fn clear(&self, server: &mut ClusterServer, slots: &Slots) -> Result<(), Failure> {
+    pub(super) async fn clear(&mut self, session: &Session, slots: &Slots) -> Result<(), Failure> {
         for slots in Vec::from_iter(slots.iter()).chunks(LISTED_SLOTS_MAX) {
             loop {
-                let keys = server.keys(slots, BATCH_KEYS_MAX as u32).await?;
+                let keys = self.keys(slots, BATCH_KEYS_MAX as u32).await?;
                 if keys.is_empty() {
                     break;
                 }
@@ -148,13 +120,13 @@ impl Mover {
                         .iter()
                         .map(|key| vec!["UNLINK".into(), key.clone()])
                         .collect();
-                    server.call_asking(commands).await?;
-                    commit_barrier(&self.session).await;
+                    self.call_asking(commands).await?;
+                    commit_barrier(session).await;
                 }
             }
         }
         // An earlier session may have deleted the keys without a commit.
-        commit_barrier(&self.session).await;
+        commit_barrier(session).await;
         Ok(())
     }
 }

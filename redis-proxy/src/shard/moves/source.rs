@@ -1,44 +1,35 @@
 //! Performs the source's side of a move.
 
-use super::keys::{BATCH_KEYS_MAX, LISTED_SLOTS_MAX};
-use super::touched::Changes;
+use super::copier::{Copier, Target};
+use super::room::Room;
 use super::{ADOPTED, Mover};
 use crate::shard::Failure;
-use crate::shard::link::{Link, broken};
-use crate::shard::server::{ClusterServer, Command, words};
+use crate::shard::first_key::Delay;
+use crate::shard::link::Link;
+use crate::shard::server::{ClusterServer, words};
 use crate::shard::session::commit_barrier;
-use bytes::Bytes;
 use redoubt_client::{Freshness, printable};
 use redoubt_env::planted;
 use redoubt_resp::reply::Value;
-use redoubt_shards::{Change, DropCause, Master, Outgoing, SlotRecord, Slots};
+use redoubt_shards::{Change, DropCause, Outgoing, SlotRecord, Slots, slot_of};
+use redoubt_types::BootTime;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The source freezes the slots once a round of copies takes less than this, once the rounds stop getting shorter, or after `ROUNDS_MAX` rounds.
 const ROUND_GOAL: Duration = Duration::from_millis(30);
 const ROUNDS_MAX: usize = 8;
-/// How long the last round may take. A single slot gets longer, because its move can't be split.
+/// How long the last round may take. A single slot has no such limit, because its move can't be split.
 const FREEZE_MAX: Duration = Duration::from_secs(1);
-const SINGLE_SLOT_FREEZE_MAX: Duration = Duration::from_secs(10);
-/// How long the target may take for an answer. A failover of the target ends the wait sooner.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
-/// A message ends with the key that reaches this size.
-const BATCH_BYTES: u64 = 1024 * 1024;
-/// The default of `proto-max-bulk-len`.
-const DUMP_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// A server checks each blocked client once a second, and redirects it if its slot is neither owned nor importing.
-const UNBLOCK_WAIT: Duration = Duration::from_millis(1200);
+/// How long the last round waits for the commands of modules. The guard handles a later write.
+const MODULE_WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long the source measures its keys before each batch.
+const MEASURE_TIME_MAX: Duration = Duration::from_millis(250);
+/// A server checks each blocked client once a second, and redirects it if its slot is neither owned nor importing. The source stops waiting
+/// for that once the server has answered this often, with this time between the answers. The guard handles a client that stays.
+const UNBLOCK_WAIT_MAX: (usize, Duration) = (50, Duration::from_millis(100));
 
-/// The connections of one move.
-struct Copier<'a> {
-    outgoing: &'a Outgoing,
-    target: Master,
-    link: Link,
-    /// This connection only reads, so a timeout may interrupt it.
-    server: ClusterServer,
-}
-
-fn is_open(record: &SlotRecord, id: u64) -> bool {
+pub(super) fn is_open(record: &SlotRecord, id: u64) -> bool {
     record.open_move().is_some_and(|open| open.id == id)
 }
 
@@ -47,7 +38,6 @@ impl Mover {
     pub(super) async fn decide(&mut self, outgoing: &Outgoing) -> Result<(), Failure> {
         if self.tried.as_ref().is_none_or(|(id, _)| *id != outgoing.id) {
             let given = self.give(outgoing).await;
-            *self.shard.touched() = None;
             self.cell
                 .routes
                 .send_modify(|routes| routes.frozen = Slots::default());
@@ -55,7 +45,7 @@ impl Mover {
                 Ok(()) => return given,
                 // Only a change of the slots has an effect that can be unknown. The other commands read.
                 Err(Failure::Server(_)) if self.server_slots.is_none() => return given,
-                Err(failure @ Failure::TooSlow) => (DropCause::TooSlow, failure),
+                Err(failure @ (Failure::TooSlow | Failure::SlowSlots(_))) => (DropCause::TooSlow, failure),
                 Err(failure @ Failure::Refused(_)) => (DropCause::Refused, failure),
                 Err(failure) => (DropCause::Interrupted, failure),
             };
@@ -71,43 +61,27 @@ impl Mover {
 
     async fn give(&mut self, outgoing: &Outgoing) -> Result<(), Failure> {
         let env = self.cell.env.clone();
-        let mut copier = self.offer(outgoing).await?;
-        self.watch_keys(&mut copier.server, outgoing.slots.clone())
-            .await?;
-        self.copy_slots(&mut copier, &outgoing.slots).await?;
-        let mut previous = Duration::MAX;
-        for _ in 0..ROUNDS_MAX {
-            let began = env.now();
-            self.copy_changes(&mut copier).await?;
-            let took = env.now().since(began);
-            if took < ROUND_GOAL || took + took / 3 > std::mem::replace(&mut previous, took) {
-                break;
-            }
+        let (target, mut server) = self.offer(outgoing).await?;
+        let mut copier = Copier {
+            target,
+            watch: self.watch_keys(&mut server, outgoing.slots.clone()).await?,
+            server,
+            large: self.hot_keys.clone(),
+            postponed: Default::default(),
+            round_bytes: Default::default(),
+            is_frozen: false,
+        };
+        let frozen_at = self.copy_and_freeze(&mut copier, &outgoing.slots).await;
+        if let Err(Failure::SlowSlots(slots)) = &frozen_at {
+            self.hot_keys.extend(
+                copier
+                    .large
+                    .into_iter()
+                    .filter(|key| slots.contains(slot_of(key))),
+            );
         }
-        self.pause_at("pause_before_freeze").await;
-        let (frozen_at, own) = (env.now(), self.cell.routes.borrow().server_slots().0);
-        self.cell
-            .routes
-            .send_modify(|routes| routes.frozen = outgoing.slots.clone());
-        self.set_slots((&own - &outgoing.slots, outgoing.slots.clone()))
-            .await?;
-        let last_round = async {
-            if !planted::on("s07_no_copy_after_the_freeze") {
-                self.copy_changes(&mut copier).await?;
-            }
-            if !planted::on("s13_caches_stay") {
-                self.shard.close_caches().await;
-            }
-            Ok::<_, Failure>(())
-        };
-        let freeze_max = if outgoing.slots.len() == 1 {
-            SINGLE_SLOT_FREEZE_MAX
-        } else {
-            FREEZE_MAX
-        };
-        env.timeout(freeze_max, last_round)
-            .await
-            .map_err(|_| Failure::TooSlow)??;
+        let frozen_at = frozen_at?;
+        self.hot_keys.retain(|key| !outgoing.slots.contains(slot_of(key)));
         self.pause_at("pause_before_give").await;
         let (give, needs) = (Change::Give(env.wall()), |record: &SlotRecord| {
             is_open(record, outgoing.id)
@@ -123,8 +97,8 @@ impl Mover {
         self.commit(give, needs).await?;
         // Both masters would learn the other's record anyway. These steps only shorten the pause.
         let announce = async {
-            copier.link.send(&words("GIVEN")).await?;
-            drop(copier.link.receive().await);
+            copier.target.link.send(&words("GIVEN")).await?;
+            drop(copier.target.link.receive().await);
             Ok::<_, Failure>(self.cell.fetch(Freshness::Confirmed(&outgoing.target)).await?)
         };
         drop(env.timeout(FREEZE_MAX, announce).await);
@@ -134,8 +108,71 @@ impl Mover {
         Ok(())
     }
 
+    /// Returns the time of the freeze, once the target has all keys and the guard refuses further writes.
+    async fn copy_and_freeze(&mut self, copier: &mut Copier<'_>, slots: &Slots) -> Result<BootTime, Failure> {
+        let (env, can_be_split) = (self.cell.env.clone(), slots.len() > 1);
+        copier.copy_slots(slots).await?;
+        let mut previous = Duration::MAX;
+        for _ in 0..ROUNDS_MAX {
+            let began = env.now();
+            copier.copy_changes().await?;
+            if can_be_split && !copier.postponed.is_empty() {
+                return Err(Failure::SlowSlots(
+                    copier.postponed.iter().map(|key| slot_of(key)).collect(),
+                ));
+            }
+            let took = env.now().since(began);
+            if took < ROUND_GOAL || took + took / 3 > std::mem::replace(&mut previous, took) {
+                break;
+            }
+        }
+        self.pause_at("pause_before_freeze").await;
+        let (frozen_at, own) = (env.now(), self.cell.routes.borrow().server_slots().0);
+        self.cell
+            .routes
+            .send_modify(|routes| routes.frozen = slots.clone());
+        self.set_slots((&own - slots, slots.clone())).await?;
+        copier.is_frozen = true;
+        if own == *slots
+            && let count @ 1.. = copier.server.count_others(slots).await?
+        {
+            // A shard without slots can be removed, with all its keys (S20).
+            return Err(self.leftovers(&format!("the source would keep only leftover keys ({count})")));
+        }
+        if let Some(answered) = self.shard.unanswered.take(Delay::Module, slots) {
+            let _ = env.timeout(MODULE_WAIT_MAX, answered).await;
+        }
+        if !can_be_split {
+            return self.last_round(copier).await.map(|()| frozen_at);
+        }
+        match env.timeout(FREEZE_MAX, self.last_round(copier)).await {
+            Ok(copied) => copied.map(|()| frozen_at),
+            Err(_) if copier.slow_slots().is_empty() => Err(Failure::TooSlow),
+            Err(_) => Err(Failure::SlowSlots(copier.slow_slots())),
+        }
+    }
+
+    /// Repeats the last round while blocked clients or scripts write to the frozen slots (S19).
+    async fn last_round(&self, copier: &mut Copier<'_>) -> Result<(), Failure> {
+        if !planted::on("s13_caches_stay") {
+            self.shard.close_caches().await;
+        }
+        for _ in 0..ROUNDS_MAX {
+            if !planted::on("s07_no_copy_after_the_freeze") {
+                copier.copy_changes().await?;
+            }
+            self.pause_at("pause_before_seal").await;
+            if self.shard.guard(|guard| guard.seal()) {
+                return Ok(());
+            }
+        }
+        Err(Failure::Interrupted(
+            "a script or a module keeps writing to the frozen slots".to_owned(),
+        ))
+    }
+
     /// Checks that the move can succeed, and makes the target accept it.
-    async fn offer<'a>(&mut self, outgoing: &'a Outgoing) -> Result<Copier<'a>, Failure> {
+    async fn offer<'a>(&mut self, outgoing: &'a Outgoing) -> Result<(Target<'a>, ClusterServer), Failure> {
         let name = &outgoing.target;
         // An earlier move may have left slots frozen.
         self.follow_record().await?;
@@ -147,146 +184,39 @@ impl Mover {
             return Err(Failure::Refused("some of the slots have two owners".to_owned()));
         }
         let record = map.record(name).cloned().unwrap_or_default();
-        let target = record.master.ok_or_else(|| {
+        let master = record.master.ok_or_else(|| {
             Failure::Interrupted(format!(
                 "the master of {name} is unknown: check that a cell serves it"
             ))
         })?;
-        let (server, link) = (self.connect().await?, Link::connect(&self.cell, &target).await?);
-        let mut copier = Copier {
+        let mut server = self.connect().await?;
+        let mut target = Target {
+            cell: Arc::clone(&self.cell),
             outgoing,
-            target,
-            link,
-            server,
+            link: Link::connect(&self.cell, &master).await?,
+            master,
         };
-        if let Ok(free) = self.ask(&mut copier, words("OFFER")).await?.parse::<u64>() {
-            let needed = copier
-                .server
-                .estimate_bytes(&(&(&outgoing.planned | &outgoing.slots) & &own))
-                .await?;
-            if needed > free {
-                let [needed, free] = [needed, free].map(|bytes| bytes as f64 / 1e6);
-                return Err(Failure::Refused(format!(
-                    "the keys need about {needed:.1} MB, but {name} has {free:.1} MB of free memory: raise its maxmemory"
-                )));
+        let room = Room::decode(&target.ask(words("OFFER ALL")).await?);
+        if !room.holds_all_of(server.numbers(["used_memory"]).await?[0]) {
+            let planned = &(&outgoing.planned | &outgoing.slots) & &own;
+            if let Some(why) = room.refusal(&server.measure(&planned, MEASURE_TIME_MAX).await?, name) {
+                return Err(Failure::Refused(why));
             }
         }
-        self.ask(
-            &mut copier,
-            words(format!(
-                "ACCEPT {} {} {}",
-                self.cell.journal(),
-                outgoing.id,
-                outgoing.slots
-            )),
-        )
-        .await?;
+        let accept = format!(
+            "ACCEPT {} {} {}",
+            self.cell.journal(),
+            outgoing.id,
+            outgoing.slots
+        );
+        target.ask(words(accept)).await?;
         if record.slots.is_empty()
-            && let Value::Bulk(dump) = copier.server.call("FUNCTION DUMP").await?
+            && let Value::Bulk(dump) = server.call("FUNCTION DUMP").await?
         {
             commit_barrier(&self.session).await;
-            self.ask(&mut copier, vec!["FUNCTIONS".into(), dump]).await?;
+            target.ask(vec!["FUNCTIONS".into(), dump]).await?;
         }
-        Ok(copier)
-    }
-
-    /// Copies everything that has changed since the last round. The last message also checks that the target still has all copies (S9).
-    async fn copy_changes(&self, copier: &mut Copier<'_>) -> Result<(), Failure> {
-        let Changes { keys, slots } = self.committed_changes().await?;
-        if !slots.is_empty() {
-            let slots = Slots::from_iter(slots);
-            self.ask(copier, words(format!("CLEAR {slots}"))).await?;
-            self.copy_slots(copier, &slots).await?;
-        }
-        match keys.is_empty() {
-            true => self.ask(copier, words("KEYS")).await.map(drop),
-            false => self.copy_keys(copier, &Vec::from_iter(keys)).await,
-        }
-    }
-
-    async fn copy_slots(&self, copier: &mut Copier<'_>, slots: &Slots) -> Result<(), Failure> {
-        for slots in Vec::from_iter(slots.iter()).chunks(LISTED_SLOTS_MAX) {
-            let keys = copier.server.keys(slots, i32::MAX.unsigned_abs()).await?;
-            self.copy_keys(copier, &keys).await?;
-        }
-        Ok(())
-    }
-
-    async fn copy_keys(&self, copier: &mut Copier<'_>, keys: &[Bytes]) -> Result<(), Failure> {
-        for keys in keys.chunks(BATCH_KEYS_MAX) {
-            let (mut start, mut bytes) = (0, 0);
-            for (end, size) in (1..).zip(copier.server.sizes(keys).await?) {
-                bytes += size;
-                if bytes >= BATCH_BYTES || end == keys.len() {
-                    self.copy_batch(copier, &keys[start..end]).await?;
-                    (start, bytes) = (end, 0);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn copy_batch(&self, copier: &mut Copier<'_>, batch: &[Bytes]) -> Result<(), Failure> {
-        let reads = batch
-            .iter()
-            .flat_map(|key| ["DUMP", "PEXPIRETIME"].map(|name| vec![name.into(), key.clone()]))
-            .collect();
-        let replies = copier.server.call_asking(reads).await?;
-        let mut message = words("KEYS");
-        for (key, replies) in batch.iter().zip(replies.chunks(2)) {
-            let (expiry, dump) = match replies {
-                [Value::Bulk(dump), _] if dump.len() > DUMP_BYTES_MAX => {
-                    return Err(Failure::Refused(format!(
-                        "a key in slot {} has more than 512 MB",
-                        redoubt_shards::slot_of(key)
-                    )));
-                }
-                [Value::Bulk(dump), Value::Int(expiry @ -1..)] => (*expiry.max(&0), dump.clone()),
-                _ => (0, Bytes::new()),
-            };
-            message.extend([key.clone(), expiry.to_string().into(), dump]);
-        }
-        commit_barrier(&self.session).await;
-        // A flush between two reads of the last round would leave the target with only some of the keys.
-        self.check_not_flushed()?;
-        self.ask(copier, message).await.map(drop)
-    }
-
-    /// Sends a message, and returns the argument of the target's `OK`.
-    async fn ask(&self, copier: &mut Copier<'_>, message: Command) -> Result<String, Failure> {
-        let Copier {
-            outgoing,
-            target,
-            link,
-            ..
-        } = copier;
-        let exchange = async {
-            link.send(&message).await?;
-            link.receive().await
-        };
-        let mut routes = self.cell.routes.subscribe();
-        let ended = routes.wait_for(|routes| {
-            let master = routes
-                .map()
-                .record(&outgoing.target)
-                .and_then(|record| record.master.as_ref());
-            master != Some(target)
-                || !routes
-                    .map()
-                    .record(&routes.own)
-                    .is_some_and(|own| is_open(own, outgoing.id))
-        });
-        let answer = tokio::select! {
-            biased;
-            _ = ended => return Err(Failure::Interrupted("the target began a new epoch, or the move was cancelled".to_owned())),
-            answer = self.cell.env.timeout(ANSWER_DEADLINE, exchange) => answer.map_err(broken)??,
-        };
-        let text = String::from_utf8_lossy(&answer[1..].concat()).into_owned();
-        match &answer[0][..] {
-            b"OK" => Ok(text),
-            b"REFUSED" => Err(Failure::Refused(format!("{}: {text}", outgoing.target))),
-            _ => Err(Failure::Interrupted(format!("{}: {text}", outgoing.target))),
-        }
+        Ok((target, server))
     }
 
     /// Deletes the copies of a given move, once its slots are taken (S11).
@@ -298,15 +228,20 @@ impl Mover {
             }
             routes.server_slots()
         };
-        let mut server = self.connect().await?;
-        if server.numbers(["blocked_clients"]).await? != [0] {
+        if let Some(answered) = self.shard.unanswered.take(Delay::WaitsForKey, &given) {
             // Deleting a stream would end a blocked read with an error. The copies of a later move would wake a blocked pop.
             self.set_slots((own.clone(), Slots::default())).await?;
-            self.cell.env.sleep(UNBLOCK_WAIT).await;
-            server = self.connect().await?;
+            let (mut answered, env) = (std::pin::pin!(answered), self.cell.env.clone());
+            for _ in 0..UNBLOCK_WAIT_MAX.0 {
+                if env.timeout(UNBLOCK_WAIT_MAX.1, &mut answered).await.is_ok() {
+                    break;
+                }
+                self.server().await?;
+            }
         }
         self.set_slots((own, given.clone())).await?;
-        self.clear(&mut server, &given).await?;
+        let session = Arc::clone(&self.session);
+        self.server().await?.0.clear(&session, &given).await?;
         self.commit(Change::Close, |record| record.given_move().is_some())
             .await?;
         self.follow_record().await

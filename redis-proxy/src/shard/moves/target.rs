@@ -1,6 +1,8 @@
 //! Performs the target's side of a move.
 
-use super::{ADOPTED, Mover};
+use super::measure::RESTORE_BYTES;
+use super::room::{Room, appendable_bytes};
+use super::{ADOPTED, Mover, RETRY_PAUSE};
 use crate::shard::Failure;
 use crate::shard::link::{Link, broken};
 use crate::shard::server::{ClusterServer, Command};
@@ -17,6 +19,11 @@ use std::time::Duration;
 /// How long the source may be silent before and after Accept.
 const OFFER_SILENCE_MAX: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(90);
+/// How long a copy waits for a compaction that frees some of the disk quota. The source waits longer for the answer.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(25);
+/// The target asks for its journal's space again after this many bytes, because clients write too.
+const UNCHECKED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
 /// The lowest limit that a server can have for its input, and the bytes that it may read beside an argument.
 const INPUT_LIMIT_MIN: usize = 1024 * 1024;
 const INPUT_MARGIN_BYTES: usize = 64 * 1024;
@@ -86,9 +93,8 @@ async fn check_length(server: &mut ClusterServer, bytes: usize) -> Result<(), Fa
 
 impl Mover {
     /// Stores a source's copies, until the link fails or the source has decided.
-    pub(super) async fn receive(&mut self, link: &mut Link) -> Result<(), Failure> {
-        let received = self.accept(link).await;
-        *self.shard.touched() = None;
+    pub(super) async fn receive(&mut self, link: &mut Link, wants_all_limits: bool) -> Result<(), Failure> {
+        let received = self.accept(link, wants_all_limits).await;
         let (name, failure) = match received {
             Ok(()) | Err(Failure::Server(_)) => return received,
             Err(failure @ Failure::Refused(_)) => ("REFUSED", failure),
@@ -99,7 +105,7 @@ impl Mover {
         Ok(())
     }
 
-    async fn accept(&mut self, link: &mut Link) -> Result<(), Failure> {
+    async fn accept(&mut self, link: &mut Link, wants_all_limits: bool) -> Result<(), Failure> {
         let is_busy = || Failure::Interrupted("the shard takes part in another move".to_owned());
         if self.shard.is_adopted {
             return Err(Failure::Refused(ADOPTED.to_owned()));
@@ -108,12 +114,14 @@ impl Mover {
         }
         let mut server = self.connect().await?;
         let (free, evicted_before) = memory(&mut server).await?;
-        link.send(&[
-            "OK".into(),
-            free.map_or("unlimited".to_owned(), |bytes| bytes.to_string())
-                .into(),
-        ])
-        .await?;
+        let [backlog_size, backlog_bytes, dataset_bytes] = server
+            .numbers(["repl_backlog_size", "repl_backlog_histlen", "used_memory_dataset"])
+            .await?;
+        let (space, mut room) = (self.cell.client.space(JOURNAL_DEADLINE).await?, Room::default());
+        (room.memory, room.backlog) = (free, Some(backlog_size.saturating_sub(backlog_bytes)));
+        let limits = room.with_space(space, dataset_bytes).encode();
+        let limits = &limits[..if wants_all_limits { limits.len() } else { 1 }];
+        link.send(&[&["OK".into()], limits].concat()).await?;
         let message = self
             .cell
             .env
@@ -121,27 +129,55 @@ impl Mover {
             .await
             .map_err(broken)??;
         let incoming = parse_accept(&message).ok_or_else(invalid)?;
+        if !planted::on("s20_leftovers_are_deleted") {
+            self.check_no_leftovers(&incoming.slots).await?;
+        }
         self.commit(Change::Accept(incoming.clone()), |record| !record.is_moving())
             .await?;
         if self.record()?.incoming.as_ref() != Some(&incoming) {
             return Err(is_busy());
         }
         self.follow_record().await?;
-        self.clear(&mut server, &incoming.slots).await?;
-        self.watch_keys(&mut server, Slots::default()).await?;
+        let watch = self.watch_keys(&mut server, Slots::default()).await?;
+        let mut unchecked_bytes = appendable_bytes(space).min(UNCHECKED_BYTES_MAX);
         loop {
             link.send(&["OK".into()]).await?;
             let Some(message) = self.next_message(link, &incoming).await? else {
                 return Ok(());
             };
+            let bytes = message
+                .iter()
+                .map(|part| part.len() as u64 + RESTORE_BYTES / 3)
+                .sum();
+            unchecked_bytes = match unchecked_bytes.checked_sub(bytes) {
+                Some(left) => left,
+                None => self.wait_for_space(bytes).await?.min(UNCHECKED_BYTES_MAX),
+            };
             self.store(&mut server, &message, &incoming.slots).await?;
-            commit_barrier(&self.session).await;
             if !planted::on("s09_target_ignores_lost_copies") {
-                self.check_not_flushed()?;
+                watch.check_not_flushed()?;
                 if memory(&mut server).await?.1 != evicted_before {
                     return Err(Failure::Refused(
                         "its memory is full, and it evicts keys: raise its maxmemory".to_owned(),
                     ));
+                }
+            }
+        }
+    }
+
+    /// Waits until `bytes` fit the journal's disk quota, because no client could write at that quota. Returns the bytes that fit after them.
+    async fn wait_for_space(&self, bytes: u64) -> Result<u64, Failure> {
+        let (env, journal) = (&self.cell.env, self.cell.journal());
+        let until = env.now().plus(COMPACTION_WAIT_MAX);
+        loop {
+            let space = self.cell.client.space(JOURNAL_DEADLINE).await?;
+            match appendable_bytes(space).checked_sub(bytes) {
+                Some(left) => return Ok(left),
+                None if env.now() < until => env.sleep(RETRY_PAUSE).await,
+                None => {
+                    return Err(Failure::Interrupted(format!(
+                        "its disk quota is nearly used up: raise it with `redoubt journal quota {journal}`"
+                    )));
                 }
             }
         }
@@ -164,6 +200,7 @@ impl Mover {
         }
     }
 
+    /// Does the work of one message, and waits for the commit.
     async fn store(
         &self,
         server: &mut ClusterServer,
@@ -171,32 +208,40 @@ impl Mover {
         slots: &Slots,
     ) -> Result<(), Failure> {
         match (&message[0][..], &message[1..]) {
-            (b"FUNCTIONS", [dump]) => server
-                .call_all(&[vec![
+            (b"FUNCTIONS", [dump]) => {
+                let restore = vec![
                     "FUNCTION".into(),
                     "RESTORE".into(),
                     dump.clone(),
                     "REPLACE".into(),
-                ]])
-                .await
-                .map(drop),
+                ];
+                server.call_all(&[restore]).await?;
+                commit_barrier(&self.session).await;
+                Ok(())
+            }
             (b"CLEAR", [cleared]) => {
                 let cleared: Slots = String::from_utf8_lossy(cleared).parse().map_err(|_| invalid())?;
-                self.clear(server, &(&cleared & slots)).await
+                server.clear(&self.session, &(&cleared & slots)).await
             }
             (b"KEYS", parts) => {
                 check_length(server, parts.iter().map(Bytes::len).max().unwrap_or(0)).await?;
                 // The server holds each dump in its input and in its backlog, beside the value.
-                let needed = 3 * parts.iter().map(Bytes::len).sum::<usize>() as u64;
-                if memory(server).await?.0.is_some_and(|free| free < needed) {
+                let bytes = parts.iter().map(Bytes::len).sum::<usize>() as u64;
+                if memory(server).await?.0.is_some_and(|free| free < 3 * bytes) {
                     return Err(Failure::Refused(
                         "the keys don't fit its memory: raise its maxmemory".to_owned(),
                     ));
                 }
-                server
-                    .call_asking(restores(parts, slots).ok_or_else(invalid)?)
-                    .await
-                    .map(drop)
+                let commands = restores(parts, slots).ok_or_else(invalid)?;
+                let restored = commands.iter().filter(|command| command[0] == "RESTORE");
+                let keys = restored.map(|command| Bytes::copy_from_slice(&command[1]));
+                self.shard.guard(|guard| guard.copies.extend(keys));
+                let stored = server.call_on_keys(&self.session, commands, bytes).await;
+                if !matches!(stored, Err(Failure::Server(_))) {
+                    commit_barrier(&self.session).await;
+                    self.shard.guard(|guard| guard.copies.clear());
+                }
+                stored.map(drop)
             }
             _ => Err(invalid()),
         }
@@ -248,7 +293,8 @@ impl Mover {
                 // If the source's journal is gone, these copies are the last ones.
                 if map.record(&incoming.source).is_some() {
                     self.follow_record().await?;
-                    self.clear(&mut self.connect().await?, &incoming.slots).await?;
+                    let session = Arc::clone(&self.session);
+                    self.server().await?.0.clear(&session, &incoming.slots).await?;
                 }
                 Change::Abandon
             }

@@ -34,5 +34,7 @@ is hello client -c get greeting
 
 pick 'shards assign'
 says 'have one owner' $picked
+run 'shards discard'
+printed 'orders-2 has no leftovers'
 run 'shards delete' <<<orders
 is '[]' slot_counts

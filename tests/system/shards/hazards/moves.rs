@@ -23,16 +23,16 @@ catches! {
 
 const BRIEFLY: Duration = Duration::from_millis(300);
 
-struct HeldMove {
+pub(super) struct HeldMove {
     dataset: Sharded,
     pause: PausePoint,
     opened: Move,
-    source: u16,
-    target: u16,
+    pub(super) source: u16,
+    pub(super) target: u16,
 }
 
 impl HeldMove {
-    async fn at(step: &str) -> HeldMove {
+    pub(super) async fn at(step: &str) -> HeldMove {
         let pause = PausePoint::new(step);
         let dataset = Sharded::start(2, 1, CellOptions::default().bugs(pause.planted())).await;
         let (source, target) = (dataset.port(1).await, dataset.port(2).await);
@@ -49,7 +49,7 @@ impl HeldMove {
         }
     }
 
-    async fn finish(&self) -> Result<(), String> {
+    pub(super) async fn finish(&self) -> Result<(), String> {
         self.pause.release();
         let moved = self.dataset.wait_for_move(self.opened).await;
         moved.map_err(|dropped| dropped.why)?;

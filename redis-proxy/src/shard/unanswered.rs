@@ -1,0 +1,87 @@
+//! Tracks the commands that may still write although the server has begun them long ago. A move waits for those in its slots, so that the
+//! [guard](super::guard) seldom has to end a session.
+
+use super::first_key::{Delay, FirstKeys};
+use futures_util::future::join_all;
+use redoubt_resp::request::RequestHead;
+use redoubt_shards::{Slots, slot_of};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+/// Each unanswered command keeps a receiver.
+type Senders = BTreeMap<(Delay, u16), watch::Sender<()>>;
+
+/// The unanswered commands of a session. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(super) struct Unanswered {
+    first_keys: Arc<FirstKeys>,
+    senders: Arc<Mutex<Senders>>,
+}
+
+impl Unanswered {
+    pub(super) fn new(first_keys: Arc<FirstKeys>) -> Self {
+        let senders = Arc::default();
+        Unanswered { first_keys, senders }
+    }
+
+    fn senders(&self) -> MutexGuard<'_, Senders> {
+        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a future that waits for the replies to the commands so far, unless these slots have no such command.
+    pub(super) fn take(&self, delay: Delay, slots: &Slots) -> Option<impl Future<Output = ()> + use<>> {
+        let mut all = self.senders();
+        let senders = slots.iter().filter_map(|slot| all.remove(&(delay, slot)));
+        let senders = Vec::from_iter(senders.filter(|sender| !sender.is_closed()));
+        (!senders.is_empty()).then_some(async move {
+            join_all(senders.iter().map(watch::Sender::closed)).await;
+        })
+    }
+
+    pub(super) fn of_connection(&self) -> UnansweredCommands {
+        UnansweredCommands {
+            session: self.clone(),
+            commands: VecDeque::new(),
+        }
+    }
+}
+
+/// The unanswered commands of one dedicated connection. No such command uses a shared connection.
+#[derive(Debug)]
+pub(crate) struct UnansweredCommands {
+    session: Unanswered,
+    commands: VecDeque<(u64, watch::Receiver<()>)>,
+}
+
+impl UnansweredCommands {
+    /// Call this before the server gets the command with this number. `whole` returns all its arguments, if they have arrived.
+    pub(crate) fn on_command(
+        &mut self,
+        number: u64,
+        head: &RequestHead,
+        whole: impl FnOnce() -> Option<RequestHead>,
+    ) {
+        let first_keys = &self.session.first_keys;
+        let Some(delay) = first_keys.delay(head.name(), head.arg(1)) else {
+            return;
+        };
+        let whole = whole();
+        let args = whole.as_ref().unwrap_or(head).args.iter().skip(1);
+        if let Some(key) = first_keys.first_key(head.name(), args.map(|arg| &arg[..])) {
+            let receiver = self
+                .session
+                .senders()
+                .entry((delay, slot_of(key)))
+                .or_default()
+                .subscribe();
+            self.commands.push_back((number, receiver));
+        }
+    }
+
+    /// Records that the server has answered the commands up to this number.
+    pub(crate) fn on_replies(&mut self, number: u64) {
+        let answered = self.commands.partition_point(|(of, _)| *of <= number);
+        self.commands.drain(..answered);
+    }
+}

@@ -18,13 +18,14 @@ pub(super) mod flag {
     pub(crate) const NO_MULTI: u32 = 1 << 7;
     pub(crate) const ALLOW_BUSY: u32 = 1 << 8;
     pub(crate) const MOVABLE_KEYS: u32 = 1 << 9;
+    pub(crate) const MODULE: u32 = 1 << 10;
     /// Redis does not show this flag.
-    pub(crate) const MAY_REPLICATE: u32 = 1 << 10;
+    pub(crate) const MAY_REPLICATE: u32 = 1 << 11;
 }
 
 /// The names of the flags, from the lowest bit on.
 const FLAG_NAMES: &str =
-    "write readonly admin pubsub noscript blocking no_auth no_multi allow_busy movablekeys";
+    "write readonly admin pubsub noscript blocking no_auth no_multi allow_busy movablekeys module";
 
 type DataFn = fn(&mut Keyspace<'_>, &[Bytes]) -> Outcome;
 type ServerFn = fn(&mut Engine, ClientId, &[Bytes]) -> Outcome;
@@ -99,6 +100,7 @@ static COMMANDS: &[Command] = &[
     data("lindex", 3, READONLY, 1, lists::lindex),
     data("lrange", 4, READONLY, 1, lists::lrange),
     server("blpop", -3, WRITE | NOSCRIPT | BLOCKING, -2, Engine::blpop),
+    server("slow.rpush", 4, WRITE | NOSCRIPT | NO_MULTI | MODULE, 1, Engine::slow_rpush),
     data("hset", -4, WRITE, 1, hashes::hset),
     data("hget", 3, READONLY, 1, hashes::hget),
     data("hdel", -3, WRITE, 1, hashes::hdel),
@@ -173,13 +175,14 @@ static COMMANDS: &[Command] = &[
 ];
 
 /// The model lists these commands only in cluster mode. The size of each reply affects the timing of the simulator's recorded seeds.
-const FOR_SHARDS: [&str; 7] = [
+const FOR_SHARDS: [&str; 8] = [
     "asking",
     "cluster",
     "dump",
     "function|restore",
     "memory",
     "restore",
+    "slow.rpush",
     "unlink",
 ];
 

@@ -1,8 +1,8 @@
-//! Makes clients wait: for an element (`BLPOP`), or for the end of a pause (`CLIENT PAUSE`).
+//! Makes clients wait: for an element (`BLPOP`), for a module's thread (`SLOW.RPUSH`), or for the end of a pause (`CLIENT PAUSE`).
 
 use super::table::flag;
 use super::{ClientId, Engine};
-use crate::dataset::lists::pop_for_blpop;
+use crate::dataset::lists::{pop_for_blpop, rpush};
 use crate::wire::{OK, Outcome, Reply, SYNTAX, integer, is, text};
 use bytes::Bytes;
 
@@ -12,6 +12,11 @@ pub(super) enum Wait {
     Element {
         keys: Vec<Bytes>,
         until_ms: Option<i64>,
+    },
+    /// A module works on this `RPUSH` in a thread.
+    Thread {
+        args: Vec<Bytes>,
+        until_ms: i64,
     },
     Pause,
     /// The shell is writing the RDB file.
@@ -62,6 +67,17 @@ impl Engine {
         {
             self.end_wait(id, Reply::NullArray);
         }
+        let is_done = |_, wait: &Wait| matches!(wait, Wait::Thread { until_ms, .. } if *until_ms < now_ms);
+        for id in self.waiters(is_done) {
+            // Like Redis, the model does not check the slot again.
+            if self.pause.is_none()
+                && let Some(Wait::Thread { args, .. }) = self.client(id).wait.take()
+            {
+                let outcome = rpush(&mut self.keyspace(id), &args);
+                self.end_wait(id, outcome.unwrap_or_else(Reply::Error));
+                self.finish_unit();
+            }
+        }
         if self.pause.is_some_and(|pause| pause.until_ms < now_ms) {
             self.end_pause();
         }
@@ -89,6 +105,14 @@ impl Engine {
         Ok(Reply::Nothing)
     }
 
+    /// `SLOW.RPUSH key value milliseconds` writes late, as `VADD … CAS` of Redis 8 does.
+    pub(super) fn slow_rpush(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
+        let until_ms = self.now.wall_ms.saturating_add(integer(&args[3])?);
+        let args = vec!["RPUSH".into(), args[1].clone(), args[2].clone()];
+        self.begin_wait(id, Wait::Thread { args, until_ms });
+        Ok(Reply::Nothing)
+    }
+
     /// Gives the elements of a changed key to the clients that wait for it. Each pop is a unit of its own.
     pub(super) fn serve_blocked(&mut self, db: u32, key: &Bytes) {
         let waits_for_key =
@@ -103,11 +127,11 @@ impl Engine {
         }
     }
 
-    /// A server that becomes a replica closes the clients that wait for an element.
+    /// A server that becomes a replica closes the clients that wait for an element or a thread.
     pub(super) fn disconnect_blocked(&mut self) {
         const ERROR: &str =
             "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
-        for id in self.waiters(|_, wait| matches!(wait, Wait::Element { .. })) {
+        for id in self.waiters(|_, wait| matches!(wait, Wait::Element { .. } | Wait::Thread { .. })) {
             self.end_wait(id, Reply::Error(ERROR.to_owned()));
             self.close_after_reply(id);
         }

@@ -26,14 +26,16 @@ pub(super) async fn check(cluster: &Cluster) {
 }
 
 /// Checks that each server's process has needed only its first full sync. Further full syncs are allowed after a trim. They are also
-/// allowed for a former master, if its journal could fail over to another cell.
+/// allowed for a former master, if its journal could fail over to another cell, or if a client has written to a slot that had moved.
 fn check_full_syncs(cluster: &Cluster) -> Result<(), String> {
     if cluster.may_need_full_syncs.get() || machine::counts().contains_key("a log is trimmed") {
         return Ok(());
     }
     for cells in cluster.journals.get().iter().map(|journal| journal.cells.get()) {
+        let may_diverge =
+            cells.len() > 1 || machine::counts().contains_key("a write comes after its slot has moved");
         for (cell, server) in cells.iter().filter_map(|cell| Some((cell, cell.model.get()?))) {
-            if server.full_syncs() > 1 && (cells.len() == 1 || !server.was_promoted()) {
+            if server.full_syncs() > 1 && !(may_diverge && server.was_promoted()) {
                 let (name, count) = (&cell.server.name, server.full_syncs());
                 return Err(format!("a full sync is needless: {name} has loaded {count}"));
             }

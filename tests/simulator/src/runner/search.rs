@@ -11,7 +11,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The paths that some seed of a long run must reach. The real programs mark their paths with `redoubt_env::simulation::reached`.
-const RARE_PATHS: [&str; 35] = [
+const RARE_PATHS: [&str; 36] = [
     "a base is compared",
     "a cell hands over",
     "a client gets -BUSY",
@@ -36,6 +36,7 @@ const RARE_PATHS: [&str; 35] = [
     "a node repairs its log",
     "a trim overtakes a replica's sync",
     "a value is corrupted on its way",
+    "a write comes after its slot has moved",
     "an archive is compared",
     "an instance settles",
     "an operator finds an open task",

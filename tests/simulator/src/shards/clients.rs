@@ -143,11 +143,15 @@ impl Client {
                 let positions = self.call(Some(token), &[&script]).await?;
                 self.acknowledge(token, positions.as_array().unwrap_or_default());
             }
-            _ => {
+            choice => {
                 let token = slot.history.lock().begin_write(&lists[..1], began);
-                let position = self
-                    .call(Some(token), &[&["RPUSH", &one, &token.to_string()]])
-                    .await?;
+                let (text, millis) = (token.to_string(), self.random.scaled(1..=2000).to_string());
+                // A write that comes after its slot has moved ends the session, so it needs an earlier fault.
+                let push: &[&str] = match choice < 320 && self.dataset.cluster.is_disturbed.get() {
+                    true => &["SLOW.RPUSH", &one, &text, &millis],
+                    false => &["RPUSH", &one, &text],
+                };
+                let position = self.call(Some(token), &[push]).await?;
                 self.acknowledge(token, &[position]);
             }
         }

@@ -1,6 +1,7 @@
-//! Measures a sharded dataset on three nodes: the pause of a move, and the CPU time of a SET.
+//! Measures a sharded dataset on three nodes: the pause of a move, the move of a large key, and the CPU time of a SET.
 
 mod costs;
+mod large_key;
 mod pause;
 
 use crate::load::{Target, fill, key_name};
@@ -21,6 +22,9 @@ pub(crate) struct ShardsArgs {
     /// The SETs per second during the moves.
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
+    /// The members of the large sorted set.
+    #[arg(long, default_value_t = 1_000_000)]
+    members: u64,
     /// The number of rounds that compare a shard with a cell without shards. The report gives their median.
     #[arg(long, default_value = "11")]
     rounds: NonZeroUsize,
@@ -29,6 +33,7 @@ pub(crate) struct ShardsArgs {
 pub(crate) async fn run(args: ShardsArgs) -> Result<(), String> {
     let mut goals = Goals::new();
     pause::run(&args, &mut goals).await?;
+    large_key::run(args.members, &mut goals).await?;
     costs::run(args.rounds.get(), &mut goals).await?;
     goals.print();
     Ok(())

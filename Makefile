@@ -28,8 +28,9 @@ ADOPT_KEYS ?= 1000000
 # How many journals `make journals` writes to, and how many faults it injects.
 JOURNALS ?= 100
 JOURNALS_ROUNDS ?= 25
-# The completed moves in `make shards`.
+# The completed moves in each run of `make shards`, and its runs: the default server beside a stock cluster, and the newest servers.
 SHARD_MOVES ?= 200
+SHARD_RUNS ?= SHARD_STOCK=1 SHARD_SERVER=redis-8.8.0 SHARD_SERVER=valkey-9.1.2
 # The rounds of faults in `make operator`, and the edits of the members file for each service in `make members`.
 OPERATOR_ROUNDS ?= 100
 MEMBER_EDITS ?= 100
@@ -103,7 +104,7 @@ help:
 	@echo 'make folds  $(FOLDS) compactions under load, then $(FOLD_KILLS) kills during compactions (FOLDS=N, FOLD_KILLS=N)'
 	@echo 'make adoption  a server with $(ADOPT_KEYS) keys is adopted while it is written to, and exported again (ADOPT_KEYS=N)'
 	@echo 'make journals  $(JOURNALS) journals under load while their nodes are killed and replaced (JOURNALS=N, JOURNALS_ROUNDS=N, JOURNALS_SEED=S)'
-	@echo 'make shards  $(SHARD_MOVES) moves of slots under load and faults, beside a stock Redis Cluster (SHARD_MOVES=N, SHARD_SEED=S)'
+	@echo 'make shards  $(SHARD_MOVES) moves of slots under load and faults, on three servers and a stock Redis Cluster (SHARD_MOVES=N, SHARD_SEED=S)'
 	@echo 'make cluster-clients  run the cluster client of go-redis against shards; needs Go'
 	@echo 'make operator  $(OPERATOR_ROUNDS) rounds of faults in two data centres, in network namespaces (OPERATOR_ROUNDS=N, OPERATOR_SEED=S)'
 	@echo 'make members  $(MEMBER_EDITS) edits of the members file with crashes, for the journal and for etcd (MEMBER_EDITS=N, MEMBER_SEED=S)'
@@ -123,7 +124,7 @@ help:
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
 	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
 	@echo 'make bench-journals  1, 10 and 100 journals on three nodes, beside separate nodes for each: 6 minutes at most'
-	@echo 'make bench-shards  the pause of a move, and the CPU time of 1, 2 and 4 shards beside a cell without shards'
+	@echo 'make bench-shards  the pause of a move, a large key beside MIGRATE, and the CPU time of 1, 2 and 4 shards beside a cell without shards'
 	@echo 'make clean  make down, then remove $(DIR) and everything built'
 
 up: servers
@@ -255,8 +256,11 @@ journals: servers release
 	JOURNALS=$(JOURNALS) JOURNALS_ROUNDS=$(JOURNALS_ROUNDS) $(LONG_RUN) --test system -- --nocapture journal::named::chaos::
 
 # Creates a network namespace, so it needs root.
-shards: servers networks release
-	SHARD_MOVES=$(SHARD_MOVES) SHARD_STOCK=1 $(LONG_RUN) --test system -- --nocapture shards::chaos::moves
+shards: servers networks versions release
+	for setting in $(SHARD_RUNS); do \
+		echo "== $$setting"; \
+		env $$setting SHARD_MOVES=$(SHARD_MOVES) $(LONG_RUN) --test system -- --nocapture shards::chaos::moves || exit; \
+	done
 
 # The operator's long runs need root.
 operator: servers networks release

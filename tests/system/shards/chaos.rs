@@ -1,28 +1,39 @@
 //! Moves slots under load while cells, proxies, servers and nodes are killed, paused and cut off. It needs root for a private network.
 //!
-//! `SHARD_MOVES` is the number of moves that must complete, and `SHARD_SEED` repeats a run's choices. With `SHARD_STOCK=1`, a stock Redis
-//! Cluster gets the same load and the same kinds of fault. The test only prints that cluster's results.
+//! `SHARD_MOVES` is the number of moves that must complete, and `SHARD_SEED` repeats a run's choices. `SHARD_SERVER` names another server, such
+//! as `valkey-9.1.2`. With `SHARD_STOCK=1`, a stock Redis Cluster gets the same load and the same kinds of fault. The test only prints that
+//! cluster's results.
 
 mod dataset;
 mod faults;
+mod jobs;
 mod load;
 mod stock;
 
 use faults::{Action, FAULTS, Fault, Host, Part};
 use load::{Load, Violations, random_slots};
-use redoubt_tests::{Random, env_number, isolated, query};
+use redoubt_tests::sharded::{CellOptions, key_in_slot};
+use redoubt_tests::{
+    Random, bloom_module, ensure, env_number, eventually, isolated, query, stock_server, try_exec,
+};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const SHARDS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest time from a fault's end until every slot serves. Only a long run checks it, because that run has the machine to itself.
+const RECOVERY_MAX: Duration = Duration::from_secs(5);
 
 /// A system under test. Shards count from 1.
 trait Cluster {
     type Move;
     fn hosts(&self) -> Vec<Host>;
     async fn host(&self, shard: usize, part: Part) -> Host;
+    /// Returns the other end of a link from `victim`.
+    async fn peer(&self, shard: usize, part: Part, _victim: &Host) -> Host {
+        self.host(shard, part).await
+    }
     async fn owner(&self, slot: u16) -> usize;
     async fn begin_move(&self, source: usize, target: usize, slots: Range<u16>) -> Self::Move;
     /// Returns how far the move has come, or `None` if it has completed.
@@ -38,9 +49,12 @@ trait Cluster {
 struct Counts {
     completed_moves: u64,
     failed_moves: u64,
+    moves_straight_back: u64,
     faults: usize,
     /// Counts a fault only if the move was still incomplete after the fault had begun.
     faults_inside_moves: u64,
+    /// The longest time from a fault's end until every slot served.
+    longest_recovery: Duration,
     by_phase: BTreeMap<&'static str, u64>,
     by_kind: BTreeMap<String, u64>,
 }
@@ -49,6 +63,8 @@ struct Run {
     name: &'static str,
     moves: u64,
     seed: u64,
+    /// How long the run waits for service after a fault.
+    patience: Duration,
     load: Load,
 }
 
@@ -59,16 +75,17 @@ impl Run {
             name,
             moves,
             seed,
+            patience: TIMEOUT,
             load,
         }
     }
 
     /// Runs the load, the moves and the faults, and prints their numbers.
-    async fn perform(&self, cluster: &mut impl Cluster, ports: &[u16]) -> Result<(), String> {
+    async fn perform(&self, cluster: &mut impl Cluster, ports: &[u16]) -> Result<Counts, String> {
         let mut counts = Counts::default();
         cluster.settle().await?;
         let moves = async {
-            let result = self.move_with_faults(cluster, &mut counts).await;
+            let result = self.move_with_faults(cluster, ports, &mut counts).await;
             self.load.is_done.set(true);
             result
         };
@@ -78,32 +95,44 @@ impl Run {
             self.name,
             self.load.outcomes()
         );
-        result
+        result.map(|()| counts)
     }
 
-    async fn move_with_faults(&self, cluster: &mut impl Cluster, counts: &mut Counts) -> Result<(), String> {
+    async fn move_with_faults(
+        &self,
+        cluster: &mut impl Cluster,
+        ports: &[u16],
+        counts: &mut Counts,
+    ) -> Result<(), String> {
         let (mut random, mut move_time) = (Random::new(self.seed, 0), Duration::ZERO);
         let (first_fault, faults_min) = (random.index(FAULTS.len()), (self.moves / 4).max(3));
+        let mut way_back = None;
         while counts.completed_moves < self.moves || counts.faults_inside_moves < faults_min {
             let attempt = counts.completed_moves + counts.failed_moves;
-            redoubt_tests::ensure(
+            ensure(
                 attempt < 60 + 3 * self.moves,
                 "too many moves fail or miss their fault",
             )?;
-            let slots = random_slots(&mut random);
+            let back: Option<(Range<u16>, usize)> = way_back.take().filter(|_| random.percent(35));
+            counts.moves_straight_back += u64::from(back.is_some());
+            let slots = back
+                .clone()
+                .map_or_else(|| random_slots(&mut random), |(slots, _)| slots);
             self.load.moving.replace(slots.clone());
             let source = cluster.owner(slots.start).await;
-            let target = (source + random.index(SHARDS - 1)) % SHARDS + 1;
+            let target = back.map_or((source + random.index(SHARDS - 1)) % SHARDS + 1, |(_, target)| {
+                target
+            });
             let (action, part) = FAULTS[(first_fault + counts.faults) % FAULTS.len()];
             let (shard, other) = random.pick(&[(source, target), (target, source)]);
+            let victim = cluster.host(shard, part).await;
             let others = match action {
-                Action::CutLink => vec![cluster.host(other, Part::Cell).await],
+                Action::CutLink => vec![cluster.peer(other, part, &victim).await],
                 _ => cluster.hosts(),
             };
-            let victim = cluster.host(shard, part).await;
             let opened = cluster.begin_move(source, target, slots.clone()).await;
             let began = Instant::now();
-            // Two of five moves get a fault. The move before each shows how long a move takes.
+            // Two of five moves get a fault. The move before each shows how long the slots take to change their owner.
             if attempt % 5 % 2 == 1 {
                 tokio::time::sleep(move_time * random.below(80) as u32 / 100).await;
                 if random.percent(30) {
@@ -119,19 +148,28 @@ impl Run {
                 fault.begin();
                 // A short fault ends before a failover, and a long one after it.
                 let (phase, ()) = tokio::join!(cluster.phase(&opened), random.pause(100, 4000));
+                let (name, kind, lasted) = (self.name, format!("{action:?} {part:?}"), began.elapsed());
                 cluster.restart(&fault.end()).await;
-                let (name, kind) = (self.name, format!("{action:?} {part:?}"));
+                let recovery = self.load.time_until_served(ports, self.patience).await;
                 println!(
-                    "{name}: {slots:?} from {source} to {target}: {kind} of {shard} at {phase:?} until {:.1?}",
-                    began.elapsed()
+                    "{name}: {slots:?} from {source} to {target}: {kind} of {shard} at {phase:?} until {lasted:.1?}, served {recovery:.1?} later"
                 );
                 counts.add_fault(kind, phase);
+                counts.longest_recovery = counts.longest_recovery.max(recovery);
+            } else {
+                // After that change, the source waits up to a second for its blocked clients.
+                let is_changing = |phase| !matches!(phase, None | Some("taken" | "dropped"));
+                while is_changing(cluster.phase(&opened).await) && began.elapsed() < TIMEOUT {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                move_time = began.elapsed();
             }
             match cluster.end_move(opened).await {
-                true => counts.completed_moves += 1,
+                true => {
+                    (counts.completed_moves, way_back) = (counts.completed_moves + 1, Some((slots, source)))
+                }
                 false => counts.failed_moves += 1,
             }
-            move_time = began.elapsed();
             cluster.settle().await?;
         }
         Ok(())
@@ -149,11 +187,25 @@ impl Counts {
     }
 }
 
-async fn check_redoubt(run: Run) {
-    let mut dataset = dataset::start().await;
+async fn check_redoubt(mut run: Run) {
+    let mut options = CellOptions::default();
+    if let Ok(server) = std::env::var("SHARD_SERVER") {
+        options = options.server(stock_server(&server));
+        if server.starts_with("redis-8") {
+            options = options.flags("server", &format!("--loadmodule {}", bloom_module().display()));
+            run.load.jobs.has_modules = true;
+        }
+    }
+    let mut dataset = dataset::start(options).await;
     let ports = Vec::from_iter(dataset.cells.iter().map(|cell| cell.port));
-    run.perform(&mut dataset, &ports).await.unwrap();
-    for kind in ["writes", "reads", "deletions", "appends"] {
+    let counts = run.perform(&mut dataset, &ports).await.unwrap();
+    let module_kinds = ["vectors", "filter"]
+        .into_iter()
+        .filter(|_| run.load.jobs.has_modules);
+    for kind in ["writes", "reads", "deletions", "appends", "done"]
+        .into_iter()
+        .chain(module_kinds)
+    {
         assert!(run.load.outcomes()[kind] >= run.moves, "too few {kind}");
     }
     for is_rebuilt in [false, true] {
@@ -182,10 +234,15 @@ async fn check_redoubt(run: Run) {
         assert_eq!(violations, Violations::default());
         assert_eq!(stored_keys, keys, "a shard keeps keys of another shard's slots");
     }
+    let is_long_run = env_number("SHARD_MOVES").is_some();
+    let recovery_max = if is_long_run { RECOVERY_MAX } else { TIMEOUT };
+    assert!(counts.longest_recovery < recovery_max, "a slot stays closed");
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn report_stock(run: Run) {
+async fn report_stock(mut run: Run) {
+    // An interrupted move can keep a slot closed until the repair.
+    run.patience = RECOVERY_MAX;
     let mut stock = stock::Stock::start().await;
     let ports = stock.cluster.ports.clone();
     if let Err(why) = run.perform(&mut stock, &ports).await {
@@ -213,4 +270,42 @@ async fn moves_under_faults_lose_nothing() {
     if let Some(stock) = stock {
         stock.join().unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_failover_and_a_move_reach_all_shards_while_two_nodes_are_cut() {
+    if isolated().is_none() {
+        return;
+    }
+    faults::prepare_network();
+    let mut dataset = dataset::start(CellOptions::default()).await;
+    dataset.nodes.wait_for_spread_leaders().await;
+    let victim = dataset.host(1, Part::Node).await;
+    let others = vec![
+        dataset.host(2, Part::Node).await,
+        dataset.host(3, Part::Node).await,
+    ];
+    let (other, far) = others
+        .into_iter()
+        .zip(2..)
+        .find(|(node, _)| node.user != victim.user)
+        .unwrap();
+    let fault = Fault {
+        action: Action::CutLink,
+        victim,
+        others: vec![other],
+    };
+    fault.begin();
+    let slot = dataset.record(far).await.slots.iter().next().unwrap();
+    let (near, key) = (dataset.connect(1).await, key_in_slot(slot, "k"));
+    dataset.serving(far).await.kill().await;
+    let master = dataset.serving(far).await.address();
+    eventually("the new master's address", 2 * RECOVERY_MAX, || async {
+        let reply = format!("{:?}", try_exec(&mut near.clone(), ("GET", &key)).await);
+        ensure(reply.contains(&master), reply)
+    })
+    .await;
+    dataset.client().exec(("SET", &key, 1)).await;
+    dataset.move_slots(far, 1, slot).await;
+    assert_eq!(dataset.client().query::<u64>(("INCR", &key)).await, 2);
 }

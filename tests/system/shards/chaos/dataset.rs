@@ -10,9 +10,9 @@ use std::ops::Range;
 const FIRST_NODE_USER: u32 = 61_000;
 const FIRST_CELL_USER: u32 = 61_100;
 
-pub(super) async fn start() -> Sharded {
+pub(super) async fn start(options: CellOptions) -> Sharded {
     let nodes = NodeSet::start_as_users(FIRST_NODE_USER).await;
-    let mut dataset = Sharded::start_on(nodes, SHARDS, 0, CellOptions::default()).await;
+    let mut dataset = Sharded::start_on(nodes, SHARDS, 0, options).await;
     for (shard, user) in (1..=SHARDS).chain(1..=SHARDS).zip(FIRST_CELL_USER..) {
         let cell = dataset.add_cell(shard);
         for process in cell.processes() {
@@ -64,6 +64,17 @@ impl Cluster for Sharded {
             host.pids = vec![host.pids[usize::from(part == Part::Server)]];
         }
         host
+    }
+
+    async fn peer(&self, shard: usize, part: Part, victim: &Host) -> Host {
+        match self.host(shard, part).await {
+            // One node leads both journals.
+            same if same.user == victim.user => {
+                let mut nodes = self.hosts().into_iter().skip(self.cells.len());
+                nodes.find(|node| node.user != victim.user).unwrap()
+            }
+            other => other,
+        }
     }
 
     async fn owner(&self, slot: u16) -> usize {

@@ -22,7 +22,7 @@ pub(super) enum Action {
     Kill,
     Pause,
     CutOff,
-    /// Cuts only between the masters of the source and the target.
+    /// Cuts only between the masters of the source and the target, or between two nodes.
     CutLink,
 }
 
@@ -37,7 +37,7 @@ pub(super) enum Part {
 }
 
 /// A run takes the faults in this order, from a random start. So a short run has different actions too.
-pub(super) const FAULTS: [(Action, Part); 11] = [
+pub(super) const FAULTS: [(Action, Part); 12] = [
     (Action::Kill, Part::Cell),
     (Action::Pause, Part::Proxy),
     (Action::CutOff, Part::Node),
@@ -49,6 +49,7 @@ pub(super) const FAULTS: [(Action, Part); 11] = [
     (Action::CutLink, Part::Cell),
     (Action::Kill, Part::Server),
     (Action::Pause, Part::Server),
+    (Action::CutLink, Part::Node),
 ];
 
 /// Makes room for rules that apply before local delivery. Call this only in a private network.

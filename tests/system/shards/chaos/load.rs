@@ -3,6 +3,7 @@
 //! Each slot has three kinds of key. All clients write and read its *register*, and append unique values to its *list*. A *private key*
 //! belongs to one client, which sets it once and may delete it once.
 
+use super::jobs::Jobs;
 use redis::ErrorKind;
 use redoubt_shards::slot_of;
 use redoubt_tests::RegisterAction::{Read, Write};
@@ -11,7 +12,7 @@ use redoubt_tests::{Operation, Random, RegisterAction, is_linearizable};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const CLIENTS: u64 = 12;
 /// The value of a key that does not exist.
@@ -19,17 +20,23 @@ const ABSENT: u64 = 0;
 /// The return time of a deletion without a reply. The deletion may take effect after all other operations.
 const NEVER: u64 = u64::MAX;
 
-/// Returns one of twelve ranges of slots. Only these ranges have keys.
+/// The number of ranges of slots that have keys.
+pub(super) const RANGES: u16 = 12;
+
+pub(super) fn range(number: u16) -> Range<u16> {
+    number * 1400..number * 1400 + 4
+}
+
 pub(super) fn random_slots(random: &mut Random) -> Range<u16> {
-    let start = random.below(12) as u16 * 1400;
-    start..start + 4
+    range(random.below(RANGES.into()) as u16)
 }
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Violations {
     /// Counts private keys and the values of lists. A register's lost write counts under `keys_not_linearizable`.
-    lost_writes: usize,
-    repeated_writes: usize,
+    pub(super) lost_writes: usize,
+    pub(super) repeated_writes: usize,
+    pub(super) delivered_twice: usize,
     returned_keys: usize,
     keys_not_linearizable: usize,
 }
@@ -39,6 +46,7 @@ pub(super) struct Load {
     /// Half of the commands go to these slots.
     pub(super) moving: RefCell<Range<u16>>,
     pub(super) is_done: Cell<bool>,
+    pub(super) jobs: Jobs,
     /// Orders all calls and returns, and supplies unique values.
     clock: Cell<u64>,
     histories: RefCell<BTreeMap<String, Vec<Operation>>>,
@@ -56,7 +64,28 @@ impl Load {
             client.timeout = Duration::from_millis(if number % 3 == 0 { 6000 } else { 400 });
             self.run_client(client, Random::new(seed, number << 32))
         });
-        futures_util::future::join_all(clients).await;
+        tokio::select! {
+            biased;
+            _ = futures_util::future::join_all(clients) => {}
+            () = self.jobs.run(ports, seed, || self.moving.borrow().start) => {}
+        }
+    }
+
+    /// Returns the time after which a new client of each port has been served in every range, and in the slot after it.
+    pub(super) async fn time_until_served(&self, ports: &[u16], time_max: Duration) -> Duration {
+        let began = Instant::now();
+        let probe = async |port: &u16| {
+            let mut client = ClusterClient::new([*port]);
+            client.timeout = Duration::from_millis(500);
+            for slot in (0..RANGES).map(range).flat_map(|slots| [slots.start, slots.end]) {
+                let command = ("DEL", key_in_slot(slot, "absent"));
+                while client.try_query::<()>(&command).await.is_err() && began.elapsed() < time_max {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            }
+        };
+        futures_util::future::join_all(ports.iter().map(probe)).await;
+        began.elapsed()
     }
 
     async fn run_client(&self, mut client: ClusterClient, mut random: Random) {
@@ -148,7 +177,12 @@ impl Load {
 
     /// Returns the number of acknowledged commands of each kind, and of each error.
     pub(super) fn outcomes(&self) -> BTreeMap<String, u64> {
-        self.outcomes.borrow().clone()
+        let jobs = self
+            .jobs
+            .counts()
+            .into_iter()
+            .map(|(name, count)| (name.to_owned(), count));
+        self.outcomes.borrow().clone().into_iter().chain(jobs).collect()
     }
 
     /// Reads every key, and checks all histories. Also returns the number of keys that exist.
@@ -174,6 +208,7 @@ impl Load {
             violations.repeated_writes += values.len() - distinct.len();
             existing += usize::from(!values.is_empty());
         }
+        existing += self.jobs.check(&mut client, &mut violations).await?;
         for (key, history) in self.histories.borrow().iter() {
             violations.add_key(key, history);
         }

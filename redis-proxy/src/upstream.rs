@@ -17,6 +17,7 @@ pub use crate::compat::in_upstream::*;
 pub use check_identity::{ProveError, Proven, prove, prove_for_client};
 pub(crate) use check_identity::{connect_unproven, prove_open, reject_busy_replies};
 pub use control::Control;
+pub(crate) use control::write_commands;
 pub use login::{DEFAULT_USER, Login, Upstream};
 
 /// The last argument of the proxy's own commands. The server ignores it, and the proxy uses it to hide those commands from a client's

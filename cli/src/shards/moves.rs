@@ -246,7 +246,7 @@ fn describe_pauses(source: &JournalName, answer: Result<Answer, Error>) -> Vec<S
     if answer.measured_keys < answer.keys {
         let (measured, keys) = (answer.measured_keys, answer.keys);
         lines.push(format!(
-            "{source}: only {measured} of {keys} keys are measured, so other slots may have large keys too"
+            "{source}: only {measured} of {keys} keys are measured, so there may be more large keys"
         ));
     }
     lines

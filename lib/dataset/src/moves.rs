@@ -204,7 +204,7 @@ impl Dataset {
     }
 
     /// Returns a map in which each slot has one owner, or is about to be taken.
-    async fn sound_map(&self) -> Result<SlotMap, Error> {
+    pub(crate) async fn sound_map(&self) -> Result<SlotMap, Error> {
         let mut map = self.map().await?;
         if map.shards.is_empty() {
             return Err(self.unknown());

@@ -31,7 +31,7 @@ impl Dataset {
     /// Returns the keys that a shard has in the slots of other shards.
     ///
     /// # Errors
-    /// When the journal is no shard, or its master does not answer.
+    /// When the journal is no shard, a slot has two owners or none, or the master does not answer.
     pub async fn leftovers(&self, journal: &JournalName) -> Result<Answer, Error> {
         self.ask(journal, Question::ListLeftovers).await
     }
@@ -54,7 +54,8 @@ impl Dataset {
     }
 
     async fn ask(&self, journal: &JournalName, question: Question) -> Result<Answer, Error> {
-        let client = self.client(check::shard(&self.map().await?, journal)?);
+        // The keys in a slot without an owner are no leftovers: an assignment brings them back.
+        let client = self.client(check::shard(&self.sound_map().await?, journal)?);
         Ok(client.ask_master(&question, self.patience).await?)
     }
 }

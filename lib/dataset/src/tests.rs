@@ -209,7 +209,7 @@ fn given_slots_return_only_to_their_source_and_only_if_the_target_lost_the_move(
 
 #[test]
 fn a_slow_slot_moves_alone_and_the_other_slots_keep_their_batch() {
-    let (mut pace, mut rest) = (moves::Pace::new(8), redoubt_shards::Slots::from_iter(0..20));
+    let (mut pace, mut rest) = (crate::moves::Pace::new(8), Slots::from_iter(0..20));
     let mut batches = Vec::new();
     for slow in [Some("3,5"), None, None, None, Some(""), None, None, None] {
         let batch = pace.next_batch(&rest);

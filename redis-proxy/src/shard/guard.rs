@@ -20,6 +20,8 @@ use redoubt_types::Offset;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// A script can delete whole slots with these commands. A server outside cluster mode can't replay them.
+const SLOT_DELETIONS: [&[u8]; 2] = [b"cluster", b"trimslots"];
 const DELETIONS: [&[u8]; 3] = [b"del", b"unlink", b"hdel"];
 
 /// Reads the stream of one session. It keeps no value in memory.
@@ -38,8 +40,16 @@ pub(super) struct SlotGuard {
     skipped: (usize, usize),
     /// The slot to which the current command writes.
     slot: Option<u16>,
-    /// The first slot that was written although the shard did not own it.
-    foreign: Option<u16>,
+    refusal: Option<Refusal>,
+}
+
+/// An effect that must not be appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("a blocked client or a script has written to slot {0}, which this shard does not own")]
+    ForeignSlot(u16),
+    #[error("a script has deleted whole slots with CLUSTER FLUSHSLOT or TRIMSLOTS")]
+    SlotDeletion,
 }
 
 /// Takes a header such as `$3\r\n` off `bytes`, and returns its number. Capture's own scanner refuses a malformed stream.
@@ -64,7 +74,7 @@ fn take_argument<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 impl SlotGuard {
     /// `start` MUST be an offset that the server has reported.
     pub(super) fn new(first_keys: Arc<FirstKeys>, start: Offset, owned: Slots) -> Self {
-        let (last_round, copies, unparsed, skipped, slot, foreign) = Default::default();
+        let (last_round, copies, unparsed, skipped, slot, refusal) = Default::default();
         SlotGuard {
             first_keys,
             start,
@@ -74,7 +84,7 @@ impl SlotGuard {
             unparsed,
             skipped,
             slot,
-            foreign,
+            refusal,
         }
     }
 
@@ -99,8 +109,8 @@ impl SlotGuard {
     /// Takes the next bytes of the stream, which begin at `offset`.
     ///
     /// # Errors
-    /// Returns the slot of a write that must not be appended. All later calls fail too.
-    pub(super) fn feed(&mut self, offset: Offset, bytes: &[u8]) -> Result<(), u16> {
+    /// When an effect must not be appended. All later calls fail too.
+    pub(super) fn feed(&mut self, offset: Offset, bytes: &[u8]) -> Result<(), Refusal> {
         let earlier_bytes = self.start.since(offset).unwrap_or(0) as usize;
         let (earlier, later) = bytes.split_at(earlier_bytes.min(bytes.len()));
         for (bytes, is_earlier) in [(earlier, true), (later, false)] {
@@ -114,7 +124,7 @@ impl SlotGuard {
                 self.unparsed = unparsed;
             }
         }
-        self.foreign.map_or(Ok(()), Err)
+        self.refusal.map_or(Ok(()), Err)
     }
 
     /// Returns the bytes that need their continuation.
@@ -158,6 +168,9 @@ impl SlotGuard {
             return None;
         }
         let is = |word: &[u8]| name.eq_ignore_ascii_case(word);
+        if SLOT_DELETIONS.into_iter().any(is) {
+            self.refusal.get_or_insert(Refusal::SlotDeletion);
+        }
         let mut passes = |key: &[u8]| {
             DELETIONS.into_iter().any(is) || (is(b"restore") && (is_earlier || self.copies.remove(key)))
         };
@@ -169,7 +182,7 @@ impl SlotGuard {
     fn check_write(&mut self, slot: u16) {
         self.last_round.1 |= self.last_round.0.contains(slot);
         if !self.owned.contains(slot) && !planted::on("s19_foreign_write_is_released") {
-            self.foreign.get_or_insert(slot);
+            self.refusal.get_or_insert(Refusal::ForeignSlot(slot));
         }
     }
 }

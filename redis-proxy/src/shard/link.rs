@@ -11,10 +11,11 @@ use super::{Failure, ShardCell};
 use crate::accept::incoming::IncomingClient;
 use crate::accept::thread_state::{ThreadContext, drain_requested, wait_for_session};
 use crate::standby::relay::begins_with;
-use bytes::{Bytes, BytesMut};
+use crate::upstream::write_commands;
+use bytes::Bytes;
 use redoubt_env::net::Net;
-use redoubt_resp::reply::Value;
-use redoubt_resp::stream::encode_command;
+use redoubt_resp::reply::ReplyScanner;
+use redoubt_resp::stream::commands;
 use redoubt_resp_client::Connection;
 use redoubt_shards::Master;
 use std::fmt::Display;
@@ -73,30 +74,17 @@ impl Link {
     }
 
     pub(super) async fn send(&mut self, message: &[Bytes]) -> Result<(), Failure> {
-        let mut bytes = BytesMut::new();
-        encode_command(&Vec::from_iter(message.iter().map(|part| &part[..])), &mut bytes);
-        self.0.write(&bytes).await.map_err(broken)
+        let parts = Vec::from_iter(message.iter().map(|part| &part[..]));
+        write_commands(&mut self.0, &[&parts]).await.map_err(broken)
     }
 
     /// Returns the next message, which has at least its name.
     pub(super) async fn receive(&mut self) -> Result<Command, Failure> {
-        let message = strings(self.0.reply().await.map_err(broken)?);
-        message
-            .filter(|parts| !parts.is_empty())
-            .ok_or_else(|| broken("it sent no message"))
+        let frame = self.0.frame(ReplyScanner::shallow()).await.map_err(broken)?;
+        let message = commands(&frame).next().and_then(Result::ok);
+        let parts = message.ok_or_else(|| broken("it sent no message"))?.args;
+        Ok(parts.into_iter().map(|part| frame.slice_ref(part)).collect())
     }
-}
-
-/// Returns the elements of an array of strings.
-pub(super) fn strings(array: Value) -> Option<Vec<Bytes>> {
-    let Value::Array(items) = array else { return None };
-    items
-        .into_iter()
-        .map(|item| match item {
-            Value::Bulk(bytes) => Some(bytes),
-            _ => None,
-        })
-        .collect()
 }
 
 /// Serves the connection if it is a link. Otherwise returns the client.

@@ -38,7 +38,7 @@ use redoubt_client::WriterError;
 use redoubt_env::planted;
 use redoubt_security::PacedLog;
 use redoubt_shards::{Answer, Change, Question, SlotRecord, Slots};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -71,6 +71,8 @@ pub(super) struct Mover {
     server: Mutex<Option<ClusterServer>>,
     /// The large keys of the slots that have made a move too slow.
     hot_keys: BTreeSet<Bytes>,
+    /// For some large keys, the size of the dump over the memory.
+    dump_shares: BTreeMap<Bytes, f64>,
 }
 
 impl Mover {
@@ -85,6 +87,7 @@ impl Mover {
             tried: None,
             server: Mutex::new(None),
             hot_keys: BTreeSet::new(),
+            dump_shares: BTreeMap::new(),
         }
     }
 
@@ -97,7 +100,9 @@ impl Mover {
         loop {
             changes.mark_unchanged();
             if env.now() >= check_at {
-                self.check_slots(&log).await;
+                if let Err(reason) = self.check_slots(&log).await {
+                    return reason;
+                }
                 check_at = env.now().plus(CHECK_EVERY);
             }
             match self.step(job.take()).await {
@@ -121,17 +126,25 @@ impl Mover {
     }
 
     /// Makes the next step correct the server's slots, if anything but the mover has changed them.
-    async fn check_slots(&mut self, log: &PacedLog) {
-        if let Some((own, importing)) = self.server_slots.clone().filter(|_| !self.shard.is_adopted)
-            && let Ok((_, nodes)) = self.server().await
-            && !nodes.has_exactly(&own, &importing)
-        {
-            log.warn(
-                "a script or a direct client has changed the server's slots, so the proxy sets them again"
-                    .to_owned(),
-            );
-            self.server_slots = None;
+    ///
+    /// # Errors
+    /// When the server knows other nodes than the stand-in (S1). The next takeover refuses it.
+    async fn check_slots(&mut self, log: &PacedLog) -> Result<(), EndReason> {
+        let Some((own, importing)) = self.server_slots.clone().filter(|_| !self.shard.is_adopted) else {
+            return Ok(());
+        };
+        match self.server().await {
+            Ok((_, nodes)) if nodes.others > 0 || nodes.stand_in.is_none() => {
+                let why = "a script or a direct client has made it meet a server, or forget the stand-in";
+                return Err(EndReason::ServerChanged(why.to_owned()));
+            }
+            Ok((_, nodes)) if !nodes.has_exactly(&own, &importing) => {
+                log.warn("a script or a direct client has changed the server's slots, so the proxy sets them again".to_owned());
+                self.server_slots = None;
+            }
+            _ => {}
         }
+        Ok(())
     }
 
     async fn step(&mut self, mut job: Option<Job>) -> Result<(), Failure> {

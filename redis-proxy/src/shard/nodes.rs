@@ -56,9 +56,11 @@ impl Nodes {
         Some(nodes).filter(|nodes| !nodes.own_id.is_empty())
     }
 
-    /// Whether the server has the slots `own`, the stand-in has all others, and only `importing` are being imported.
+    /// Whether the server has the slots `own`, the stand-in has all others, `importing` are being imported, and none is migrating.
     pub(super) fn has_exactly(&self, own: &Slots, importing: &Slots) -> bool {
-        (&self.own_slots, &self.stand_in_slots, &self.importing) == (own, &(&Slots::all() - own), importing)
+        self.migrating.is_empty()
+            && (&self.own_slots, &self.stand_in_slots, &self.importing)
+                == (own, &(&Slots::all() - own), importing)
     }
 
     /// Whether the server belongs to a stock cluster. The proxy serves such a server only after an adoption.

@@ -145,13 +145,15 @@ impl ClusterServer {
         if is_quiet {
             self.call("CONFIG SET loglevel notice").await?;
         }
-        let ended = set_each(&(&(&before.importing - importing) - &gained), "STABLE");
-        self.call_all(&[ended, mark_importing(&(&(importing - &before.importing) - &lost))].concat())
+        let ended = &(&(&before.importing - importing) - &gained) | &before.migrating;
+        let unmarked = &(&(importing - &before.importing) - &lost) | &(importing & &before.migrating);
+        let ended = set_each(&ended, "STABLE");
+        self.call_all(&[ended, mark_importing(&unmarked)].concat())
             .await?;
         let after = self.nodes().await?;
         if !after.has_exactly(own, importing) {
             return Err(
-                io::Error::other(format!("it has the slots {} instead of {own}", after.own_slots)).into(),
+                io::Error::other("something else changes its slots while the proxy sets them").into(),
             );
         }
         Ok(())

@@ -124,11 +124,9 @@ impl ShardSession {
         if self.is_adopted {
             return Ok(());
         }
-        self.guard(|guard| guard.feed(start, bytes)).map_err(|slot| {
+        self.guard(|guard| guard.feed(start, bytes)).map_err(|refusal| {
             simulation::reached("a write comes after its slot has moved");
-            EndReason::BadStream(format!(
-                "a blocked client or a script has written to slot {slot}, which this shard does not own"
-            ))
+            EndReason::BadStream(refusal.to_string())
         })
     }
 

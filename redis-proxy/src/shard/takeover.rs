@@ -118,6 +118,16 @@ impl ShardTakeover {
         };
         let (run_id, is_known) = (state.server.run_id, state.is_known(last_writer));
         let can_be_fed = state.not_to_be_fed(Some(session)).is_none();
+        // An adopted server writes under the journal's first replid. Any other master has had the stand-in.
+        if session.run_id == run_id
+            && last_writer.lineage.len() > 1
+            && self.connect(run_id).await?.nodes().await?.stand_in.is_none()
+        {
+            return Err(Failure::Refused(format!(
+                "a script has made the server forget its stand-in: {START_AGAIN}"
+            ))
+            .into());
+        }
         if session.run_id == run_id || (is_known && can_be_fed) {
             return Ok(None);
         }

@@ -6,10 +6,9 @@ use crate::inspect::protected_connections::{Purpose, Registered};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
-use redoubt_resp::reply::{ReplyScanner, Value};
-use redoubt_resp::stream::encode_command;
+use redoubt_resp::reply::{ReplyError, ReplyScanner, Value, parse_frame};
 use redoubt_resp_client::{Connection, Error};
-use std::io;
+use std::io::{self, Write};
 use std::pin::pin;
 use std::task::Context;
 use std::time::Duration;
@@ -19,6 +18,8 @@ use tokio::io::AsyncReadExt;
 const READ_BYTES: usize = 8 * 1024;
 /// The longest reply to one of the proxy's own commands. A whole INFO has about 6 KB. COMMAND has 200 KB, and more with each module.
 const REPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A string of this size is not copied. The copy of a large key's dump could block the thread until the lease lapses.
+const UNCOPIED_BYTES_MIN: usize = 1024 * 1024;
 
 /// A server connection for the proxy's own commands.
 ///
@@ -156,17 +157,14 @@ impl Control {
     }
 
     async fn exchange(&mut self, commands: &[&[&[u8]]]) -> io::Result<Vec<Value>> {
-        let mut output = BytesMut::new();
         let login = self.login.take();
-        if let Some(login) = &login {
-            let (user, password) = (login.user(), login.password());
-            encode_command(&[b"AUTH", user.as_bytes(), password.as_bytes()], &mut output);
-        }
-        for args in commands {
-            encode_command(args, &mut output);
-        }
+        let account = login.as_ref().map(|login| (login.user(), login.password()));
+        let auth = account
+            .as_ref()
+            .map(|(user, password)| [b"AUTH", user.as_bytes(), password.as_bytes()]);
         self.unread_replies = commands.len() + usize::from(login.is_some());
-        self.server.write(&output).await?;
+        let all = Vec::from_iter(auth.iter().map(|auth| &auth[..]).chain(commands.iter().copied()));
+        write_commands(&mut self.server, &all).await?;
         if let Some(login) = &login {
             let reply = self.read_reply().await?;
             if let Some(error) = reply.as_error() {
@@ -206,7 +204,19 @@ impl Control {
     }
 
     async fn read_reply(&mut self) -> io::Result<Value> {
-        self.server.reply().await.map_err(io_error)
+        let frame = self
+            .server
+            .frame(ReplyScanner::shallow())
+            .await
+            .map_err(io_error)?;
+        if let [b'$', ..] = frame[..]
+            && let Some(header_end) = frame.iter().position(|byte| *byte == b'\n')
+            && frame.len() > UNCOPIED_BYTES_MIN
+        {
+            return Ok(Value::Bulk(frame.slice(header_end + 1..frame.len() - 2)));
+        }
+        let parsed = parse_frame(&frame).and_then(|parsed| parsed.ok_or(ReplyError::BadContent));
+        Ok(parsed.map_err(io::Error::other)?.0)
     }
 
     /// Fails if an earlier call failed or left replies unread.
@@ -228,6 +238,25 @@ struct RegisteredConn {
 }
 
 redoubt_env::delegate_io_to_conn!(RegisteredConn);
+
+/// Sends the commands in one write, unless an argument is large.
+pub(crate) async fn write_commands(connection: &mut Connection, commands: &[&[&[u8]]]) -> io::Result<()> {
+    let mut output = Vec::new();
+    for args in commands {
+        write!(output, "*{}\r\n", args.len())?;
+        for arg in *args {
+            write!(output, "${}\r\n", arg.len())?;
+            if arg.len() < UNCOPIED_BYTES_MIN {
+                output.extend_from_slice(arg);
+            } else {
+                connection.write(&std::mem::take(&mut output)).await?;
+                connection.write(arg).await?;
+            }
+            output.extend_from_slice(b"\r\n");
+        }
+    }
+    connection.write(&output).await
+}
 
 fn io_error(error: Error) -> io::Error {
     error.into_io("an answer is too long")

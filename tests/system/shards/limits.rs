@@ -47,6 +47,9 @@ async fn a_removal_is_refused_before_it_fills_a_disk_quota_or_a_backlog() {
     for slot in 0..20 {
         client.exec(("SET", key_in_slot(slot * 400, "k"), &value)).await;
     }
+    // The largest of the small keys, and a large key, have tiny dumps.
+    client.exec(("SETRANGE", "c", 2 * MIB, "x")).await;
+    client.exec(("SETRANGE", "b", 16 * MIB, "x")).await;
     let (remove, before) = ("shards remove data-1 --yes --batch 4096", dataset.record(2).await);
     run(&dataset, "journal quota data-2 --disk-quota 32MiB").await;
     assert_fails(
@@ -58,12 +61,12 @@ async fn a_removal_is_refused_before_it_fills_a_disk_quota_or_a_backlog() {
     .await;
     run(&dataset, "journal quota data-2 --disk-quota 64MiB").await;
     let mut server = connect(dataset.cells[1].server_port).await;
-    config_set(&mut server, "maxmemory", "40mb").await;
+    config_set(&mut server, "maxmemory", "60mb").await;
     assert_fails(&dataset, remove, 1, "raise its maxmemory").await;
     assert_eq!(dataset.record(2).await, before);
-    config_set(&mut server, "maxmemory", "70mb").await;
+    config_set(&mut server, "maxmemory", "100mb").await;
     run(&dataset, remove).await;
-    assert_eq!(query::<u64>(&mut server, "DBSIZE").await, 20);
+    assert_eq!(query::<u64>(&mut server, "DBSIZE").await, 22);
 }
 
 #[tokio::test]

@@ -44,7 +44,11 @@ fn s19_only_the_last_byte_of_a_foreign_write_fails_wherever_the_stream_is_cut() 
                 assert_eq!(guard.feed(offset, chunk), Ok(()), "{write} in pieces of {size}");
                 offset = offset.advance(chunk.len() as u64);
             }
-            assert_eq!(guard.feed(offset, &[*last]), Err(slot_of(b"c")), "{write}");
+            assert_eq!(
+                guard.feed(offset, &[*last]),
+                Err(Refusal::ForeignSlot(slot_of(b"c"))),
+                "{write}"
+            );
             assert!(guard.feed(offset, &[]).is_err());
         }
     }
@@ -62,7 +66,7 @@ fn s19_a_late_write_repeats_the_last_round_or_fails() {
         .feed(START, &[&others, &write[..write.len() - 1]].concat())
         .unwrap();
     assert!(guard.seal());
-    assert_eq!(guard.feed(START, b"\n"), Err(slot_of(b"b")));
+    assert_eq!(guard.feed(START, b"\n"), Err(Refusal::ForeignSlot(slot_of(b"b"))));
 }
 
 #[test]
@@ -71,5 +75,12 @@ fn a_large_value_is_not_kept() {
     guard
         .feed(START, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$900000\r\nxx")
         .unwrap();
-    assert_eq!(guard.unparsed, []);
+    assert_eq!(guard.unparsed.len(), 0);
+}
+
+#[test]
+fn the_deletion_of_a_whole_slot_fails() {
+    for line in ["CLUSTER FLUSHSLOT 3300", "trimslots RANGES 1 0 9"] {
+        assert_eq!(guard().feed(START, &encoded(line)), Err(Refusal::SlotDeletion));
+    }
 }

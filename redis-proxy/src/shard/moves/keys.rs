@@ -3,7 +3,6 @@
 use super::SERVER_DEADLINE;
 use crate::session::Session;
 use crate::shard::Failure;
-use crate::shard::link::strings;
 use crate::shard::server::{ClusterServer, Command, words};
 use crate::shard::session::commit_barrier;
 use bytes::Bytes;
@@ -29,6 +28,18 @@ pub(super) fn time_for(bytes: u64) -> Duration {
 
 fn number(reply: &Value) -> u64 {
     reply.as_int().unwrap_or(0).unsigned_abs()
+}
+
+/// Returns the elements of an array of strings.
+fn strings(array: Value) -> Option<Vec<Bytes>> {
+    let Value::Array(items) = array else { return None };
+    items
+        .into_iter()
+        .map(|item| match item {
+            Value::Bulk(bytes) => Some(bytes),
+            _ => None,
+        })
+        .collect()
 }
 
 impl ClusterServer {

@@ -6,10 +6,11 @@
 use super::{ADOPTED, Job, Mover, RETRY_PAUSE};
 use crate::shard::{Failure, ShardCell};
 use redoubt_client::printable;
-use redoubt_shards::{Answer, Question, Slots, SlowSlot};
+use redoubt_shards::{Answer, Question, Slots, SlowSlot, slot_of};
 use redoubt_types::Epoch;
 use redoubt_types::limits::RPC_DEADLINE;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -72,10 +73,14 @@ impl Mover {
         self.cell.read_own_record().await?;
         answer.pause = PAUSE_WORK + PAUSE_ROUND_TRIPS * env.now().since(began);
         let (slots, mut server) = (slots & &self.record()?.slots, self.connect().await?);
-        let found = server.measure(&slots, MEASURE_TIME_MAX).await;
+        let found = server.measure(&self.session, &slots, MEASURE_TIME_MAX).await;
         let found = found.map_err(|failure| Failure::Interrupted(failure.to_string()))?;
         (answer.keys, answer.measured_keys) = (found.keys, found.measured_keys);
-        for (slot, bytes) in found.large {
+        let mut large_slots = BTreeMap::<u16, u64>::new();
+        for (key, bytes) in found.large {
+            *large_slots.entry(slot_of(&key)).or_default() += bytes;
+        }
+        for (slot, bytes) in large_slots {
             let mut slow = SlowSlot::default();
             (slow.slot, slow.bytes) = (slot, bytes);
             slow.pause = answer.pause + Duration::from_secs_f64(bytes as f64 / LARGE_BYTES_PER_SECOND);

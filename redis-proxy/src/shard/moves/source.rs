@@ -12,7 +12,7 @@ use redoubt_client::{Freshness, printable};
 use redoubt_env::planted;
 use redoubt_resp::reply::Value;
 use redoubt_shards::{Change, DropCause, Outgoing, SlotRecord, Slots, slot_of};
-use redoubt_types::BootTime;
+use redoubt_types::{BootTime, JournalName};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,6 +81,8 @@ impl Mover {
             );
         }
         let frozen_at = frozen_at?;
+        self.dump_shares
+            .retain(|key, _| !outgoing.slots.contains(slot_of(key)));
         self.hot_keys.retain(|key| !outgoing.slots.contains(slot_of(key)));
         self.pause_at("pause_before_give").await;
         let (give, needs) = (Change::Give(env.wall()), |record: &SlotRecord| {
@@ -197,12 +199,13 @@ impl Mover {
             master,
         };
         let room = Room::decode(&target.ask(words("OFFER ALL")).await?);
-        if !room.holds_all_of(server.numbers(["used_memory"]).await?[0]) {
-            let planned = &(&outgoing.planned | &outgoing.slots) & &own;
-            if let Some(why) = room.refusal(&server.measure(&planned, MEASURE_TIME_MAX).await?, name) {
-                return Err(Failure::Refused(why));
-            }
-        }
+        self.check_room(
+            &mut server,
+            &room,
+            &(&(&outgoing.planned | &outgoing.slots) & &own),
+            name,
+        )
+        .await?;
         let accept = format!(
             "ACCEPT {} {} {}",
             self.cell.journal(),
@@ -217,6 +220,34 @@ impl Mover {
             target.ask(vec!["FUNCTIONS".into(), dump]).await?;
         }
         Ok((target, server))
+    }
+
+    /// Refuses the move unless the keys of `slots` fit the target.
+    async fn check_room(
+        &mut self,
+        server: &mut ClusterServer,
+        room: &Room,
+        slots: &Slots,
+        target: &JournalName,
+    ) -> Result<(), Failure> {
+        if room.holds_all_of(server.numbers(["used_memory"]).await?[0]) {
+            return Ok(());
+        }
+        let mut keys = server.measure(&self.session, slots, MEASURE_TIME_MAX).await?;
+        // A dump is often far smaller than the memory. It stalls the server, so a key is dumped only if it decides, and only once.
+        for (key, bytes) in std::mem::take(&mut keys.large) {
+            if room.refusal(&keys, target).is_none() {
+                break;
+            }
+            let share = match self.dump_shares.get(&key) {
+                Some(share) => *share,
+                None => server.dump_share(&self.session, &key, bytes).await?,
+            };
+            self.dump_shares.insert(key, share);
+            keys.dump_bytes = keys.dump_bytes - bytes + (bytes as f64 * share) as u64;
+        }
+        room.refusal(&keys, target)
+            .map_or(Ok(()), |why| Err(Failure::Refused(why)))
     }
 
     /// Deletes the copies of a given move, once its slots are taken (S11).

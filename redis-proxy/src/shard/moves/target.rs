@@ -176,7 +176,7 @@ impl Mover {
                 None if env.now() < until => env.sleep(RETRY_PAUSE).await,
                 None => {
                     return Err(Failure::Interrupted(format!(
-                        "its disk quota is nearly used up: raise it with `redoubt journal quota {journal}`"
+                        "its disk quota is nearly used up: run `redoubt compact --journal {journal}`, or raise the quota"
                     )));
                 }
             }

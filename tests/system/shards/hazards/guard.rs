@@ -8,7 +8,7 @@ use redoubt_shards::Change;
 use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
 use redoubt_tests::{
     PausePoint, RawClient, assert_contains, connect, ensure, eventually, info_field, query, stock_server,
-    summary, wait_for_log, words_of,
+    summary, try_exec, wait_for_log, words_of,
 };
 
 catches! {
@@ -18,6 +18,8 @@ catches! {
 
 /// Gives `b` the value of `c`, although its slot is frozen.
 const OVERWRITE: &[u8] = b"return redis.call('RESTORE-ASKING', 'b', 0, redis.call('DUMP', 'c'), 'REPLACE')";
+
+const STAND_IN: &str = "0000000000000000000000000000000000000001";
 
 async fn epochs(dataset: &Sharded) -> [Option<redoubt_types::Epoch>; 2] {
     [dataset.record(1).await, dataset.record(2).await].map(|record| record.master.map(|it| it.epoch))
@@ -62,6 +64,14 @@ async fn s19_a_script_that_changes_the_slots_loses_no_write_and_closes_no_slot()
         dataset.client().try_query::<()>(("SET", "b", 1)).await
     })
     .await;
+    let migrate = format!("return redis.call('CLUSTER', 'SETSLOT', 3300, 'MIGRATING', '{STAND_IN}')");
+    client
+        .exchange(&[b"EVAL", migrate.as_bytes(), b"0"], "+OK\r\n", PATIENCE)
+        .await;
+    eventually("a slot that does not migrate", SOON, || async {
+        try_exec(&mut connect(port).await, ("GET", "{b}absent")).await
+    })
+    .await;
     let take = b"redis.call('CLUSTER', 'DELSLOTS', 16000) redis.call('CLUSTER', 'ADDSLOTS', 16000) return redis.call('SET', ARGV[1], 1)";
     client.send(&[b"EVAL", take, b"0", key.as_bytes()]).await;
     client
@@ -69,6 +79,27 @@ async fn s19_a_script_that_changes_the_slots_loses_no_write_and_closes_no_slot()
         .await;
     assert_eq!(query::<u64>(&mut dataset.connect(1).await, "DBSIZE").await, 1);
     assert_eq!(dataset.client().query::<u64>(("INCR", &key)).await, 1);
+}
+
+#[tokio::test]
+async fn s19_a_server_that_forgets_its_stand_in_does_not_pass_for_an_adopted_server() {
+    let mut dataset = Sharded::start(2, 1, CellOptions::default()).await;
+    dataset.client().exec(("SET", "b", 1)).await;
+    let forget = format!("return redis.call('CLUSTER', 'FORGET', '{STAND_IN}')");
+    dataset.client().exec(("EVAL", forget, 1, "b")).await;
+    wait_for_log("forget its stand-in: stop it", SOON, || {
+        dataset.cells[0].proxy.log()
+    })
+    .await;
+    let cell = dataset.cell(1, 1);
+    cell.server.kill().await;
+    std::fs::remove_file(cell.dir().join("nodes.conf")).unwrap();
+    let _ = std::fs::remove_file(cell.dir().join("dump.rdb"));
+    cell.start().await;
+    assert_eq!(
+        query::<u64>(&mut dataset.connect(1).await, ("INCR", "b")).await,
+        2
+    );
 }
 
 #[tokio::test]

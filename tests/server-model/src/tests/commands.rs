@@ -167,7 +167,11 @@ fn the_command_table_agrees_in_what_redoubt_reads() {
     };
     let (real, mut differing) = (table(Kind::Real), table(Kind::Model));
     differing.retain(|line| !real.contains(line));
-    assert_eq!(differing, Transcript::new());
+    // Only the model has this module's command.
+    assert!(
+        matches!(&differing[..], [line] if line.contains("slow.rpush")),
+        "{differing:?}"
+    );
 }
 
 #[test]

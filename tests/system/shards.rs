@@ -6,6 +6,7 @@ mod commands;
 mod hazards;
 mod life;
 mod limits;
+mod nodes;
 mod security;
 mod servers;
 

@@ -3,7 +3,8 @@
 use super::{assert_fails, run};
 use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
 use redoubt_tests::{
-    PausePoint, Random, assert_contains, config_set, connect, exec, info_field, query, wait_for_log,
+    PausePoint, Random, assert_contains, config_set, connect, eventually, exec, info_field, query, try_query,
+    wait_for_log,
 };
 use std::cell::Cell;
 use std::time::Duration;
@@ -35,7 +36,11 @@ async fn a_move_ends_although_clients_fill_both_servers() {
     pause.release();
     let ended = tokio::time::timeout(Duration::from_secs(30), dataset.wait_for_move(opened));
     ended.await.expect("the move ends").unwrap();
-    assert_eq!(dataset.client().query::<u64>(("INCR", "b")).await, 2);
+    // A new client could need another connection to the server. The target redirects to itself until its server has the slot.
+    let count = eventually("an open slot", Duration::from_secs(5), || async {
+        try_query::<u64>(&mut target.clone(), ("INCR", "b")).await
+    });
+    assert_eq!(count.await, 2);
     assert_eq!(query::<u64>(&mut source, "DBSIZE").await, 0);
 }
 

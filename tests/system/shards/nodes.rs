@@ -7,6 +7,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 
+/// This takes about 10 s, because the restarted node must get its leadership back.
 #[tokio::test]
 async fn a_move_ends_although_the_leader_of_the_target_lacks_its_copy_of_the_source() {
     let mut dataset = Sharded::start_on(NodeSet::start("").await, 2, 0, CellOptions::default()).await;

@@ -73,7 +73,7 @@ LONG_RUN = REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CAR
 
 .DEFAULT_GOAL := help
 .PHONY: help up down unit test test-system test-build lint advisories nightly fuzz packages clean release
-.PHONY: compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
+.PHONY: remedies compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
 .PHONY: sentinel-clients handovers exports simulator simulate simulate-planted record-planted examples day shards cluster-clients
 .PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-journals bench-shards
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server prometheus
@@ -116,6 +116,7 @@ help:
 	@echo 'make lint   check formatting, clippy, the dependencies, and that release builds have no planted bugs'
 	@echo 'make advisories  check the dependencies against the RustSec advisories; needs the network'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
+	@echo 'make remedies  cause each kind of problem, and follow its printed remedy'
 	@echo 'make hosts  $(HOSTS_ROUNDS) rounds of host faults, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)'
 	@echo 'make bench  compare with a stock Redis, WAITAOF and twemproxy; counts system calls if perf is there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)'
 	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections'
@@ -230,6 +231,10 @@ hunt: servers release
 # The output gives the length of each kind of outage.
 outages: servers release
 	OUTAGE_ROUNDS=$(OUTAGE_ROUNDS) $(LONG_RUN) --test system -- --nocapture --test-threads=1 failover::outages:: failover::lost_zone::
+
+# Some tests mount small disks, so it needs root.
+remedies: servers versions nextest test-build
+	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all -E 'binary(=remedies) & not test(/^(useless|calm)::/)'
 
 # Creates network namespaces, so it needs root.
 hosts: servers networks release

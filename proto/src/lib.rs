@@ -29,6 +29,7 @@ pub const ADMIN_USER_AGENT: &str = "redoubt-admin";
 pub mod checksum;
 mod codec;
 mod convert;
+pub mod service;
 pub mod settings;
 pub mod vitals;
 pub mod zone;

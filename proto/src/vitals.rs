@@ -20,6 +20,10 @@ struct WireVitals {
     commits: u64,
     #[prost(uint64, tag = "5")]
     commit_microseconds: u64,
+    #[prost(string, repeated, tag = "6")]
+    warnings: Vec<String>,
+    #[prost(bool, tag = "7")]
+    is_new_leader: bool,
 }
 
 /// Makes a request ask for the vitals.
@@ -40,6 +44,8 @@ pub fn write(metadata: &mut MetadataMap, vitals: Vitals) {
         certificate_warnings: vitals.certificate_warnings,
         commits: vitals.commits,
         commit_microseconds: vitals.commit_time.as_micros() as u64,
+        warnings: vitals.warnings,
+        is_new_leader: vitals.is_new_leader,
     };
     metadata.insert_bin(RESPONSE_KEY, MetadataValue::from_bytes(&wire.encode_to_vec()));
 }
@@ -53,6 +59,8 @@ pub fn read(metadata: &MetadataMap) -> Option<Vitals> {
     vitals.certificate_warnings = wire.certificate_warnings;
     vitals.commits = wire.commits;
     vitals.commit_time = Duration::from_micros(wire.commit_microseconds);
+    vitals.warnings = wire.warnings;
+    vitals.is_new_leader = wire.is_new_leader;
     Some(vitals)
 }
 

@@ -4,10 +4,24 @@ use crate::client::{Client, NodeResponse};
 use crate::convert;
 use crate::error::WriterError;
 use crate::nodes::NodeFault;
+use crate::printable;
 use crate::types::Cell;
+use redoubt_proto::service;
 use redoubt_proto::v1::{self, hand_over_response::Outcome};
-use redoubt_types::{Epoch, Zone};
+use redoubt_types::{Epoch, Offset, Zone};
 use std::time::Duration;
+
+/// The leader's response to a cell's report. A leader of an earlier release sets only `hand_over`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CellResponse {
+    /// The epoch that the cell must end, because another cell is to take over.
+    pub hand_over: Option<Epoch>,
+    /// The journal's tail. No quorum has confirmed that it is the newest.
+    pub tail: Option<Offset>,
+    /// The serving cell's warning, if that cell serves no client.
+    pub outage: Option<String>,
+}
 
 impl Client {
     /// Returns a client that names `zone` in each [`Client::report_cell`].
@@ -21,6 +35,20 @@ impl Client {
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
     pub async fn report_cell(&self, cell: &Cell, deadline: Duration) -> Result<Option<Epoch>, WriterError> {
+        Ok(self.report_service(cell, false, deadline).await?.hand_over)
+    }
+
+    /// Like [`Client::report_cell`], and returns the leader's whole response. With `gives_way`, the serving cell asks for a handover to a fit
+    /// standby.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn report_service(
+        &self,
+        cell: &Cell,
+        gives_way: bool,
+        deadline: Duration,
+    ) -> Result<CellResponse, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
             let mut journal = nodes.journal(node)?;
@@ -31,9 +59,22 @@ impl Client {
             };
             let mut request = tonic::Request::new(request);
             redoubt_proto::zone::write(request.metadata_mut(), self.zone.as_ref());
-            let response = nodes.call(timeout, journal.report_cell(request)).await?;
+            if gives_way {
+                service::give_way(request.metadata_mut());
+            }
+            let mut state = None;
+            let call = async {
+                let response = journal.report_cell(request).await;
+                response.inspect(|response| state = service::read(response.metadata()))
+            };
+            let response = nodes.call(timeout, call).await?;
+            let (tail, outage) = state.unzip();
             Ok(match response.refused {
-                None => NodeResponse::Done(response.hand_over.and_then(Epoch::new)),
+                None => NodeResponse::Done(CellResponse {
+                    hand_over: response.hand_over.and_then(Epoch::new),
+                    tail,
+                    outage: outage.flatten().as_deref().map(printable),
+                }),
                 Some(refused) => NodeResponse::refused(&refused),
             })
         };

@@ -45,6 +45,7 @@ pub use base::upload::NoMajority;
 pub use base::{BaseReader, Chunks};
 pub use catalog::{JournalCopy, JournalList, ListedJournal};
 pub use catch_up::CatchUp;
+pub use cells::CellResponse;
 pub use client::{Client, ClientConfig};
 pub use error::{AppendError, ClientError, TailError, WriterError};
 pub use member::{MemberChange, Replacing};

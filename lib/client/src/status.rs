@@ -81,7 +81,7 @@ impl Client {
         let status: Result<NodeStatus, ClientError> = status.await;
         for warning in reported
             .iter_mut()
-            .flat_map(|vitals| &mut vitals.certificate_warnings)
+            .flat_map(|vitals| vitals.certificate_warnings.iter_mut().chain(&mut vitals.warnings))
         {
             *warning = printable(warning);
         }

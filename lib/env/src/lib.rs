@@ -17,6 +17,7 @@ mod open_files;
 pub mod planted;
 pub mod ports;
 mod rate_limit;
+mod retries;
 mod service_manager;
 pub mod sim_files;
 pub mod simulation;
@@ -29,6 +30,7 @@ mod compat;
 pub use child::Child;
 pub use open_files::raise_open_files;
 pub use rate_limit::RateLimit;
+pub use retries::Retry;
 pub use service_manager::ServiceState;
 pub use task::{Elapsed, Task};
 pub use umask::close_new_files_to_others;
@@ -56,6 +58,7 @@ pub struct Env {
     net_to_nodes: Option<Arc<dyn Net>>,
     /// The list is empty until [`Env::with_threads`] is called.
     threads: Arc<[threads::Thread]>,
+    retries: Arc<retries::Retries>,
 }
 
 impl Env {
@@ -66,6 +69,7 @@ impl Env {
             net: Arc::new(NameCache::system()),
             net_to_nodes: None,
             threads: Arc::default(),
+            retries: Arc::default(),
         }
     }
 

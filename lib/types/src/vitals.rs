@@ -16,4 +16,8 @@ pub struct Vitals {
     pub commits: u64,
     /// The sum of the durations of those commits.
     pub commit_time: Duration,
+    /// The node's other [warnings](crate::warning).
+    pub warnings: Vec<String>,
+    /// Whether the node has begun to lead this journal so recently that some cells may not have reported to it yet.
+    pub is_new_leader: bool,
 }

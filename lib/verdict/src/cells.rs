@@ -65,7 +65,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         } else if !is_writer(cell) {
             fit += 1;
         }
-        problems.extend(setting_problems(cell, serving));
+        problems.extend(setting_problems(facts, cell, serving));
         // An older server is unfit, and has its own problem.
         if cell.unfit.is_empty() {
             problems.extend(serving.and_then(|serving| version_problem(cell, serving)));
@@ -113,12 +113,9 @@ fn version_problem(standby: &Cell, serving: &Cell) -> Option<Problem> {
     })
 }
 
-fn setting_problems(cell: &Cell, serving: Option<&Cell>) -> Vec<Problem> {
+fn setting_problems(facts: &Facts<'_>, cell: &Cell, serving: Option<&Cell>) -> Vec<Problem> {
     let name = &cell.name;
-    let warning = |text: &String| {
-        let message = format!("Cell {name}: {}", sentence_end(text));
-        Problem::from_warning(message, "cell")
-    };
+    let warning = |text: &String| Problem::from_warning(facts, &format!("Cell {name}: "), text);
     let mut problems = Vec::from_iter(cell.warnings.iter().map(warning));
     // A cell reports no settings until it has read them from its server.
     let serving = serving.filter(|serving| !serving.settings.is_empty());

@@ -41,10 +41,11 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     }
     // A replay reports to every node.
     let warnings = BTreeSet::from_iter(facts.statuses().flat_map(|status| &status.replay_warnings));
-    problems.extend(warnings.into_iter().map(|warning| {
-        let message = format!("Replay {}", sentence_end(warning));
-        Problem::from_warning(message, "replay")
-    }));
+    problems.extend(
+        warnings
+            .into_iter()
+            .map(|text| Problem::from_warning(facts, "Replay ", text)),
+    );
     problems
 }
 

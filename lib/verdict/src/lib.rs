@@ -14,7 +14,8 @@ pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
 
 use redoubt_client::{ClientError, ListedJournal, NodeStatus, VitalsByNode};
-use redoubt_types::{JournalName, warning};
+use redoubt_types::JournalName;
+use redoubt_types::warning::{Topic, split_remedy};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -107,6 +108,16 @@ pub enum Kind {
     ShardDown,
     /// The shard's move does not end.
     MoveStuck,
+    /// The serving cell's probe finds that no client is served.
+    NotServed,
+    /// The serving cell's probe finds that reads work, but writes don't.
+    WritesFail,
+    /// The serving server refuses some commands because of its own state.
+    CommandsRefused,
+    /// A cell's replay does not run.
+    ReplayDown,
+    /// A task of a program keeps failing.
+    TaskFails,
 }
 
 impl Kind {
@@ -137,6 +148,9 @@ impl Kind {
 const RENEW_CERTIFICATE: &str =
     "Renew it, for example with `redoubt certs`, and replace the file. No restart is needed.";
 
+/// Stands in for the remedy that a program of an earlier release does not send.
+const NO_REMEDY: &str = "Follow that message. After an upgrade, the program also reports a remedy.";
+
 /// One problem of a journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -155,7 +169,9 @@ impl Problem {
     /// Creates a problem with the level that its kind has.
     pub fn new(kind: Kind, message: impl Into<String>, remedy: impl Into<String>) -> Self {
         let level = match kind {
-            Kind::NoQuorum | Kind::NoWriter | Kind::NoSpace => Level::Down,
+            Kind::NoQuorum | Kind::NoWriter | Kind::NoSpace | Kind::NotServed | Kind::WritesFail => {
+                Level::Down
+            }
             _ => Level::Degraded,
         };
         Problem {
@@ -166,20 +182,27 @@ impl Problem {
         }
     }
 
-    /// Creates the problem for a warning of a `program`, which is a cell or a replay. `message` contains the warning.
-    fn from_warning(message: String, program: &str) -> Self {
-        if message.contains(warning::CERTIFICATE) {
-            Problem::new(Kind::Certificate, message, RENEW_CERTIFICATE)
-        } else if message.contains(warning::LATE_ARCHIVE) {
-            let remedy = "Check the store, and the bandwidth from that replay to the store.";
-            Problem::new(Kind::ArchiveLate, message, remedy)
-        } else {
-            Problem::new(
-                Kind::Setting,
-                message,
-                format!("Change the setting of that {program}."),
-            )
-        }
+    /// Creates the problem for the warning `text` of a program. The message begins with `subject`.
+    fn from_warning(facts: &Facts<'_>, subject: &str, text: &str) -> Self {
+        let kind = match Topic::of(text) {
+            Topic::Outage => Kind::NotServed,
+            Topic::WritesFail => Kind::WritesFail,
+            Topic::Refusals => Kind::CommandsRefused,
+            Topic::Replay => Kind::ReplayDown,
+            Topic::Retry => Kind::TaskFails,
+            Topic::Compaction => Kind::CompactionFails,
+            Topic::Archive => Kind::ArchiveFails,
+            Topic::LateArchive => Kind::ArchiveLate,
+            Topic::Certificate => Kind::Certificate,
+            _ => Kind::Setting,
+        };
+        let (cause, remedy) = split_remedy(text);
+        let remedy = match (remedy, kind) {
+            (Some(remedy), _) => facts.name_journal(remedy),
+            (None, Kind::Certificate) => RENEW_CERTIFICATE.to_owned(),
+            (None, _) => NO_REMEDY.to_owned(),
+        };
+        Problem::new(kind, format!("{subject}{}", cells::sentence_end(cause)), remedy)
     }
 }
 
@@ -230,6 +253,14 @@ impl<'a> Facts<'a> {
 
     fn statuses(&self) -> impl Iterator<Item = &'a NodeStatus> + Clone + use<'a> {
         self.responses.iter().filter_map(|(_, s)| s.as_ref().ok())
+    }
+
+    /// Adds this journal's name to the commands in a program's remedy that need it.
+    fn name_journal(&self, remedy: &str) -> String {
+        let commands = ["failover", "compact", "status", "events"];
+        commands.iter().fold(remedy.to_owned(), |remedy, words| {
+            remedy.replace(&format!("`redoubt {words}`"), &self.command(words))
+        })
     }
 
     /// Returns a `redoubt` command for this journal, in backticks.

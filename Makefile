@@ -34,6 +34,8 @@ SHARD_RUNS ?= SHARD_STOCK=1 SHARD_SERVER=redis-8.8.0 SHARD_SERVER=valkey-9.1.2
 # The rounds of faults in `make operator`, and the edits of the members file for each service in `make members`.
 OPERATOR_ROUNDS ?= 100
 MEMBER_EDITS ?= 100
+# How long `make calm` runs.
+CALM_MINUTES ?= 30
 # How many handovers `make handovers` makes.
 VIP_HANDOVERS ?= 50
 # The commit that `make upgrade` starts from: the last release. And the commit that `make record-release` records.
@@ -73,7 +75,7 @@ LONG_RUN = REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CAR
 
 .DEFAULT_GOAL := help
 .PHONY: help up down unit test test-system test-build lint advisories nightly fuzz packages clean release
-.PHONY: remedies compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
+.PHONY: remedies server-faults calm compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
 .PHONY: sentinel-clients handovers exports simulator simulate simulate-planted record-planted examples day shards cluster-clients
 .PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-journals bench-shards
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server prometheus
@@ -117,6 +119,8 @@ help:
 	@echo 'make advisories  check the dependencies against the RustSec advisories; needs the network'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
 	@echo 'make remedies  cause each kind of problem, and follow its printed remedy'
+	@echo 'make server-faults  make a server useless in many ways, and print the verdict for each (FAULT_SERVER=valkey-9.1.2)'
+	@echo 'make calm   $(CALM_MINUTES) minutes of handovers, compactions and restarts under load, without a false alarm (CALM_MINUTES=N)'
 	@echo 'make hosts  $(HOSTS_ROUNDS) rounds of host faults, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)'
 	@echo 'make bench  compare with a stock Redis, WAITAOF and twemproxy; counts system calls if perf is there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)'
 	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections'
@@ -234,7 +238,13 @@ outages: servers release
 
 # Some tests mount small disks, so it needs root.
 remedies: servers versions nextest test-build
-	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all -E 'binary(=remedies) & not test(/^(useless|calm)::/)'
+	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all -E 'binary(=remedies) & not test(/^(server_faults|calm)::/)'
+
+server-faults: servers versions nextest test-build
+	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --success-output final -E 'test(/^server_faults::/)'
+
+calm: servers release
+	CALM_MINUTES=$(CALM_MINUTES) $(LONG_RUN) --test remedies -- --ignored --nocapture calm::
 
 # Creates network namespaces, so it needs root.
 hosts: servers networks release

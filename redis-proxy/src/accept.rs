@@ -21,6 +21,7 @@ pub(crate) mod thread_state;
 pub use thread_state::Options;
 
 use crate::forward::shared::run_workers;
+use crate::service::remedy::MORE_OPEN_FILES;
 use crate::session::Session;
 use crate::shard::ShardCell;
 use crate::standby::relay::Introductions;
@@ -32,6 +33,7 @@ use redoubt_env::net::Listener;
 use redoubt_env::{Env, Task};
 use redoubt_security::PacedLog;
 use redoubt_types::limits::ACCEPT_PAUSE;
+use redoubt_types::warning::{Topic, Warning};
 use route::serve_client;
 use std::pin::pin;
 use std::sync::Arc;
@@ -97,6 +99,7 @@ pub(crate) async fn serve_cell(
     }
     let thread_loads = ThreadLoads::new(threads.len(), options.clients_per_thread);
     let mut clients: FuturesUnordered<Task<()>> = FuturesUnordered::new();
+    let mut retry = env.retry();
     let mut stops = pin!(drain_requested(&threads[0]));
     loop {
         tokio::select! {
@@ -106,6 +109,7 @@ pub(crate) async fn serve_cell(
             () = &mut stops => break,
             accepted = listener.accept() => match accepted {
                 Ok((conn, peer)) => {
+                    retry.succeeded();
                     let thread_slot = thread_loads.assign();
                     let thread = thread_slot.thread();
                     if let Some(permit) = client_limit.try_admit(thread_slot) {
@@ -118,6 +122,8 @@ pub(crate) async fn serve_cell(
                 }
                 Err(error) => {
                     tracing::warn!(%error, "no client connection can be accepted");
+                    let cause = format!("the proxy accepts no connection: {error}");
+                    retry.failed(env.now(), Warning::new(Topic::Refusals, cause, MORE_OPEN_FILES));
                     env.sleep(ACCEPT_PAUSE).await;
                 }
             }

@@ -15,6 +15,7 @@ mod pacing;
 
 use crate::append::Append;
 use crate::inspect::protected_connections::Registered;
+use crate::service::remedy;
 use crate::session::{EndReason, Session};
 use acks::Acks;
 use buffer::DoubleBuffer;
@@ -24,6 +25,7 @@ use pacing::Pacing;
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::ACK_EVERY;
+use redoubt_types::warning::Topic;
 use redoubt_types::{BootTime, Offset};
 use std::future::pending;
 use std::io;
@@ -343,7 +345,7 @@ async fn next_link_event(source: &mut Source, buffer: &mut DoubleBuffer) -> Link
 /// Retries until it has a link to the same process and replid. The session ends if the stream can't continue at the very next byte.
 async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Result<Link, EndReason> {
     let mut reached_at = env.now();
-    let mut gone_since = None;
+    let (mut gone_since, mut retry) = (None, env.retry());
     loop {
         while planted::held("pause_before_attach") {
             env.sleep(ATTACH_RETRY_PAUSE).await;
@@ -360,7 +362,11 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
                 return Err(EndReason::CaptureLost(why));
             }
             Err(AttachError::NotNow(why) | AttachError::NotContinued(why)) => {
-                tracing::debug!(why, "capture waits for the server");
+                let failed = "the server refuses the proxy's replication link";
+                retry.failed(
+                    env.now(),
+                    remedy::warning(Topic::Outage, failed, why, target.upstream.address()),
+                );
                 reached_at = env.now();
             }
             Err(AttachError::Gone(why)) => {

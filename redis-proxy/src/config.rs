@@ -4,7 +4,6 @@ mod announced;
 mod arguments;
 mod open_files;
 
-pub(crate) use announced::TlsAddresses;
 pub use arguments::Arguments;
 
 use crate::upstream::{DEFAULT_USER, Login, Upstream};

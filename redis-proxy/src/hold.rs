@@ -191,7 +191,9 @@ impl Hold {
     pub fn on_barrier_reply(&self, batch: BatchId, barrier_offset: Offset) -> Result<(), BarrierWentBack> {
         let at = self.shared.env.now();
         let round = self.begin_round();
+        let mut is_awaited = false;
         let result = self.change_state(|state| {
+            is_awaited = !state.waiting.is_empty();
             // The proxy also sends barriers for which no client waits.
             if state
                 .waiting
@@ -203,7 +205,10 @@ impl Hold {
             }
             state.gate.on_barrier_reply(batch, barrier_offset, at, round)
         });
-        self.note_barrier_reply(at);
+        // A barrier that no reply waits for must not cost a quorum round.
+        if is_awaited {
+            self.note_barrier_reply(at);
+        }
         result
     }
 

@@ -12,8 +12,9 @@
 //! 7. [`hold`] keeps the reply until the effects are committed.
 //!
 //! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
-//! tracks which cell serves, relays clients to that cell, and serves the Sentinel and stale-reads ports. `settings` keeps the server's users
-//! and parameters in the journal. `shard` has everything that only the cells of a sharded dataset need.
+//! tracks which cell serves, relays clients to that cell, and serves the Sentinel and stale-reads ports. `service` measures whether clients
+//! are served. `settings` keeps the server's users and parameters in the journal.
+//! `shard` has everything that only the cells of a sharded dataset need.
 
 pub mod accept;
 pub mod inspect;
@@ -31,6 +32,7 @@ pub mod hold;
 pub mod adopt;
 pub mod config;
 mod metrics;
+mod service;
 pub mod session;
 mod settings;
 mod shard;
@@ -252,7 +254,7 @@ async fn run_until(
     )
     .with_durations(sources.durations.clone())
     .with_shard(shard.clone());
-    let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone());
+    let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone(), sources.client_limit.clone());
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
         let sentinel = Sentinel {
             env: env.clone(),
@@ -342,8 +344,9 @@ async fn serve_metrics(
     sources: MetricSources,
     health: Health,
 ) -> Result<Task<()>, Error> {
-    let observation = health.cell_status.server.clone();
-    let page = move || std::future::ready(sources.page(&observation.borrow().warnings));
+    let cell = health.cell_status.clone();
+    let page =
+        move || std::future::ready(sources.page(&cell.server.borrow().warnings, &cell.service.borrow()));
     let health_routes = move |path, query| health.clone().respond(path, query);
     let serving = redoubt_metrics::serve_with(env, port.clone(), page, health_routes).await;
     serving.map_err(|source| Error::Listen {

@@ -1,6 +1,9 @@
 //! Builds the proxy's metrics page. docs/reference/metrics.md lists the metrics.
 
 use crate::accept::client_limit::ClientLimit;
+use crate::service::Service;
+use crate::service::fault::Refusal;
+use crate::service::refusals::RefusalTotals;
 use crate::session::Session;
 use crate::standby::warnings::Warnings;
 use redoubt_env::Env;
@@ -10,11 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// The durations that a cell measures. They outlast its sessions.
+/// The durations and counts that a cell measures. They outlast its sessions.
 #[derive(Clone)]
 pub(crate) struct Durations {
     pub(crate) holds: Arc<Histogram>,
     pub(crate) takeovers: Arc<Histogram>,
+    pub(crate) refusals: RefusalTotals,
 }
 
 impl Default for Durations {
@@ -22,6 +26,7 @@ impl Default for Durations {
         Durations {
             holds: Arc::new(Histogram::of_latencies()),
             takeovers: Arc::new(Histogram::of_long_durations()),
+            refusals: RefusalTotals::default(),
         }
     }
 }
@@ -40,10 +45,21 @@ pub(crate) struct MetricSources {
 
 impl MetricSources {
     /// Returns the page with the current values.
-    pub(crate) fn page(&self, warnings: &Warnings) -> Page {
+    pub(crate) fn page(&self, warnings: &Warnings, service: &Service) -> Page {
         let mut page = Page::of("redoubt_proxy");
         let session = self.serving.borrow().clone().filter(|s| s.ended().is_none());
-        page.gauge("serving", "Whether clients are served", session.is_some());
+        page.gauge("serving", "Whether this cell holds a session", session.is_some());
+        page.gauge(
+            "failing",
+            "Whether the probe or the clients of the session keep failing",
+            service.warning.is_some(),
+        );
+        let count = |refusal: Refusal| self.durations.refusals[refusal as usize].load(Ordering::Relaxed);
+        page.counters(
+            "refusals",
+            "Commands that the serving server has refused because of its own state",
+            Refusal::ALL.map(|refusal| (vec![("error", refusal.code().to_owned())], count(refusal))),
+        );
         page.gauge(
             "clients",
             "Clients that are connected, served or not",

@@ -9,9 +9,11 @@ use crate::forward::backpressure::{Mark as Passed, Pressure};
 use crate::hold::{CleanReads, Hold, ServerCommands};
 use crate::inspect::pause::Pause;
 use crate::inspect::protected_connections::Peers;
+use crate::service::remedy;
 use crate::settings::record::Recorder;
 use crate::shard::ShardSession;
 use crate::upstream::Upstream;
+use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{BootTime, Epoch, ReplId, RunId};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -208,6 +210,11 @@ impl Session {
         self.hold.server_is_busy(error, sent_at.times_free, sent_at.at);
         // This comes last, because it wakes the tasks that check whether the server is busy.
         self.pressure.on_barrier_refused(sent_at.passed);
+    }
+
+    /// Returns the warning that `failed` because of the server's `error`.
+    pub(crate) fn warning(&self, topic: Topic, failed: &str, error: impl fmt::Display) -> Warning {
+        remedy::warning(topic, failed, error, self.upstream.address())
     }
 
     fn counters(&self) -> MutexGuard<'_, SessionCounters> {

@@ -14,3 +14,4 @@ pub(crate) mod changes;
 pub(crate) mod names;
 pub(crate) mod record;
 mod server;
+pub(crate) mod summary;

@@ -3,18 +3,23 @@
 //! The proxy uses this information only to decide where to send clients and which cell to ask first. The journal's epochs decide which cell
 //! may write.
 
+mod fitness;
 pub(crate) mod health;
 pub(crate) mod holder;
+pub(crate) mod observe;
 pub mod peer_tls;
 mod port;
 pub(crate) mod reader_ports;
 pub(crate) mod relay;
+pub(crate) mod replay_check;
 pub(crate) mod report;
 pub(crate) mod sentinel;
 pub mod serving_cell;
 pub(crate) mod stale_reads;
 pub(crate) mod warnings;
 
+use crate::service::Service;
+use redoubt_client::CellResponse;
 use tokio::sync::watch;
 
 /// Why this cell does not serve. The code that tries to take over reports this reason.
@@ -34,5 +39,9 @@ pub(crate) struct CellStatus {
     /// Why this cell does not serve.
     pub(crate) standby_reason: watch::Receiver<StandbyReason>,
     /// The last observation of this cell's server.
-    pub(crate) server: watch::Receiver<report::ServerObservation>,
+    pub(crate) server: watch::Receiver<observe::ServerObservation>,
+    /// The result of this cell's probe.
+    pub(crate) service: watch::Receiver<Service>,
+    /// The leader's response to this cell's last report.
+    pub(crate) leader: watch::Receiver<CellResponse>,
 }

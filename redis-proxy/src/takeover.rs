@@ -9,6 +9,7 @@ pub mod compatibility;
 pub mod core;
 mod epoch_file;
 pub(crate) mod perform;
+mod reporting;
 mod save_diverged;
 pub(crate) mod server;
 pub mod server_state;
@@ -27,25 +28,25 @@ use crate::capture::{Capture, CaptureTerms};
 use crate::config::{Config, Reads};
 use crate::hold::{Hold, ReleasePoint};
 use crate::metrics::Durations;
+use crate::service::meter::GiveWayLimit;
+use crate::service::probe::Probe;
+use crate::service::{Service, remedy};
 use crate::session::{EndReason, Session};
 use crate::settings::apply::ServingGuard;
 use crate::settings::record::Recorder;
 use crate::shard::{ShardCell, ShardTakeover};
-use crate::standby::report::{Reporter, ServerObservation};
-use crate::standby::serving_cell::{self, WriterLocation};
-use crate::standby::warnings::Audit;
-use crate::standby::{CellStatus, StandbyReason, holder};
+use crate::standby::observe::ServerObservation;
+use crate::standby::serving_cell::WriterLocation;
+use crate::standby::{StandbyReason, holder};
 use crate::upstream::stopped::StoppedServerWatch;
 use crate::upstream::{DEFAULT_USER, Upstream, barrier, kill_scripts, pause_writes};
 use epoch_file::{EpochFile, PreviousEpoch};
 use perform::Performer;
 use redoubt_client::{AppendStart, Client, Grant};
-use redoubt_env::net::host_of;
 use redoubt_env::{Env, Task};
-use redoubt_security::Reloads;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE, RPC_DEADLINE};
+use redoubt_types::warning::Topic;
 use redoubt_types::{Epoch, HolderId};
-use server::Server;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -78,6 +79,9 @@ pub struct Cell {
     hand_over: watch::Sender<Option<Epoch>>,
     /// Why the current session refuses a handover. Empty if it allows one.
     hand_over_refusal: watch::Sender<String>,
+    /// The result of the current session's probe.
+    service: watch::Sender<Service>,
+    give_way_limit: GiveWayLimit,
     /// Whether a handover has paused the server's writes since the last session began.
     has_paused_writes: AtomicBool,
     serving: watch::Sender<Option<Arc<Session>>>,
@@ -132,6 +136,8 @@ impl Cell {
             server_observation: watch::Sender::default(),
             hand_over: watch::Sender::default(),
             hand_over_refusal: watch::Sender::default(),
+            service: watch::Sender::default(),
+            give_way_limit: GiveWayLimit::default(),
             has_paused_writes: AtomicBool::new(false),
             serving,
             sessions,
@@ -154,47 +160,6 @@ impl Cell {
     pub(crate) fn with_shard(mut self, shard: Option<Arc<ShardCell>>) -> Self {
         self.performer.shard = shard.map(|shard| ShardTakeover::new(shard, self.upstream.clone()));
         self
-    }
-
-    /// Starts the tasks that track which cell is the writer, and that report this cell's state to the journal's leader. The tasks run until
-    /// they are dropped.
-    pub(crate) fn start_reporting(&self, reloads: Reloads) -> ([Task<()>; 3], CellStatus) {
-        let (client, location) = (&self.client, &self.writer_location);
-        let status = CellStatus {
-            writer_location: location.subscribe(),
-            standby_reason: self.standby_reason.subscribe(),
-            server: self.server_observation.subscribe(),
-        };
-        let follows = serving_cell::follow_writer(client.clone(), location.clone());
-        let renewals = serving_cell::follow_renewals(self.env.clone(), client.clone(), location.clone());
-        let reporter = Reporter {
-            env: self.env.clone(),
-            client: self.client.clone(),
-            server: Server::new(self.env.clone(), self.upstream.clone(), &self.config.replay),
-            audit: Audit::new(self.env.clone(), self.upstream.clone(), &self.config),
-            applier: Arc::clone(&self.performer.applier),
-            reloads,
-            holder: self.holder,
-            name: self.config.name.clone(),
-            address: self.reached_at.clone().unwrap_or_default(),
-            sentinel: self.config.sentinel_at(),
-            stale_reads: self.config.stale_reads_at(),
-            tls: self.config.tls_addresses(),
-            upstream: redoubt_client::Upstream {
-                address: self.config.upstream.clone(),
-                is_tls: self.config.upstream_tls,
-                network: redoubt_client::own_network(&self.env),
-                cell_host: host_of(self.reached_at.as_deref().unwrap_or_default()).to_owned(),
-                is_master: false,
-            },
-            writer_location: self.writer_location.clone(),
-            standby_reason: status.standby_reason.clone(),
-            hand_over_refusal: self.hand_over_refusal.subscribe(),
-        };
-        let reports = reporter.run(self.server_observation.clone(), self.hand_over.clone());
-        let env = &self.env;
-        let tasks = [env.spawn(follows), env.spawn(renewals), env.spawn(reports)];
-        (tasks, status)
     }
 
     /// Takes over, serves, and starts again when a session ends. When `stop` completes, the function commits the captured bytes and
@@ -255,6 +220,7 @@ impl Cell {
         let mut core = Takeover::new(self.config.replay.clone());
         let mut event = Event::Started;
         let mut writer_changes = self.writer_location.subscribe();
+        let mut retry = self.env.retry();
         while !*stopped.borrow() {
             let waits_for_lease = matches!(event, Event::LeaseHeld(..));
             let (now, wall) = (self.env.now(), self.env.wall());
@@ -273,8 +239,14 @@ impl Cell {
             if !waits_for_lease {
                 writer_changes.mark_unchanged();
             }
+            // The cell's report has the failures of the other actions already.
+            let changes_something = !matches!(
+                action,
+                Action::Look | Action::Describe | Action::Acquire | Action::Release(_)
+            );
             event = match action {
                 Action::Serve(start) => {
+                    retry.succeeded();
                     let stop = async move {
                         // An error means that the sender is gone, and the program with it.
                         let _ = stops.wait_for(|stops| *stops).await;
@@ -290,8 +262,16 @@ impl Cell {
                     event = self.performer.perform(action) => event,
                 },
             };
-            if let Event::Granted(grant) = &event {
-                self.start_renewing(grant);
+            match &event {
+                Event::Granted(grant) => self.start_renewing(grant),
+                Event::LeaseHeld(..) => retry.succeeded(),
+                Event::Failed(why) | Event::Refused(why) | Event::CaptureRefused(why)
+                    if changes_something =>
+                {
+                    let (failed, server) = ("a step of the takeover fails", self.upstream.address());
+                    retry.failed(self.env.now(), remedy::warning(Topic::Retry, failed, why, server));
+                }
+                _ => {}
             }
         }
     }
@@ -336,6 +316,9 @@ impl Cell {
             // Only a bug can lead here. Starting over is harmless, and uses up one epoch.
             _ => EndReason::ServerChanged("there is no lease or no link to serve with".to_owned()),
         };
+        if self.service.send_replace(Service::default()).gives_way {
+            self.give_way_limit.record(self.env.now());
+        }
         if matches!(reason, EndReason::Shutdown | EndReason::ServerChanged(_)) {
             // Release the lease, so that a cell with a working server need not wait until it expires.
             self.release_lease(RELEASE_LEASE_DEADLINE).await;
@@ -416,6 +399,14 @@ impl Cell {
             let resumed = pause_writes::resume_writes(&session, &self.env);
             drop(self.env.timeout(PROVE_DEADLINE, resumed).await);
         }
+        let probe = Probe::new(
+            self.env.clone(),
+            Arc::clone(&session),
+            self.durations.refusals.clone(),
+        );
+        let _probe = self
+            .env
+            .spawn(probe.run(self.give_way_limit, self.service.clone()));
         let mut hand_over = self.hand_over.subscribe();
         let (env, leaving) = (self.env.clone(), Arc::clone(&session));
         let mut adopted = self

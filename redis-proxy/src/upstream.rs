@@ -15,7 +15,7 @@ pub(crate) mod stopped;
 
 pub use crate::compat::in_upstream::*;
 pub use check_identity::{ProveError, Proven, prove, prove_for_client};
-pub(crate) use check_identity::{connect_unproven, prove_open, reject_busy_replies};
+pub(crate) use check_identity::{connect_unproven, prove_open, prove_with_commands, reject_busy_replies};
 pub use control::Control;
 pub(crate) use control::write_commands;
 pub use login::{DEFAULT_USER, Login, Upstream};
@@ -23,3 +23,6 @@ pub use login::{DEFAULT_USER, Login, Upstream};
 /// The last argument of the proxy's own commands. The server ignores it, and the proxy uses it to hide those commands from a client's
 /// MONITOR.
 pub const OWN: &[u8] = b"redoubt";
+
+/// Begins the key of the probe's write. That write never creates or changes the key.
+pub(crate) const PROBE_KEY: &str = "redoubt:probe";

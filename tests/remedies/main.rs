@@ -8,9 +8,13 @@
     reason = "tests drive real clocks, sockets and processes, and fail by panicking"
 )]
 
+mod acts;
 mod deployment;
 
+mod calm;
 mod cells;
+mod server_faults;
+mod service;
 
 mod data;
 

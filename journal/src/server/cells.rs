@@ -7,6 +7,7 @@ use crate::admission::WriterState;
 use crate::raft::election::nearness::Location;
 use redoubt_env::net::host_of;
 use redoubt_proto::v1;
+use redoubt_types::warning::Topic;
 use redoubt_types::{BootTime, Epoch, HolderId, Offset, WallTime, Zone};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,6 +19,8 @@ const CELLS_MAX: usize = 64;
 const REPORT_FRESH_FOR: Duration = Duration::from_secs(2);
 /// Age at which a cell is forgotten.
 const FORGET_CELL_AFTER: Duration = Duration::from_secs(60);
+/// A new leader has a report of every running cell after this time. A cell's report may wait 2 s for the former leader.
+const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
 /// How long the successor may take to catch up. The current writer keeps serving during this time.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a planned handover reserves the lease for the successor.
@@ -36,6 +39,8 @@ struct HandOver {
 
 #[derive(Default)]
 struct CellReports {
+    /// The Raft term in which this node has collected the reports, and since when.
+    term: (u64, BootTime),
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
     /// A planned handover, and the offset that the successor's server must reach before the handover begins. The wait matters if the replay
     /// that feeds the successor's server stalls. Without the wait, the writer would already have stopped, and no cell would accept writes
@@ -51,6 +56,15 @@ struct CellReports {
 }
 
 impl CellReports {
+    /// Whether a handover away from the writer of `epoch` is planned, or has begun.
+    fn hands_over(&self, epoch: Epoch, now: BootTime) -> bool {
+        let planned = [self.hand_over, self.catching_up.map(|(planned, _)| planned)];
+        planned
+            .iter()
+            .flatten()
+            .any(|p| p.epoch == epoch && now < p.until)
+    }
+
     /// Begins the planned handover, if the successor has caught up in time.
     fn begin_hand_over(&mut self, now: BootTime) {
         let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
@@ -72,6 +86,31 @@ pub(crate) struct Cells(Mutex<CellReports>);
 impl Cells {
     fn lock_reports(&self) -> MutexGuard<'_, CellReports> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that this node leads in `term`. Returns whether some cells may not have reported in that term yet.
+    ///
+    /// The reports from an earlier term are forgotten. Their age would make running cells look silent.
+    pub(crate) fn lead(&self, term: u64, now: BootTime) -> bool {
+        let mut reports = self.lock_reports();
+        if reports.term.0 != term {
+            reports.term = (term, now);
+            reports.cells.clear();
+        }
+        now.since(reports.term.1) < FIRST_REPORTS_WITHIN
+    }
+
+    /// Returns the warning of the cell `holder`, if it serves no client.
+    pub(crate) fn outage_of(&self, holder: HolderId) -> Option<String> {
+        let reports = self.lock_reports();
+        let mut warnings = reports.cells.get(&holder.get())?.0.warnings.iter();
+        warnings.find(|text| Topic::of(text) == Topic::Outage).cloned()
+    }
+
+    /// Plans a handover for a writer that can't serve, unless one is planned already or no standby is fit. Returns the successor.
+    pub(crate) fn give_way(&self, writer: (Epoch, HolderId, Offset), now: BootTime) -> Option<v1::Cell> {
+        let hands_over = self.lock_reports().hands_over(writer.0, now);
+        (!hands_over).then(|| self.plan(writer, None, now).ok())?
     }
 
     /// Records a cell's report.
@@ -108,11 +147,7 @@ impl Cells {
             .writer_zone
             .clone()
             .filter(|(epoch, _)| *epoch == writer.epoch)?;
-        let planned = [reports.hand_over, reports.catching_up.map(|(planned, _)| planned)];
-        let hands_over = planned
-            .iter()
-            .flatten()
-            .any(|p| p.epoch == writer.epoch && now < p.until);
+        let hands_over = reports.hands_over(writer.epoch, now);
         let is_master = cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master);
         let host = host_of(&cell.address).to_owned();
         (is_master && !hands_over && now.since(*at) < REPORT_FRESH_FOR).then_some(Location { zone, host })
@@ -325,6 +360,28 @@ mod tests {
                 begins
             );
         }
+    }
+
+    #[test]
+    fn a_writer_gives_way_once_and_only_to_a_fit_standby() {
+        let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
+        cells.put(cell(2, 50, "its disk is full too"), at(0));
+        assert_eq!(cells.give_way(writer, at(0)), None);
+        cells.put(cell(2, 50, ""), at(500));
+        assert_eq!(cells.give_way(writer, at(500)).unwrap().holder, 2);
+        assert_eq!(cells.give_way(writer, at(1000)), None);
+        assert!(cells.must_hand_over(Epoch::FIRST, at(1000)));
+    }
+
+    #[test]
+    fn a_node_that_leads_again_forgets_its_old_reports() {
+        let cells = Cells::default();
+        assert!(cells.lead(1, at(0)));
+        cells.put(cell(2, 50, ""), at(0));
+        assert!(!cells.lead(1, at(3000)));
+        assert_eq!(cells.all(at(3000)).len(), 1);
+        assert!(cells.lead(3, at(27_000)));
+        assert_eq!(cells.all(at(27_000)), []);
     }
 
     #[test]

@@ -331,9 +331,9 @@ impl JournalService {
     pub(crate) async fn report_cell(
         &self,
         r: v1::ReportCellRequest,
-        zone: Option<Zone>,
+        metadata: (Option<Zone>, bool),
     ) -> v1::ReportCellResponse {
-        let result = self.record_cell_report(&r.cluster_id, &r.journal, r.cell, zone);
+        let result = self.record_cell_report(&r.cluster_id, &r.journal, r.cell, metadata);
         let (hand_over, refused) = match result {
             Ok(epoch) => (epoch, None),
             Err(refused) => (None, Some(refused)),

@@ -7,7 +7,7 @@ use super::responses::{self, invalid, invalid_field, proposal_refusal, refusal, 
 use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, WriterState};
 use crate::raft::JournalState;
 use redoubt_proto::{InvalidField, holder, lineage_to, v1};
-use redoubt_types::{Epoch, HolderId, WallTime, Zone};
+use redoubt_types::{HolderId, Offset, WallTime, Zone};
 use std::time::Duration;
 use v1::Reason;
 
@@ -139,22 +139,50 @@ impl JournalService {
         cluster: &str,
         journal: &str,
         cell: Option<v1::Cell>,
-        zone: Option<Zone>,
+        (zone, gives_way): (Option<Zone>, bool),
     ) -> Result<Option<u64>, v1::Refusal> {
         self.check(cluster, journal)?;
-        self.copy.leads().map_err(proposal_refusal)?;
+        let (_, term) = self.copy.consensus.leading().map_err(proposal_refusal)?;
         let cell = cell.ok_or_else(|| invalid_field("cell", "is missing"))?;
         check_cell(&cell).map_err(invalid)?;
         let (holder, now) = (cell.holder, self.copy.env().now());
+        self.cells.lead(term, now);
         self.cells.put(cell, now);
         let state = self.copy.state();
         let writer = state.admission.writer().filter(|w| !w.released);
-        let epoch = writer.filter(|w| w.holder.get() == holder).map(|w| w.epoch);
-        if let Some(epoch) = epoch {
-            self.cells.record_writer_zone(epoch, zone);
+        let Some(writer) = writer.filter(|w| w.holder.get() == holder) else {
+            return Ok(None);
+        };
+        self.cells.record_writer_zone(writer.epoch, zone);
+        let from = (writer.epoch, writer.holder, state.admission.position().tail);
+        if gives_way && let Some(to) = self.cells.give_way(from, now) {
+            tracing::warn!(
+                "cell {} can't serve, so it hands over to {}",
+                writer.called(),
+                to.name
+            );
         }
-        let ending = epoch.filter(|epoch| self.cells.must_hand_over(*epoch, now));
-        Ok(ending.map(Epoch::get))
+        Ok(self
+            .cells
+            .must_hand_over(writer.epoch, now)
+            .then_some(writer.epoch.get()))
+    }
+
+    /// Whether this node has begun to lead so recently that the cells of a served journal may not have reported to it yet.
+    pub(crate) fn is_new_leader(&self) -> bool {
+        let is_new = match self.copy.consensus.leading() {
+            Ok((_, term)) => self.cells.lead(term, self.copy.env().now()),
+            Err(_) => self.copy.role() == "leader",
+        };
+        is_new && self.copy.state().admission.session().is_some()
+    }
+
+    /// Returns the journal's tail, and the writer's warning if it serves no client.
+    pub(crate) fn service(&self) -> (Offset, Option<String>) {
+        let state = self.copy.state();
+        let writer = state.admission.writer().filter(|w| !w.released);
+        let outage = writer.and_then(|writer| self.cells.outage_of(writer.holder));
+        (state.admission.position().tail, outage)
     }
 
     pub(crate) fn plan_hand_over(&self, r: &v1::HandOverRequest) -> Result<v1::Cell, v1::Refusal> {

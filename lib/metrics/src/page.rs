@@ -127,12 +127,20 @@ impl Page {
 
     /// Adds a value that only grows while the program runs. The name gets the suffix `_total`.
     pub fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
-        self.add_family(
-            name,
-            help,
-            MetricType::Counter,
-            vec![(Vec::new(), Sample::Counter(value))],
-        );
+        self.counters(name, help, [(Vec::new(), value)]);
+    }
+
+    /// Adds a counter with several samples, which differ in their labels.
+    pub fn counters(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        samples: impl IntoIterator<Item = (Labels, u64)>,
+    ) {
+        let samples = samples
+            .into_iter()
+            .map(|(labels, value)| (labels, Sample::Counter(value)));
+        self.add_family(name, help, MetricType::Counter, samples.collect());
     }
 
     /// Adds a histogram. Its series get the suffixes `_bucket`, `_sum` and `_count`.

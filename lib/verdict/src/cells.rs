@@ -1,11 +1,14 @@
 //! Checks the writer and the standbys.
 
-use crate::{Facts, Kind, Problem};
+use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
+use redoubt_types::warning::split_remedy;
 use std::time::Duration;
 
 /// A cell reports twice a second. One report may wait 2 s for a silent node.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+const START_PROXY: &str = "Start that cell's `redoubt-proxy`, and let its host reach the nodes. If it runs, kill it first. If you have \
+                           removed the cell, this problem ends within a minute.";
 
 /// Whether a cell whose last report has this age counts as dead.
 pub fn is_silent(report_age: Duration) -> bool {
@@ -36,50 +39,85 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         .map(|(cell, _)| cell)
         .find(|cell| is_writer(cell));
     let mut problems = Vec::from_iter(writer_problem(facts, writer, serving.is_some()));
-    let has_writer = problems.is_empty();
+    // A writer without a session uses the gRPC API, and has no cell.
+    let has_serving_cell = problems.is_empty() && writer.session.is_some();
     let (mut fit, mut unfit) = (0, 0);
     for (cell, age) in &leader.cells {
-        let name = &cell.name;
         if is_silent(*age) {
             unfit += usize::from(!is_writer(cell));
-            problems.push(Problem::new(
-                Kind::CellSilent,
-                format!("Cell {name} has not reported for {} s.", age.as_secs()),
-                "Start its proxy, or check its host.",
-            ));
+            let message = format!("Cell {} has not reported for {} s.", cell.name, age.as_secs());
+            problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));
             continue;
         }
-        if let Some(why) = hand_over_refusal(cell) {
-            problems.push(Problem::new(
-                Kind::CellUnfit,
-                format!("Cell {name} can't hand over: {}", sentence_end(why)),
-                format!("Do that, and then run {}.", facts.command("failover")),
-            ));
-        } else if !cell.unfit.is_empty() {
-            unfit += 1;
-            problems.push(Problem::new(
-                Kind::CellUnfit,
-                format!("Cell {name} can't take over: {}", sentence_end(&cell.unfit)),
-                "Read the logs of its proxy and its server.",
-            ));
-        } else if !is_writer(cell) {
+        if is_writer(cell) {
+            problems.extend(refused_handover(facts, cell));
+        } else if cell.unfit.is_empty() || hand_over_refusal(cell).is_some() {
             fit += 1;
+            // An older server is unfit, and has its own problem.
+            problems.extend(serving.and_then(|serving| version_problem(facts, cell, serving)));
+        } else {
+            unfit += 1;
+            problems.push(unfit_standby(facts, cell));
         }
-        problems.extend(setting_problems(facts, cell, serving));
-        // An older server is unfit, and has its own problem.
-        if cell.unfit.is_empty() {
-            problems.extend(serving.and_then(|serving| version_problem(cell, serving)));
-        }
+        let warnings = cell.warnings.iter();
+        let warnings =
+            warnings.map(|text| Problem::from_warning(facts, &format!("Cell {}: ", cell.name), text));
+        // A former writer's report may be older than the takeover.
+        problems.extend(warnings.filter(|problem| problem.level < Level::Down || is_writer(cell)));
+        problems.extend(serving.and_then(|serving| differing_settings(cell, serving)));
     }
-    // A writer without a session uses the gRPC API, and has no standbys. The leader forgets a dead cell after a minute.
-    if has_writer && writer.session.is_some() && fit + unfit < facts.standbys_min {
+    let vitals = facts.vitals.get(&leader.identity.node);
+    if !has_serving_cell || vitals.is_some_and(|vitals| vitals.is_new_leader) {
+        return problems;
+    }
+    // A leader of an earlier release does not say that it is new.
+    if serving.is_none() && !leader.cells.is_empty() {
+        let message = format!(
+            "Cell {} holds the lease, but does not report.",
+            writer.holder_name
+        );
+        problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));
+    }
+    // The leader forgets a dead cell after a minute.
+    if fit + unfit < facts.standbys_min {
         let message = match fit {
             0 => "No standby can take over.".to_owned(),
             _ => format!("Only {fit} of {} standbys can take over.", facts.standbys_min),
         };
-        problems.push(Problem::new(Kind::FewStandbys, message, "Start another cell."));
+        let remedy = format!(
+            "Start another cell: {}. If you run fewer on purpose, pass `--standbys {}`.",
+            cell_programs(facts),
+            fit + unfit
+        );
+        problems.push(Problem::new(Kind::FewStandbys, message, remedy));
     }
     problems
+}
+
+fn cell_programs(facts: &Facts<'_>) -> String {
+    format!(
+        "a server, and `redoubt-replay` and `redoubt-proxy` with `--journal {}`",
+        facts.journal
+    )
+}
+
+fn refused_handover(facts: &Facts<'_>, cell: &Cell) -> Option<Problem> {
+    let message = format!(
+        "Cell {} can't hand over: {}",
+        cell.name,
+        sentence_end(hand_over_refusal(cell)?)
+    );
+    let remedy = format!("Do that, and then run {}.", facts.command("failover"));
+    Some(Problem::new(Kind::CellUnfit, message, remedy))
+}
+
+fn unfit_standby(facts: &Facts<'_>, cell: &Cell) -> Problem {
+    let (cause, remedy) = match split_remedy(&cell.unfit) {
+        (Cell::LOADING, _) => (Cell::LOADING, "Wait until the server has loaded its data."),
+        (cause, remedy) => (cause, remedy.unwrap_or(NO_REMEDY)),
+    };
+    let message = format!("Cell {} can't take over: {}", cell.name, sentence_end(cause));
+    Problem::new(Kind::CellUnfit, message, facts.name_journal(remedy))
 }
 
 fn writer_problem(facts: &Facts<'_>, writer: &Writer, is_cell: bool) -> Option<Problem> {
@@ -96,42 +134,50 @@ fn writer_problem(facts: &Facts<'_>, writer: &Writer, is_cell: bool) -> Option<P
         return None;
     };
     let remedy = format!(
-        "Start a cell, or read its proxy's log. {} shows the last takeovers.",
+        "Mend the other problems of the cells. If no cell runs, start one: {}. {} shows the last takeovers.",
+        cell_programs(facts),
         facts.command("events")
     );
     Some(Problem::new(Kind::NoWriter, message, remedy))
 }
 
-fn version_problem(standby: &Cell, serving: &Cell) -> Option<Problem> {
+fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<Problem> {
     let [new, old] = [standby, serving].map(|cell| product_and_version(&cell.server));
     (new != old && !new.is_empty() && !old.is_empty()).then(|| {
         let message = format!(
             "Cell {} runs {new}, and the serving cell runs {old}. An older server can't take over from a newer one.",
             standby.name
         );
-        Problem::new(Kind::VersionsDiffer, message, "Finish the upgrade, or give every cell the same server.")
+        let remedy = format!("Run {}, and restart the server of cell {} as {new}.", facts.command("failover"), serving.name);
+        Problem::new(Kind::VersionsDiffer, message, remedy)
     })
 }
 
-fn setting_problems(facts: &Facts<'_>, cell: &Cell, serving: Option<&Cell>) -> Vec<Problem> {
-    let name = &cell.name;
-    let warning = |text: &String| Problem::from_warning(facts, &format!("Cell {name}: "), text);
-    let mut problems = Vec::from_iter(cell.warnings.iter().map(warning));
+fn differing_settings(cell: &Cell, serving: &Cell) -> Option<Problem> {
     // A cell reports no settings until it has read them from its server.
-    let serving = serving.filter(|serving| !serving.settings.is_empty());
-    let differs = |setting: &&String| serving.is_some_and(|serving| !serving.settings.contains(setting));
+    let differs = |setting: &&String| !serving.settings.is_empty() && !serving.settings.contains(setting);
     let differing = Vec::from_iter(cell.settings.iter().filter(differs).map(String::as_str));
-    if !differing.is_empty() {
-        problems.push(Problem::new(
-            Kind::Setting,
-            format!(
-                "Cell {name} differs from the serving cell: {}.",
-                differing.join(", ")
-            ),
-            "Give every server the same settings.",
-        ));
-    }
-    problems
+    let remedy = |setting: &&str| {
+        let name = setting.split('=').next().unwrap_or_default();
+        let wanted = serving
+            .settings
+            .iter()
+            .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+        match (name, wanted) {
+            ("users", _) => "Send the `ACL SETUSER` or `ACL DELUSER` of each differing user to a proxy. `ACL LIST` at each server shows \
+                             them. The proxy's own user must be in every server's configuration."
+                .to_owned(),
+            ("databases", Some(wanted)) => format!("Restart every server with `databases {wanted}`."),
+            (_, wanted) => format!("Send `CONFIG SET {name} {}` to a proxy.", wanted.unwrap_or("VALUE")),
+        }
+    };
+    let message = format!(
+        "Cell {} differs from the serving cell: {}.",
+        cell.name,
+        differing.join(", ")
+    );
+    let remedies = Vec::from_iter(differing.iter().map(remedy)).join(" ");
+    (!differing.is_empty()).then(|| Problem::new(Kind::Setting, message, remedies))
 }
 
 /// Ends a reported text with one full stop.

@@ -297,6 +297,13 @@ impl Verdict {
             None => problems.push(nodes::why_no_quorum(facts)),
         }
         problems.extend(nodes::own_problems(facts));
+        // The probe only sees the effect of these problems.
+        if problems
+            .iter()
+            .any(|problem| matches!(problem.kind, Kind::NoWriter | Kind::NoSpace))
+        {
+            problems.retain(|problem| !matches!(problem.kind, Kind::NotServed | Kind::WritesFail));
+        }
         problems.sort_by_key(|problem| Reverse(problem.level));
         let level = problems.first().map_or(Level::Well, |worst| worst.level);
         Verdict { level, problems }

@@ -275,6 +275,34 @@ fn a_journal_without_a_serving_writer_is_down() {
 }
 
 #[test]
+fn only_the_writers_probe_makes_a_journal_down() {
+    use redoubt_types::warning::Warning;
+    let outage = Warning::new(Topic::Outage, "it is busy", "Run `redoubt failover`.").to_string();
+    let fail = |c: &mut Cluster, cell: usize| c.leader().cells[cell].0.warnings.push(outage.clone());
+    assert_finds(&[Kind::NotServed], "it is busy. Run `redoubt failover`.", |c| {
+        fail(c, 0)
+    });
+    assert_eq!(after(|c| fail(c, 0)).level, Level::Down);
+    assert_eq!(after(|c| fail(c, 1)).level, Level::Well);
+}
+
+#[test]
+fn a_missing_report_counts_only_once_the_leader_has_had_time_for_it() {
+    assert_finds(
+        &[Kind::CellSilent],
+        "a holds the lease, but does not report",
+        |c| {
+            c.leader().cells.remove(0);
+        },
+    );
+    let new_leader = after(|c| {
+        c.leader().cells.clear();
+        c.vitals(1).is_new_leader = true;
+    });
+    assert_eq!(new_leader, Verdict::default());
+}
+
+#[test]
 fn journals_without_cells_need_no_standby() {
     let api_writer = after(|c| {
         c.leader().cells.clear();

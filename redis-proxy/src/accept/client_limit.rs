@@ -61,6 +61,11 @@ impl ClientLimit {
         u64::from(self.clients_total).saturating_sub(self.free.available_permits() as u64)
     }
 
+    /// Whether the next client would be refused.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.free.available_permits() == 0
+    }
+
     /// Takes a slot, if one is free.
     pub(crate) fn try_admit(&self, thread_slot: ThreadSlot) -> Option<ClientPermit> {
         let slot = self.free.clone().try_acquire_owned().ok()?;

@@ -21,7 +21,7 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
         arrival = client;
     }
     let mut until = common.env.now().plus(common.options.release_deadline);
-    let mut has_first_bytes = false;
+    let (mut has_first_bytes, mut retry) = (false, common.env.retry());
     loop {
         let left = until.since(common.env.now());
         let serving_location = match common.env.timeout(left, serving_location(&common)).await {
@@ -53,7 +53,7 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
             until = common.env.now().plus(common.options.release_deadline);
             continue;
         }
-        match relay::relay_client(&common, arrival, &cell).await {
+        match relay::relay_client(&common, arrival, &cell, &mut retry).await {
             relay::RelayOutcome::Ended => return,
             relay::RelayOutcome::NotRelayed(returned) => arrival = returned,
         }

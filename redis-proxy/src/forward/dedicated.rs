@@ -29,6 +29,7 @@ use connection::{Connection, ConnectionEnd};
 use redoubt_env::net::Conn;
 use redoubt_resp::request::{RequestHead, RequestScanner};
 use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
+use redoubt_types::warning::Topic;
 use replies::Replies;
 use requests::Requests;
 use std::io;
@@ -181,13 +182,15 @@ pub(crate) async fn prove_until_session_ends(
     common: &ThreadContext,
     session: &Session,
 ) -> Result<Proven, Option<String>> {
+    let mut retry = common.env.retry();
     while session.ended().is_none() {
         match prove_for_client(session, &common.env).await {
             Ok(proven) => return Ok(proven),
             Err(ProveError::Refused(error)) => return Err(Some(error)),
             Err(ProveError::Changed(_)) => return Err(None),
             Err(ProveError::Unavailable(error)) => {
-                tracing::debug!(%error, "connection for a client");
+                let failed = "a client gets no connection to the server";
+                retry.failed(common.env.now(), session.warning(Topic::Refusals, failed, error));
                 common.env.sleep(UPSTREAM_RETRY_PAUSE).await;
             }
         }

@@ -138,6 +138,12 @@ impl Pause {
         });
     }
 
+    /// Returns the kind of the pause that lasts at `now`, if there is one.
+    pub(crate) fn active(&self, now: BootTime) -> Option<PauseKind> {
+        let paused = self.paused.borrow().filter(|paused| now < paused.until);
+        paused.map(|paused| paused.kind)
+    }
+
     /// Returns the commands that may write, once they are known.
     pub fn writes(&self) -> Option<&Arc<WriteCommands>> {
         self.writes.get()

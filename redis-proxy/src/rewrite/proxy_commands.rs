@@ -9,7 +9,9 @@ use std::collections::VecDeque;
 
 /// The end of a marked command, as the server shows it. The command must also start with one of `MARKED_PREFIXES`.
 const MARKED_SUFFIX: &[u8] = b" \"redoubt\"";
-const MARKED_PREFIXES: [&[u8]; 2] = [b"\"INFO\" ", b"\"PING\" "];
+const MARKED_PREFIXES: [&[u8]; 3] = [b"\"INFO\" ", b"\"PING\" ", b"\"COMMAND\" \"INFO\" "];
+/// Begins the probe's write, which can't carry the marker word.
+const PROBE_PREFIX: &[u8] = b"\"SETRANGE\" \"redoubt:probe";
 /// Lists the *followers* of each marked command. Followers are the commands that the proxy sends next on the same connection and that can't
 /// carry the marker word. The server's output may omit some followers.
 const FOLLOWERS: [(&[u8], Followers); 6] = [
@@ -30,7 +32,10 @@ const FOLLOWERS: [(&[u8], Followers); 6] = [
     // The check of a shard's slots.
     (b"\"INFO\" \"nodes\" \"redoubt\"", &[b"\"CLUSTER\" \"NODES\""]),
     // A new shared connection.
-    (b"\"PING\" \"redoubt\"", &[b"\"COMMAND\""]),
+    (
+        b"\"PING\" \"redoubt\"",
+        &[b"\"COMMAND\"", b"\"COMMAND\" \"LIST\""],
+    ),
     (
         b"\"ECHO\" \"shared redoubt\"",
         &[
@@ -87,5 +92,7 @@ pub(crate) fn is_marked(command: &[u8]) -> bool {
     let has_marker =
         command.ends_with(MARKED_SUFFIX) && MARKED_PREFIXES.iter().any(|begin| command.starts_with(begin));
     // This `ECHO` carries the number of a pipeline batch.
-    has_marker || (command.starts_with(b"\"ECHO\" \"") && command.ends_with(b" redoubt\""))
+    has_marker
+        || command.starts_with(PROBE_PREFIX)
+        || (command.starts_with(b"\"ECHO\" \"") && command.ends_with(b" redoubt\""))
 }

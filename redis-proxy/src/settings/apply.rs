@@ -11,6 +11,7 @@ use redoubt_client::{Client, WriterError};
 use redoubt_env::{Env, planted};
 use redoubt_resp::info::parse_server;
 use redoubt_types::limits::PROVE_DEADLINE;
+use redoubt_types::warning::with_remedy;
 use redoubt_types::{Epoch, RunId, Setting, SettingName, Settings};
 use std::io;
 use std::sync::Arc;
@@ -20,6 +21,12 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 /// How long a takeover waits for the journal. An election takes less time.
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
+/// The parameters that every server gets, unless the journal keeps a client's choice. The journal keeps the data. So a failure of the
+/// server's own snapshot or append-only file must neither make a master refuse writes, nor make a replica crash.
+const DEFAULTS: [(&str, &str); 2] = [
+    ("stop-writes-on-bgsave-error", "no"),
+    ("replica-ignore-disk-write-errors", "yes"),
+];
 
 /// Why the server lacks the journal's settings.
 #[derive(Debug, thiserror::Error)]
@@ -197,6 +204,17 @@ impl Applier {
         server::write(control, &Vec::from_iter(undo)).await?;
         (state.undo, state.applied) = (None, None);
 
+        let defaults = DEFAULTS.map(|(name, value)| Setting {
+            name: SettingName::Parameter(name.into()),
+            value: Some(value.into()),
+            is_created: false,
+        });
+        // A server that refuses these still works until its disk fails.
+        let defaults = defaults
+            .iter()
+            .filter(|entry| settings.get(&entry.name).is_none());
+        server::write(control, &Vec::from_iter(defaults)).await?;
+
         // Another cell's proxy may have another user, and so may have let a client change this proxy's user.
         let own_user = SettingName::User(self.upstream.own_user().into());
         let applies = |entry: &&Setting| entry.name != own_user;
@@ -211,13 +229,17 @@ impl Applier {
     }
 }
 
-/// The text is cut, because the leader refuses a cell's report with a long reason.
 fn describe_refusal(name: &str, error: &str) -> String {
     if error.starts_with("NOPERM") {
-        return format!(
-            "the proxy's user needs +config|set {USER_RIGHTS} to apply the journal's {name:.100}"
+        return with_remedy(
+            &format!("the proxy's user needs +config|set {USER_RIGHTS} to apply the journal's {name:.100}"),
+            &format!(
+                "Send `ACL SETUSER USER +config|set {USER_RIGHTS}` to this cell's server, with the proxy's `--upstream-user`."
+            ),
         );
     }
-    let remedy = format!("change it, or run `redoubt settings forget {name:.100}`");
-    format!("its server refuses the journal's {name:.100} ({remedy}): {error:.160}")
+    with_remedy(
+        &format!("its server refuses the journal's {name:.100}: {error:.160}"),
+        &format!("Change it through a proxy, or run `redoubt settings forget {name:.100}`."),
+    )
 }

@@ -6,12 +6,14 @@
 use super::changes::{Changes, ConnectionChanges, Forwarded};
 use super::server::{CallError, USER_RIGHTS, read_parameters, read_users};
 use crate::inspect::protected_connections::UserLimit;
+use crate::service::remedy::REACH_THE_NODES;
 use crate::session::Session;
 use crate::upstream::barrier::BarrierResult;
 use crate::upstream::{Control, prove};
 use redoubt_client::{Client, WriterError};
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{Epoch, Setting, SettingName, Settings};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -162,6 +164,7 @@ impl Recorder {
             }
             *settings != before
         };
+        let mut retry = self.env.retry();
         loop {
             match self
                 .client
@@ -172,7 +175,8 @@ impl Recorder {
                     return Err(format!("the proxy's user needs +config|get {USER_RIGHTS}"));
                 }
                 Err(WriterError::Unavailable(why)) => {
-                    tracing::debug!(why, "a changed user or parameter waits for the journal")
+                    let cause = format!("a changed user or parameter waits for the journal: {why}");
+                    retry.failed(self.env.now(), Warning::new(Topic::Retry, cause, REACH_THE_NODES));
                 }
                 result => return result.map_err(|e| e.to_string()),
             }

@@ -10,9 +10,11 @@ use super::nodes::Nodes;
 use super::server::{ClusterServer, words};
 use super::takeover::{NODE_TIMEOUT_MS_MIN, connect};
 use super::{Failure, ShardCell};
+use crate::service::remedy;
 use crate::upstream::Upstream;
 use redoubt_env::planted;
 use redoubt_shards::{Change, SlotMap, SlotRecord};
+use redoubt_types::warning::Topic;
 use redoubt_types::{Epoch, RunId};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,9 +58,10 @@ impl AdoptedServer {
         mut requests: watch::Receiver<Option<Epoch>>,
         refusal: &watch::Sender<String>,
     ) {
+        let mut retry = self.cell.env.retry();
         loop {
             let is_requested = *requests.borrow_and_update() == Some(self.epoch);
-            match self.compare().await {
+            match self.compare().await.inspect(|_| retry.succeeded()) {
                 Ok(why) if why == *refusal.borrow() => {}
                 Ok(why) => {
                     if !why.is_empty() {
@@ -67,7 +70,15 @@ impl AdoptedServer {
                     refusal.send_replace(why);
                 }
                 // The last result stays, so a server that has stopped answering can still be replaced.
-                Err(error) => tracing::debug!(%error, "the adopted server's slots are not compared"),
+                Err(error) => retry.failed(
+                    self.cell.env.now(),
+                    remedy::warning(
+                        Topic::Retry,
+                        "the adopted server's slots can't be compared",
+                        error,
+                        self.upstream.address(),
+                    ),
+                ),
             }
             if is_requested && refusal.borrow().is_empty() {
                 return;

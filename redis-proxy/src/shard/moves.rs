@@ -38,6 +38,7 @@ use redoubt_client::WriterError;
 use redoubt_env::planted;
 use redoubt_security::PacedLog;
 use redoubt_shards::{Answer, Change, Question, SlotRecord, Slots};
+use redoubt_types::warning::{Topic, Warning, split_remedy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,6 +96,7 @@ impl Mover {
     pub(super) async fn run(mut self, control: Control, mut jobs: mpsc::Receiver<Job>) -> EndReason {
         let (mut changes, env) = (self.cell.routes.subscribe(), self.cell.env.clone());
         let (log, mut job, mut check_at) = (PacedLog::new(&env), None, env.now().plus(CHECK_EVERY));
+        let mut retry = env.retry();
         let proven = prove_open(&self.session, &env, control).await;
         *self.server.get_mut() = self.set_up(proven).await.ok();
         loop {
@@ -106,11 +108,16 @@ impl Mover {
                 check_at = env.now().plus(CHECK_EVERY);
             }
             match self.step(job.take()).await {
-                Ok(()) => {}
+                Ok(()) => retry.succeeded(),
                 Err(Failure::Journal(WriterError::Fenced(why))) => return EndReason::Fenced(why),
                 Err(failure @ Failure::Server(_)) => return EndReason::ServerChanged(failure.to_string()),
                 Err(failure) => {
                     log.warn(format!("the slots can't follow their record yet: {failure}"));
+                    // The verdict names an absent quorum or shard by itself.
+                    match failure {
+                        Failure::Refused(why) => retry.failed(env.now(), self.warning(&why)),
+                        _ => retry.succeeded(),
+                    }
                     env.sleep(RETRY_PAUSE).await;
                     continue;
                 }
@@ -123,6 +130,21 @@ impl Mover {
                 () = env.sleep_until(check_at) => {}
             }
         }
+    }
+
+    /// Describes a refusal that keeps the slots from following their record.
+    fn warning(&self, why: &str) -> Warning {
+        let topic = match self.server_slots {
+            Some(_) => Topic::Retry,
+            None => Topic::Refusals,
+        };
+        let (cause, remedy) = split_remedy(why);
+        let cause = format!("the server's slots can't follow their record: {cause}");
+        Warning::new(
+            topic,
+            cause,
+            remedy.unwrap_or("Run `redoubt failover`, and restart the former master's server."),
+        )
     }
 
     /// Makes the next step correct the server's slots, if anything but the mover has changed them.

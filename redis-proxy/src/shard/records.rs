@@ -1,11 +1,13 @@
 //! Reads the dataset's slot records from the nodes, and changes the shard's own record.
 
 use super::{Failure, ShardCell, announced};
+use crate::service::remedy::REACH_THE_NODES;
 use crate::standby::report::REPORT_AGE_MAX;
 use redoubt_client::{Freshness, WriterError};
 use redoubt_env::planted;
 use redoubt_shards::{Change, Master, SlotMap, SlotRecord};
 use redoubt_types::Epoch;
+use redoubt_types::warning::{Topic, Warning};
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -137,7 +139,7 @@ impl ShardCell {
 
     /// Keeps the record's list of standbys equal to the cells that report to the leader, for ever.
     pub(super) async fn list_standbys(&self, epoch: Epoch) {
-        let mut pause = STANDBYS_PAUSE_MIN;
+        let (mut pause, mut retry) = (STANDBYS_PAUSE_MIN, self.env.retry());
         loop {
             let reports = self
                 .client
@@ -159,8 +161,12 @@ impl ShardCell {
                 let listed = self.commit(epoch, |record| {
                     (record.standbys != cells).then(|| Change::Standbys(cells.clone()))
                 });
-                if let Err(error) = listed.await {
-                    tracing::debug!(%error, "the standbys are not listed");
+                match listed.await {
+                    Ok(_) => retry.succeeded(),
+                    Err(error) => {
+                        let cause = format!("the standbys can't be listed for cluster clients: {error}");
+                        retry.failed(self.env.now(), Warning::new(Topic::Retry, cause, REACH_THE_NODES));
+                    }
                 }
             }
             self.env.sleep(pause).await;

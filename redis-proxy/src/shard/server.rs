@@ -10,6 +10,7 @@ use redoubt_resp::info::parse_info;
 use redoubt_resp::reply::Value;
 use redoubt_shards::Slots;
 use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
+use redoubt_types::warning::with_remedy;
 use std::io;
 use std::time::Duration;
 
@@ -59,15 +60,7 @@ impl ClusterServer {
             else {
                 return Ok(replies);
             };
-            let advice = if error.starts_with("NOPERM") {
-                ". docs/setup/shards.md lists the rights that the proxy's user needs"
-            } else {
-                ""
-            };
-            let why = format!(
-                "the server answered {} with {error}{advice}",
-                commands[at][0].escape_ascii()
-            );
+            let why = refusal(&commands[at][0].escape_ascii().to_string(), error);
             match error.contains("BUSY ") || error.starts_with("LOADING ") {
                 false => return Err(Failure::Refused(why)),
                 true if self.env.now() > until => return Err(Failure::Interrupted(why)),
@@ -172,6 +165,18 @@ impl ClusterServer {
             Err(Failure::Refused(why)) if why.contains("OOM ") => self.call_all(&commands).await.map(drop),
             result => result.map(drop),
         }
+    }
+}
+
+/// Describes the server's `error` for `command`.
+pub(super) fn refusal(command: &str, error: &str) -> String {
+    let why = format!("the server answered {command} with {error}");
+    match error.starts_with("NOPERM") {
+        true => with_remedy(
+            &why,
+            "Send `ACL SETUSER USER +COMMAND` to the server. docs/setup/shards.md lists the rights that the proxy's user needs.",
+        ),
+        false => why,
     }
 }
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_env::{Task, simulation};
 use redoubt_resp::reply::Value;
+use redoubt_shards::Slots;
 use redoubt_types::Offset;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -132,6 +133,13 @@ impl ShardSession {
 
     pub(super) fn guard<T>(&self, action: impl FnOnce(&mut SlotGuard) -> T) -> T {
         action(&mut self.guard.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the slots that the server must serve, and that no move is about to take.
+    pub(crate) fn settled_slots(&self) -> Slots {
+        let leaving = self.cell.record().outgoing.map(|outgoing| outgoing.slots);
+        let routes = self.cell.routes.borrow();
+        &(&routes.server_slots().0 - &routes.frozen) - &leaving.unwrap_or_default()
     }
 
     /// Returns the tracker for a new dedicated connection.

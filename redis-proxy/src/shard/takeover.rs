@@ -3,19 +3,20 @@
 use super::adopted::AdoptedServer;
 use super::bus::Mode;
 use super::nodes::Nodes;
-use super::server::{ClusterServer, on_ranges, words};
+use super::server::{ClusterServer, on_ranges, refusal, words};
 use super::session::{Prepared, ShardSession};
 use super::{Failure, ShardCell};
 use crate::session::Session;
 use crate::takeover::Event;
 use crate::takeover::perform::journal_error_event;
 use crate::takeover::server_state::{LastWriter, ServerState};
-use crate::upstream::{Control, Upstream};
+use crate::upstream::{Control, Upstream, command_table};
 use redoubt_env::net::is_loopback;
 use redoubt_env::{Env, Task, planted};
 use redoubt_resp::info::parse_info;
 use redoubt_shards::Slots;
-use redoubt_types::{Epoch, Offset, RunId};
+use redoubt_types::warning::with_remedy;
+use redoubt_types::{BootTime, Epoch, Offset, RunId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,11 +31,14 @@ const VALKEY_NODE_TIMEOUT_MS_MAX: u64 = 50 * NODE_TIMEOUT_MS_MIN;
 const LINK_BUFFER_BYTES_MIN: u64 = 16 * 1024;
 /// Without `cluster-port`, the bus listens this far above `port`.
 const BUS_PORT_OFFSET: u16 = 10_000;
-pub(crate) const START_AGAIN: &str = "stop it, delete its nodes.conf and its RDB file, and start it again";
-const LOADING: &str =
-    "the shard waits for its keys: let `redoubt shards restore` or `adopt` finish, or repeat it";
-const STOCK_SERVER: &str = "the server belongs to a stock cluster, so it can't be a standby: stop this cell once all shards have handed over. If it was not \
-                            adopted, stop it, delete its nodes.conf and its RDB file, and start it again";
+pub(crate) const START_AGAIN: &str =
+    "Stop the server, delete its nodes.conf and its RDB file, and start it again.";
+/// How often a standby's server is checked for settings that would fail its takeover.
+const CHECK_EVERY: Duration = Duration::from_secs(3);
+
+fn refused(cause: &str, remedy: &str) -> Failure {
+    Failure::Refused(with_remedy(cause, remedy))
+}
 
 /// The shard's part of a cell's takeover.
 pub(crate) struct ShardTakeover {
@@ -42,6 +46,8 @@ pub(crate) struct ShardTakeover {
     upstream: Upstream,
     /// The server process that has passed the checks.
     checked: Option<RunId>,
+    /// When the checks of that process are repeated.
+    check_at: BootTime,
     /// The state from the last check, if the server was a master.
     master: Option<ServerState>,
     /// The adopted server process that has lost its slots.
@@ -70,6 +76,7 @@ impl ShardTakeover {
             cell,
             upstream,
             checked: None,
+            check_at: BootTime::default(),
             master: None,
             retired: None,
             epoch: None,
@@ -83,7 +90,24 @@ impl ShardTakeover {
         let run_id = state.server.run_id;
         self.master = state.is_master().then(|| state.clone());
         if self.retired == Some(run_id) {
-            return Err(Failure::Refused(STOCK_SERVER.to_owned()).into());
+            let remedy = format!(
+                "Stop this cell once all shards have handed over. If it was not adopted: {START_AGAIN}"
+            );
+            return Err(refused(
+                "the server belongs to a stock cluster, so it can't be a standby",
+                &remedy,
+            )
+            .into());
+        }
+        let now = self.cell.env.now();
+        if self.checked == Some(run_id) && state.replication.link_up && now >= self.check_at {
+            self.checked = None;
+            let mut server = self.connect(run_id).await?;
+            let nodes = server.nodes().await?;
+            if !nodes.is_stock() {
+                self.check_isolation(&mut server, &nodes).await?;
+            }
+            (self.checked, self.check_at) = (Some(run_id), now.plus(CHECK_EVERY));
         }
         if self.checked == Some(run_id) || state.unsupported().is_some() {
             return Ok(());
@@ -98,7 +122,8 @@ impl ShardTakeover {
         if !nodes.is_stock() {
             self.check_isolation(&mut server, &nodes).await?;
             if record.is_loading && !planted::on("s18_loading_shard_is_served") {
-                return Err(Failure::Refused(LOADING.to_owned()).into());
+                let remedy = "Let `redoubt shards restore` or `redoubt shards adopt` finish, or repeat it.";
+                return Err(refused("the shard waits for its keys", remedy).into());
             }
             // A master that was promoted may hold the only copy of some writes, so the takeover decides about it.
             let is_new = state.is_master() && state.replication.replid2.is_none();
@@ -123,9 +148,10 @@ impl ShardTakeover {
             && last_writer.lineage.len() > 1
             && self.connect(run_id).await?.nodes().await?.stand_in.is_none()
         {
-            return Err(Failure::Refused(format!(
-                "a script has made the server forget its stand-in: {START_AGAIN}"
-            ))
+            return Err(refused(
+                "a script or a direct client has made the server forget its stand-in",
+                START_AGAIN,
+            )
             .into());
         }
         if session.run_id == run_id || (is_known && can_be_fed) {
@@ -144,10 +170,8 @@ impl ShardTakeover {
                 if can_be_fed && has_restarted && !planted::on("s03_restarted_master_stays") {
                     return Ok(Some(state));
                 }
-                let why = format!(
-                    "the server is {state}, and the journal knows neither replid. To use it without its data, {START_AGAIN}"
-                );
-                Err(Failure::Refused(why).into())
+                let why = format!("the server is {state}, and the journal knows neither replid");
+                Err(refused(&why, &format!("Save its data if you need it. {START_AGAIN}")).into())
             }
             _ => Ok(None),
         }
@@ -206,7 +230,11 @@ impl ShardTakeover {
             adopted.prepare(&mut server).await?;
             self.adopted = Some(adopted);
         }
-        let commands = server.call("COMMAND").await?;
+        let reconnect = async { Ok::<_, Failure>(connect(&cell.env, &self.upstream, run_id).await?.control) };
+        let commands = command_table::read(&mut server.control, reconnect).await?;
+        if let Some(error) = commands.as_error() {
+            return Err(Failure::Refused(refusal("COMMAND", error)).into());
+        }
         let [start] = server.numbers(["master_repl_offset"]).await?;
         cell.routes
             .send_modify(|routes| (routes.open, routes.server_id) = (own, nodes.own_id));
@@ -272,19 +300,22 @@ impl ShardTakeover {
             missing.push(format!("`cluster-node-timeout {NODE_TIMEOUT_MS_MIN}`"));
         }
         let address = self.cell.stand_in.address();
-        Err(Failure::Refused(match &nodes.stand_in {
-            _ if !missing.is_empty() => format!(
-                "a shard's server needs {} in its configuration",
-                missing.join(", ")
+        let missing = missing.join(", ");
+        Err(match &nodes.stand_in {
+            _ if !missing.is_empty() => refused(
+                &format!("a shard's server needs {missing} in its configuration"),
+                &format!("Put {missing} into the server's configuration file, and restart the server."),
             ),
-            _ if nodes.others > 0 => {
-                format!("the server has met another server, which could delete its keys: {START_AGAIN}")
-            }
-            Some(known) if *known != address => format!(
-                "the server knows --replay and --shard-bus as {known}, not as {address}: {START_AGAIN}"
+            _ if nodes.others > 0 => refused(
+                "the server has met another server, which could delete its keys",
+                START_AGAIN,
+            ),
+            Some(known) if *known != address => refused(
+                &format!("the server knows --replay and --shard-bus as {known}, not as {address}"),
+                START_AGAIN,
             ),
             _ => return Ok(()),
-        }))
+        })
     }
 
     async fn make_replica(&mut self, server: &mut ClusterServer, nodes: Nodes) -> Result<(), Failure> {
@@ -340,9 +371,9 @@ pub(super) async fn connect(env: &Env, upstream: &Upstream, run_id: RunId) -> Re
     ) {
         (false, _) => Err(Failure::Interrupted("the server has restarted".to_owned())),
         (true, Some("1")) => Ok(server),
-        (true, _) => Err(Failure::Refused(
-            "the server is not in cluster mode: start it with `cluster-enabled yes`, and without `replicaof`"
-                .to_owned(),
+        (true, _) => Err(refused(
+            "the server is not in cluster mode",
+            "Restart it with `cluster-enabled yes`, and without `replicaof`.",
         )),
     }
 }
@@ -359,7 +390,10 @@ async fn bus_port(server: &mut ClusterServer) -> Result<u16, Failure> {
         Ok(port) => Some(port),
     };
     port.ok_or_else(|| {
-        Failure::Refused("the server's bus port is unknown: set its `cluster-port`".to_owned())
+        refused(
+            "the server's bus port is unknown",
+            "Restart the server with `cluster-port PORT`.",
+        )
     })
 }
 

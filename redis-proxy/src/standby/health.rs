@@ -2,7 +2,7 @@
 //! `/caught-up?after=30s`. The response is 200 or 503, with the reason.
 
 use super::CellStatus;
-use super::report::ServerObservation;
+use super::observe::ServerObservation;
 use crate::session::Session;
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -58,8 +58,8 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 
 /// Checks that a standby's server could take over without a wait.
 fn check_standby(seen: &ServerObservation) -> Result<(), String> {
-    if !seen.unfit.is_empty() {
-        return Err(format!("it can't take over: {}", seen.unfit));
+    if let Some(why) = seen.why_unfit() {
+        return Err(format!("it can't take over: {why}"));
     }
     match seen.has_caught_up {
         true => Ok(()),
@@ -141,9 +141,13 @@ impl Health {
     }
 
     fn primary(&self) -> Result<String, String> {
-        match self.serving_session() {
-            Some(session) => Ok(format!("serves epoch {}", session.epoch)),
-            None => Err(self.why_not_serving()),
+        let session = self.serving_session().ok_or_else(|| self.why_not_serving())?;
+        let service = self.cell_status.service.borrow();
+        match (service.outage(), &service.warning) {
+            (Some(cause), _) => Err(format!("serves no client: {cause}")),
+            // A load balancer must keep this cell, which still answers reads and the commands that mend the fault.
+            (None, Some(warning)) => Ok(format!("serves epoch {}, but {warning}", session.epoch)),
+            (None, None) => Ok(format!("serves epoch {}", session.epoch)),
         }
     }
 
@@ -151,6 +155,9 @@ impl Health {
     fn ready(&self) -> Result<String, String> {
         if self.serving_session().is_some() {
             return self.primary();
+        }
+        if let Some(outage) = &self.cell_status.leader.borrow().outage {
+            return Err(format!("the serving cell reports that {outage}"));
         }
         match self.cell_status.writer_location.borrow().other_serving_cell() {
             Some(other) => Ok(format!(

@@ -21,9 +21,11 @@ use crate::accept::thread_state::{ThreadContext, drain_requested};
 use crate::standby::holder;
 use crate::standby::serving_cell::{ServingCell, WriterLocation};
 use bytes::{Buf, BytesMut};
+use redoubt_env::Retry;
 use redoubt_env::net::Conn;
 use redoubt_env::planted;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
+use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{ClusterId, HolderId, JournalName};
 use std::io;
 use std::net::SocketAddr;
@@ -150,6 +152,7 @@ pub(crate) async fn relay_client(
     common: &ThreadContext,
     mut arrival: IncomingClient,
     to: &ServingCell,
+    retry: &mut Retry,
 ) -> RelayOutcome {
     if common.writer_location.borrow().may_be_gone(common.env.now()) {
         common.env.sleep(RETRY_PAUSE).await;
@@ -172,11 +175,18 @@ pub(crate) async fn relay_client(
     let (mut remote, early) = match reached {
         Ok(reached) => reached,
         Err(error) => {
-            tracing::debug!(%error, cell = to.cell, address = to.address, "a client can't be passed on yet");
+            let cause = format!(
+                "this cell can't pass its clients on to {} at {}: {error}",
+                to.cell, to.address
+            );
+            let remedy = "Restart the serving `redoubt-proxy` with an `--advertise HOST:PORT` that this host reaches, and give both \
+                          proxies a `--peer-listen` or neither.";
+            retry.failed(common.env.now(), Warning::new(Topic::Refusals, cause, remedy));
             common.env.sleep(RETRY_PAUSE).await;
             return RelayOutcome::NotRelayed(arrival);
         }
     };
+    retry.succeeded();
     let begun = async {
         remote.write_all(&arrival.input).await?;
         arrival.conn.write_all(&early).await

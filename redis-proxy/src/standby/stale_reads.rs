@@ -8,8 +8,8 @@ mod connection;
 mod freshness;
 mod replies;
 
+use super::observe::ServerObservation;
 use super::port;
-use super::report::ServerObservation;
 use crate::session::Session;
 use crate::upstream::Upstream;
 use commands::fetch_read_commands;

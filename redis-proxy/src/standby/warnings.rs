@@ -10,6 +10,7 @@ use redoubt_env::Env;
 use redoubt_env::net::{UNIX, host_of, is_loopback};
 use redoubt_types::RunId;
 use redoubt_types::limits::PROVE_DEADLINE;
+use redoubt_types::warning::with_remedy;
 
 /// Server settings that can allow a dangerous command to local clients only.
 const LOCAL_SETTINGS: [&str; 3] = [
@@ -26,6 +27,8 @@ pub(crate) struct Warnings {
     unsafe_settings: Vec<(&'static str, String)>,
     /// Why the server's RDB files can't be read.
     pub(crate) unreadable_rdb: Option<String>,
+    /// The warning that the server's own snapshots fail.
+    failing_snapshots: Option<String>,
 }
 
 impl Warnings {
@@ -38,7 +41,8 @@ impl Warnings {
 
     pub(crate) fn messages(&self) -> Vec<String> {
         let setting_warnings = self.unsafe_settings.iter().map(|(_, why)| why);
-        setting_warnings.chain(&self.unreadable_rdb).cloned().collect()
+        let others = self.unreadable_rdb.iter().chain(&self.failing_snapshots);
+        setting_warnings.chain(others).cloned().collect()
     }
 }
 
@@ -87,7 +91,8 @@ impl Audit {
     pub(crate) async fn run(&mut self, server: &mut Server, run_id: RunId) {
         let known = self.warnings.messages();
         if self.is_new(run_id) {
-            self.warnings.unreadable_rdb = server.unreadable_rdb().await;
+            let remedy = "Upgrade Redoubt on all hosts, or go back to the former server version.";
+            self.warnings.unreadable_rdb = server.unreadable_rdb().await.map(|why| with_remedy(&why, remedy));
             self.checked = Some(run_id);
         }
         let mut found = Vec::new();
@@ -98,19 +103,33 @@ impl Audit {
                 "anybody who reaches {port} may use the server: it has no password, and its protected mode does not apply to the \
                  proxy's clients (docs/setup/security.md)"
             );
-            found.push((PASSWORD, why));
+            let remedy = "Restart the server with `requirepass PASSWORD`, `redoubt-proxy` with `--upstream-password-file FILE`, and \
+                          `redoubt-replay` with `--replica-password-file FILE`. Or give the proxy a `--listen` on loopback.";
+            found.push((PASSWORD, with_remedy(&why, remedy)));
         }
         for name in LOCAL_SETTINGS {
             if let Some(port) = &self.remote_port
                 && server.config_get(name).await.is_ok_and(|value| value == "local")
             {
                 let why = format!(
-                    "the server's `{name} local` applies to every client of {port}, because the server sees only the proxy: set it to `no`"
+                    "the server's `{name} local` applies to every client of {port}, because the server sees only the proxy"
                 );
-                found.push((name, why));
+                found.push((
+                    name,
+                    with_remedy(&why, &format!("Restart the server with `{name} no`.")),
+                ));
             }
         }
         self.warnings.unsafe_settings = found;
+        let snapshots_fail =
+            server.has_failed_snapshot && server.config_get("save").await.is_ok_and(|save| !save.is_empty());
+        self.warnings.failing_snapshots = snapshots_fail.then(|| {
+            with_remedy(
+                "the server's own snapshots fail",
+                "Make the server's `dir` writable, and free space there. Or send `CONFIG SET save \"\"` to a proxy, because the journal \
+                 keeps the data.",
+            )
+        });
         for new in self.warnings.messages().iter().filter(|why| !known.contains(why)) {
             tracing::warn!("{new}");
         }

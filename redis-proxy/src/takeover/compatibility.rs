@@ -2,10 +2,12 @@
 //! This module does no I/O.
 
 use super::server_state::ServerState;
+use crate::service::remedy::START_EMPTY;
 use redoubt_client::Session;
 use redoubt_env::planted;
 use redoubt_rdb::reads_files_of;
 use redoubt_resp::compatibility::ServerCapabilities;
+use redoubt_types::warning::with_remedy;
 
 /// The settings that decide, together with INFO, whether a replica's data equals its master's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +54,7 @@ impl ServerState {
         ServerCapabilities::new(&self.server, databases, self.settings.modules.clone())
             .passes_over(&last)
             .filter(|_| !planted::on("h17_any_server"))
+            .map(|why| with_remedy(&why, &format!("Restart the server with the version, `databases` and modules of the last master: {last}.")))
     }
 
     /// Returns why this replica must not be promoted, even if it has the whole journal. A cell's server starts as a replica, so every
@@ -61,25 +64,29 @@ impl ServerState {
         if let Some(why) = self.not_to_be_fed(last) {
             return Some(why);
         }
+        let start_with = |cause: &str, setting: &str| {
+            Some(with_remedy(
+                cause,
+                &format!("Put {setting} into the server's configuration. {START_EMPTY}"),
+            ))
+        };
         if !self.settings.read_only {
-            return Some(
-                "the server's replica-read-only is off, so others than its master may have written to it; start it empty \
-                 with `--replica-read-only yes`"
-                    .to_owned(),
-            );
+            let cause =
+                "the server's replica-read-only is off, so others than its master may have written to it";
+            return start_with(cause, "`replica-read-only yes`");
         }
         if !self.settings.ignores_maxmemory {
-            return Some(
-                "the server's replica-ignore-maxmemory is off, so it may have evicted what its master holds; start it \
-                 empty with `--replica-ignore-maxmemory yes`"
-                    .to_owned(),
-            );
+            let cause =
+                "the server's replica-ignore-maxmemory is off, so it may have evicted what its master holds";
+            return start_with(cause, "`replica-ignore-maxmemory yes`");
         }
         let skipped = self.server.unexpected_error_replies.filter(|n| *n > 0)?;
-        Some(format!(
-            "{skipped} commands of the journal failed on the server (unexpected_error_replies), so its data differs; \
-             compare `databases` and modules with the last master's, then start it empty"
-        ))
+        start_with(
+            &format!(
+                "{skipped} commands of the journal failed on the server (unexpected_error_replies), so its data differs"
+            ),
+            "the last master's `databases`, modules and command names",
+        )
     }
 }
 

@@ -32,10 +32,12 @@ mod phase;
 
 use super::actions::{Action, Event, Moment, SessionStart};
 use super::server_state::{LastWriter, NotPromotable, Promotion, ServerState};
+use crate::service::remedy::{START_EMPTY, stall_reason};
 use crate::session::EndReason;
 use phase::{FeedProgress, HeldEpoch, Phase};
 use redoubt_client::{Grant, Session as SessionRecord};
 use redoubt_env::planted;
+use redoubt_types::warning::{split_remedy, with_remedy};
 use redoubt_types::{Epoch, LineageStep, Offset, ReplId, RunId};
 use std::time::Duration;
 
@@ -53,6 +55,7 @@ const NO_REPLY_PAUSE: Duration = Duration::from_millis(200);
 const LEASE_EVERY: Duration = Duration::from_millis(100);
 /// The first words of the reason that a standby gives for waiting.
 pub(super) const STANDBY_REASON: &str = "another writer has the lease";
+const WRONG_JOURNAL: &str = "Restart `redoubt-proxy` with the right `--journal` and `--cluster`, and with `--shard-bus` only for a shard. `redoubt journal list` shows the journals.";
 /// How often to inspect a refused server. An administrator has to act first.
 const REFUSED_EVERY: Duration = Duration::from_secs(3);
 /// How long a replica may make no progress before the lease is released for another cell (H18). A replica needs one second to reconnect, so
@@ -126,7 +129,10 @@ impl Takeover {
         let phase = std::mem::replace(&mut self.phase, Phase::Idle);
         match (phase, event) {
             (_, Event::Fenced(why)) => self.wait(RETRY_MIN, format!("fenced: {why}")),
-            (_, Event::JournalGone(why)) => self.refuse(format!("{why}. The server is left as it is")),
+            (_, Event::JournalGone(why)) => self.refuse(match split_remedy(&why) {
+                (_, Some(_)) => why,
+                (_, None) => with_remedy(&format!("{why}. The server is left as it is"), WRONG_JOURNAL),
+            }),
             (Phase::Serving(run_id), Event::Ended { reason, served }) => {
                 self.on_session_ended(run_id, reason, served)
             }
@@ -298,10 +304,7 @@ impl Takeover {
         let at = (state.replication.offset, state.replication.replid);
         let has_not_moved = matches!(self.feed_failure, Some(FeedFailure::StalledAt(offset, replid)) if (offset, replid) == at);
         if has_not_moved && at != (last_writer.tail, last_writer.lineage.last().replid) {
-            let why = format!(
-                "the replay {} has stopped feeding the server at {}",
-                self.replay, at.0
-            );
+            let why = stall_reason(&self.replay, at.0);
             // The cell reports itself unfit, so that no handover chooses this cell. The pause is short all the same, because the replay may
             // resume at any moment.
             return Action::Wait {
@@ -523,11 +526,9 @@ impl Takeover {
     /// Refuses a server whose last bytes differ from the journal's last bytes. The proxy does not change this server until the server is
     /// restarted.
     fn refuse_diverged(&mut self, epoch: Epoch, run_id: RunId, why: &str) -> Action {
-        let why = format!(
-            "the server's last bytes are not the journal's, so its data can't be trusted: {why}; stop it, move its \
-             files away and start it empty, as a replica of {}",
-            self.replay
-        );
+        let cause =
+            format!("the server's last bytes are not the journal's, so its data can't be trusted: {why}");
+        let why = with_remedy(&cause, START_EMPTY);
         self.poisoned = Some((run_id, why.clone()));
         self.release(epoch, why, true)
     }
@@ -624,19 +625,26 @@ impl Takeover {
 }
 
 fn foreign_server_reason(state: &ServerState, replay: &str) -> String {
-    format!(
-        "the server is {state}; the journal knows neither replid, so its data is not the journal's and would be \
-         lost if it were fed. It was left as it is. To use it here without its data, start it empty with \
-         `--replicaof {}`; to keep its data, point this proxy at another server, or have a journal that holds nothing yet begin \
-         with it (`redoubt adopt`)",
-        replay.replace(':', " ")
+    with_remedy(
+        &format!(
+            "the server is {state}; the journal knows neither replid, so its data is not the journal's and would be \
+             lost if it were fed. It was left as it is"
+        ),
+        &format!(
+            "To use the server here without its data, start it empty with `--replicaof {}`. To keep its data, point this proxy at \
+             another server, or run `redoubt adopt` for a new journal.",
+            replay.replace(':', " ")
+        ),
     )
 }
 
 fn unserved_adoption_reason(state: &ServerState) -> String {
-    format!(
-        "the journal begins with a running server's dataset, and no proxy has served that server yet, so others are left as they are: \
-         this is {state}. `redoubt adopt` goes on where it was cut short; if it can't, it says how to begin again"
+    with_remedy(
+        &format!(
+            "the journal begins with a running server's dataset, and no proxy has served that server yet, so others are left as they \
+             are: this is {state}"
+        ),
+        "Run `redoubt adopt` again. It goes on where it was cut short, or says how to begin again.",
     )
 }
 

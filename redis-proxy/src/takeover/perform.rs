@@ -15,6 +15,7 @@ use crate::shard::ShardTakeover;
 use crate::upstream::Upstream;
 use redoubt_client::{Client, ClientError, Session as SessionRecord, WriterError};
 use redoubt_env::{Env, planted};
+use redoubt_types::warning::with_remedy;
 use redoubt_types::{HolderId, Offset, RunId};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -280,9 +281,13 @@ impl Performer {
                     .await;
                 self.aside_failures += 1;
                 // This event makes the cell report a refusal. The cell then tries again.
-                return Err(Event::JournalGone(format!(
-                    "the journal does not know the server's history, and its data can't be saved in --aside-dir: {why}. To use \
-                     the server without its data, {START_AGAIN}"
+                return Err(Event::JournalGone(with_remedy(
+                    &format!(
+                        "the journal does not know the server's history, and its data can't be saved in --aside-dir: {why}"
+                    ),
+                    &format!(
+                        "Make room in the proxy's `--aside-dir`. Or, to use the server without its data: {START_AGAIN}"
+                    ),
                 )));
             }
             Err(why) if self.aside_failures + 1 < ASIDE_ATTEMPTS => {

@@ -5,6 +5,7 @@
 
 use super::compatibility::{Settings, why_not_compactable};
 use super::server_state::{Promotion, ServerState};
+use crate::settings::summary::user_summary;
 use crate::upstream::{Control, Upstream};
 use redoubt_env::Env;
 use redoubt_resp::info::{InfoError, parse_info, parse_replication, parse_server};
@@ -37,7 +38,11 @@ pub(crate) struct Server {
     replay: (String, String),
     control: Option<Control>,
     /// Whether the last inspection found the server in cluster mode.
-    pub(super) is_in_cluster_mode: bool,
+    pub(crate) is_in_cluster_mode: bool,
+    /// How much of the stream the server had read at the last inspection, if it was a replica.
+    pub(crate) read_offset: u64,
+    /// Whether the last inspection found that the server's last snapshot had failed.
+    pub(crate) has_failed_snapshot: bool,
 }
 
 impl Server {
@@ -49,6 +54,8 @@ impl Server {
             replay: (host.to_owned(), port.to_owned()),
             control: None,
             is_in_cluster_mode: false,
+            read_offset: 0,
+            has_failed_snapshot: false,
         }
     }
 
@@ -79,6 +86,8 @@ impl Server {
         let server = parse_server(text).map_err(invalid_info)?;
         let replication = parse_replication(text).map_err(invalid_info)?;
         self.is_in_cluster_mode = parse_info(text).get("cluster_enabled") == Some("1");
+        self.read_offset = parse_info(text).number("slave_read_repl_offset").unwrap_or(0);
+        self.has_failed_snapshot = parse_info(text).get("rdb_last_bgsave_status") == Some("err");
         let modules = parse_info(text).fields().filter(|(name, _)| *name == b"module");
         let settings = Settings {
             modules: modules.filter_map(|(_, fields)| parse_module(fields)).collect(),
@@ -104,7 +113,7 @@ impl Server {
 
     /// Returns the server's settings that are not replicated through the stream, each as `name=value`. Omits the settings that the proxy's
     /// Redis user has no permission to read.
-    pub(crate) async fn settings(&mut self) -> Vec<String> {
+    pub(crate) async fn settings(&mut self, state: &ServerState) -> Vec<String> {
         let mut settings = Vec::new();
         for name in ["databases", "maxmemory", "maxmemory-policy"] {
             let has_effect = !(self.is_in_cluster_mode && name == "databases");
@@ -114,18 +123,8 @@ impl Server {
         }
         let users = self.call("ACL LIST", &[b"ACL", b"LIST"]).await;
         if let Ok(Value::Array(users)) = users {
-            let mut users: Vec<&[u8]> = users.iter().filter_map(Value::as_bytes).collect();
-            users.sort_unstable();
-            let name = |user: &[u8]| {
-                let name = user.split(|b| *b == b' ').nth(1).unwrap_or_default();
-                String::from_utf8_lossy(name).into_owned()
-            };
-            let names: Vec<String> = users.iter().map(|user| name(user)).collect();
-            // The checksum shows whether two servers have the same permissions, without revealing them.
-            // Redis 7.0 lists the default rule `sanitize-payload` only for a user that was reset, as the journal's users are on a standby.
-            let rules = String::from_utf8_lossy(&users.join(&b'\n')).replace(" sanitize-payload", "");
-            let acl_checksum = crc32fast::hash(rules.as_bytes());
-            settings.push(format!("users={} ({acl_checksum:08x})", names.join(",")));
+            let users = Vec::from_iter(users.iter().filter_map(Value::as_bytes));
+            settings.push(user_summary(users, state.server.version));
         }
         settings
     }

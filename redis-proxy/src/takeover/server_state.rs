@@ -8,6 +8,7 @@ use redoubt_client::{Description, Session as SessionRecord};
 use redoubt_env::planted;
 use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
 use redoubt_types::limits::{OVERLAP_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
+use redoubt_types::warning::with_remedy;
 use redoubt_types::{Lineage, Offset, ReplId, RunId};
 use std::fmt;
 
@@ -107,10 +108,14 @@ impl ServerState {
     /// Returns why the proxy does not support this server, or `None` if it does. The server's data plays no part in this check.
     pub fn unsupported(&self) -> Option<String> {
         (self.server.version.0 < MAJOR_MIN && !planted::on("h23_any_version")).then(|| {
-            format!(
+            let cause = format!(
                 "the server is {}: before 7.0 a server replicates relative TTLs, which last longer at every \
-                 replay, so nothing older than 7.0 is served; upgrade it",
+                 replay, so nothing older than 7.0 is served",
                 self.name()
+            );
+            with_remedy(
+                &cause,
+                "Install Redis 7.0 or later, or Valkey, and restart the server.",
             )
         })
     }
@@ -162,10 +167,12 @@ impl ServerState {
         let end = last_writer.lineage.end_of(&replication.replid, last_writer.tail);
         let is_foreign = replication.link_up && end.is_none_or(|end| replication.offset > end);
         (is_foreign && !planted::on("h26_foreign_stream_is_progress")).then(|| {
-            format!(
-                "its replay feeds the server from another journal, under replid {}: give the proxy and the replay the same \
-                 --endpoints, --journal and --cluster",
-                replication.replid
+            with_remedy(
+                &format!(
+                    "its replay feeds the server from another journal, under replid {}",
+                    replication.replid
+                ),
+                "Restart `redoubt-replay` with the proxy's `--endpoints`, `--journal` and `--cluster`.",
             )
         })
     }

@@ -16,13 +16,13 @@
 //!
 //! The same task runs the rounds of invalidations for caching clients ([`crate::hold::Hold::run_invalidation_rounds`]).
 
-use super::{Control, OWN, ProveError, prove, reject_busy_replies};
+use super::{Control, OWN, ProveError, prove, prove_with_commands};
 use crate::hold::{BatchId, ServerCommands};
 use crate::session::{EndReason, Mark, Session};
 use redoubt_env::{Env, planted};
 use redoubt_resp::info::{BarrierReply, classify_barrier_reply};
 use redoubt_resp::reply::Value;
-use redoubt_types::limits::{BARRIER_REPLY_WAIT_MAX, PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
+use redoubt_types::limits::{BARRIER_REPLY_WAIT_MAX, UPSTREAM_RETRY_PAUSE};
 use redoubt_types::{BootTime, Offset};
 use std::io;
 use std::sync::Arc;
@@ -192,11 +192,8 @@ impl BarrierTask<'_> {
     async fn send_barrier(&mut self) -> BarrierResult {
         let mut control = match self.link.take() {
             Some(control) => control,
-            None => match prove(self.session, self.env).await {
-                Ok(proven) => match load_command_table(self.session, proven.control).await {
-                    Ok(control) => control,
-                    Err(error) => return not_reached(&error),
-                },
+            None => match connect(self.session, self.env).await {
+                Ok(control) => control,
                 Err(ProveError::Changed(why)) => return BarrierResult::Changed(why),
                 Err(error @ ProveError::Refused(_)) => return BarrierResult::Failed(error.to_string()),
                 Err(ProveError::Unavailable(error)) => return not_reached(&error),
@@ -219,21 +216,18 @@ impl BarrierTask<'_> {
     }
 }
 
-/// Reads the server's command table, once per session.
-async fn load_command_table(session: &Session, mut control: Control) -> io::Result<Control> {
-    if session.server_commands().is_none() {
-        let requests: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
-        let replies = control.call_all(requests, PROVE_DEADLINE).await?;
-        reject_busy_replies(&replies)?;
-        let commands = replies
-            .get(1)
-            .inspect(|commands| session.peers.set_arities(commands));
-        let commands = commands.map(ServerCommands::of);
-        session.set_server_commands(commands.unwrap_or_default());
+/// Opens the barrier's connection. The session's first connection also reads the server's command table.
+async fn connect(session: &Session, env: &Env) -> Result<Control, ProveError> {
+    if session.server_commands().is_some() {
+        return Ok(prove(session, env).await?.control);
     }
+    let (control, commands) = prove_with_commands(session, env).await?;
+    session.peers.set_arities(&commands);
+    session.set_server_commands(ServerCommands::of(&commands));
     Ok(control)
 }
 
+/// The probe reports a barrier that keeps failing.
 fn not_reached(error: &io::Error) -> BarrierResult {
     tracing::debug!(%error, "fence connection");
     BarrierResult::NoReply

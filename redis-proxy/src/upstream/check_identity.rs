@@ -5,7 +5,7 @@
 //! session's `run_id` on that same connection. The connection is then *proven*. One check is enough, because an open connection always
 //! stays with the same process.
 
-use super::{Control, OWN};
+use super::{Control, OWN, command_table};
 use crate::inspect::protected_connections::{OwnConnection, Purpose};
 use crate::inspect::server_bugs::Faults;
 use crate::session::{EndReason, Session};
@@ -59,6 +59,17 @@ pub enum ProveError {
     Unavailable(#[from] io::Error),
 }
 
+impl ProveError {
+    /// Whether the server has answered, but refuses the connection or the login.
+    pub(crate) fn is_refusal(&self) -> bool {
+        match self {
+            ProveError::Refused(_) => true,
+            ProveError::Unavailable(error) => error.kind() == io::ErrorKind::PermissionDenied,
+            ProveError::Changed(_) => false,
+        }
+    }
+}
+
 /// Connects to the session's server as the proxy's user, and checks the server's `run_id`. This function waits while a script keeps the
 /// server busy (H11). The caller sets the deadline, if any.
 ///
@@ -98,6 +109,17 @@ pub(crate) async fn prove_open(
         control.register(session.peers.register(own_connection));
         return Ok(Proven { control });
     }
+}
+
+/// Like [`prove`], and also returns the server's reply to `COMMAND`.
+pub(crate) async fn prove_with_commands(
+    session: &Session,
+    env: &Env,
+) -> Result<(Control, Value), ProveError> {
+    let connect = || async { Ok::<_, ProveError>(prove(session, env).await?.control) };
+    let mut control = connect().await?;
+    let commands = command_table::read(&mut control, connect()).await?;
+    Ok((control, commands))
 }
 
 /// Opens a proven connection for a client, and then logs the proxy's user out. The server alone then decides what the client may do.

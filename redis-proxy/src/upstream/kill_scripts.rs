@@ -41,7 +41,9 @@ pub(crate) async fn kill_long_scripts(session: Arc<Session>, env: Env, after: Du
                     "a script keeps the server busy for more than {after:?}, and can't be ended: {why}"
                 );
             }
-            Err(error) => tracing::debug!(%error, "a long script"),
+            Err(error) => {
+                tracing::warn!("a long script can't be ended, because the server can't be asked: {error}")
+            }
         }
         env.sleep(RETRY_PAUSE).await;
     }

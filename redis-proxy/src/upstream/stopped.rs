@@ -12,7 +12,8 @@
 
 use super::{OWN, prove};
 use crate::session::{EndReason, Session};
-use crate::standby::report::{REPORT_AGE_MAX, ServerObservation};
+use crate::standby::observe::ServerObservation;
+use crate::standby::report::REPORT_AGE_MAX;
 use redoubt_client::Client;
 use redoubt_env::files::read_small;
 use redoubt_env::{Env, planted};

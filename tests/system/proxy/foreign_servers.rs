@@ -173,7 +173,10 @@ async fn h23_a_server_older_than_7_is_refused_and_left_unchanged() {
         .assert_silent(Duration::from_secs(4), "what an old server holds")
         .await;
     let log = standby.log();
-    assert_contains(&log, &["nothing older than 7.0 is served; upgrade it"]);
+    assert_contains(
+        &log,
+        &["nothing older than 7.0 is served", "Install Redis 7.0 or later"],
+    );
     assert_eq!(info_field(&mut conn, "replication", "role").await, "slave");
     assert_eq!(cluster.epoch().await, epoch_before);
     standby.kill().await;

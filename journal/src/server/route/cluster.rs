@@ -87,9 +87,14 @@ impl Cluster for Router {
         // A request for an unknown journal reaches `default`, which the caller may have no right to read.
         let is_known = meant(&request.get_ref().journal) == open.copy.journal().as_str();
         let wants_vitals = is_known && vitals::are_requested(request.metadata());
+        let mut is_new_leader = open.journal.is_new_leader();
         let mut response = open.cluster.status(request).await?;
         if wants_vitals {
-            vitals::write(response.metadata_mut(), self.vitals(&open.copy));
+            // The node may have become the leader while it answered.
+            is_new_leader |= open.journal.is_new_leader();
+            let mut vitals = self.vitals(&open.copy);
+            vitals.is_new_leader = is_new_leader;
+            vitals::write(response.metadata_mut(), vitals);
         }
         Ok(response)
     }

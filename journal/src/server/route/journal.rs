@@ -174,7 +174,13 @@ impl Journal for Router {
     ) -> RpcResult<v1::ReportCellResponse> {
         let open = self.copy_for(&request, |r| &r.journal)?;
         let zone = redoubt_proto::zone::read(request.metadata());
-        respond(&open, open.journal.report_cell(request.into_inner(), zone)).await
+        let metadata = (zone, redoubt_proto::service::gives_way(request.metadata()));
+        let mut response = respond(&open, open.journal.report_cell(request.into_inner(), metadata)).await?;
+        if response.get_ref().refused.is_none() {
+            let (tail, outage) = open.journal.service();
+            redoubt_proto::service::write(response.metadata_mut(), tail, outage);
+        }
+        Ok(response)
     }
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> RpcResult<v1::HandOverResponse> {

@@ -13,11 +13,14 @@ use crate::hold::clean_reads::command_keys::KeyedCommands;
 use crate::inspect::protected_connections::SHARED_NAME;
 use crate::session::Session;
 use crate::upstream::barrier::BARRIER;
-use crate::upstream::{Control, OWN, ProveError, Proven, prove, prove_for_client, reject_busy_replies};
+use crate::upstream::{
+    Control, OWN, ProveError, Proven, prove_for_client, prove_with_commands, reject_busy_replies,
+};
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_env::{Env, planted};
 use redoubt_resp::reply::Value;
 use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
+use redoubt_types::warning::Topic;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -54,13 +57,15 @@ impl Link {
     /// Starts opening a connection to the session's server, with the RESP version `protocol`.
     pub(super) fn open(session: Arc<Session>, protocol: Protocol, env: Env) -> Self {
         Link::Connecting(Box::pin(async move {
+            let mut retry = env.retry();
             loop {
                 match try_open(&session, protocol, &env).await {
                     Ok(connection) => return Some(connection),
                     // This error has ended the session.
                     Err(ProveError::Changed(_)) => return None,
                     Err(error) => {
-                        tracing::debug!(%error, "no connection for clients to share");
+                        let failed = "the connection that clients share can't be opened";
+                        retry.failed(env.now(), session.warning(Topic::Outage, failed, error));
                         env.sleep(UPSTREAM_RETRY_PAUSE).await;
                     }
                 }
@@ -113,10 +118,7 @@ impl Link {
 }
 
 async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<NewConnection, ProveError> {
-    let mut control = prove(session, env).await?.control;
-    let commands = control
-        .call_all(&[&[b"PING", OWN], &[b"COMMAND"]], PROVE_DEADLINE)
-        .await?;
+    let (mut control, table) = prove_with_commands(session, env).await?;
     if session.upstream.login().is_some() {
         control.reset(PROVE_DEADLINE).await?;
     }
@@ -129,10 +131,8 @@ async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<Ne
         &[b"CLIENT", b"SETNAME", SHARED_NAME.as_bytes()],
     ];
     let replies = control.call_all(setup_commands, PROVE_DEADLINE).await?;
-    reject_busy_replies(&commands)?;
-    let table = commands.get(1).unwrap_or(&Value::Null);
-    let mut plain = ShareableCommands::from_command_reply(table);
-    let keyed = KeyedCommands::of(table);
+    let mut plain = ShareableCommands::from_command_reply(&table);
+    let keyed = KeyedCommands::of(&table);
     if plain.is_empty() {
         tracing::warn!("COMMAND does not tell what may share a connection: every client gets one of its own");
     }

@@ -3,11 +3,12 @@
 
 use super::{ActivePause, PauseKind, WriteCommands};
 use crate::session::Session;
-use crate::upstream::{OWN, ProveError, prove, reject_busy_replies};
+use crate::upstream::prove_with_commands;
 use crate::watched::Watched;
 use redoubt_env::{Env, Timer};
 use redoubt_types::BootTime;
-use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
+use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
+use redoubt_types::warning::Topic;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
@@ -25,28 +26,29 @@ fn start_loading_writes(session: &Arc<Session>, env: &Env) {
     session.pause.load_task.get_or_init(|| {
         let (session, env) = (Arc::clone(session), env.clone());
         env.clone().spawn(async move {
+            let mut retry = env.retry();
             while session.ended().is_none() {
-                match ask(&session, &env).await {
-                    Ok(writes) => {
+                match prove_with_commands(&session, &env).await {
+                    Ok((_, commands)) => {
+                        let writes = WriteCommands::of(&commands);
                         let _first = session.pause.writes.set(Arc::new(writes));
                         // Wake the waiting clients, so that they check again.
                         session.pause.paused.send_modify(|_| {});
                         return;
                     }
-                    Err(error) => tracing::debug!(%error, "the server was not asked which commands write"),
+                    Err(error) => retry.failed(
+                        env.now(),
+                        session.warning(
+                            Topic::Retry,
+                            "the server does not tell which commands `CLIENT PAUSE WRITE` holds",
+                            error,
+                        ),
+                    ),
                 }
                 env.sleep(UPSTREAM_RETRY_PAUSE).await;
             }
         })
     });
-}
-
-async fn ask(session: &Session, env: &Env) -> Result<WriteCommands, ProveError> {
-    let mut control = prove(session, env).await?.control;
-    let commands: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
-    let replies = control.call_all(commands, PROVE_DEADLINE).await?;
-    reject_busy_replies(&replies)?;
-    Ok(replies.get(1).map(WriteCommands::of).unwrap_or_default())
 }
 
 /// One task's view of the pause.

@@ -3,7 +3,8 @@
 //!
 //! A *cell* is one server with its proxy, and the proxy also acts as the cell's Sentinel. The Sentinels don't vote. The master is the cell
 //! that is the journal's writer. The master is `s_down` (subjectively down) once this Sentinel has not seen it serve for [`DOWN_AFTER`].
-//! The master is also `o_down` (objectively down) if the journal's leader confirms that no cell serves.
+//! The master is also `o_down` (objectively down) if the journal's leader confirms that no cell serves. Both flags are set at once if
+//! the master's own probe has found that it serves no client.
 //!
 //! The address given for a replica is the stale-reads port of a standby's proxy, never the server's own address. A client that connected
 //! directly to the server would get uncommitted replies after the server's promotion (H27). A replica is up only while its standby has
@@ -14,6 +15,7 @@ mod peers;
 pub(crate) mod tests;
 
 use super::view::{Address, Instance, PortKind, View};
+use crate::service::is_outage;
 use crate::standby::report::REPORT_AGE_MAX;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
@@ -195,10 +197,17 @@ impl Topology {
         let Some(master) = self.master.as_mut().filter(|master| master.epoch <= epoch) else {
             return;
         };
-        if master.epoch == epoch && writer.serves() && writer.lease_remaining != Some(Duration::ZERO) {
+        let has_outage = self.cells.iter().any(|(cell, _)| {
+            Some(cell.holder) == master.holder && cell.warnings.iter().any(|warning| is_outage(warning))
+        });
+        if master.epoch == epoch
+            && writer.serves()
+            && writer.lease_remaining != Some(Duration::ZERO)
+            && !has_outage
+        {
             (master.instance.last_up, master.instance.down_since) = (now, None);
             (master.not_serving_since, master.odown_since) = (None, None);
-        } else if now.since(*master.not_serving_since.get_or_insert(now)) >= DOWN_AFTER {
+        } else if now.since(*master.not_serving_since.get_or_insert(now)) >= DOWN_AFTER || has_outage {
             master.instance.down_since.get_or_insert(now);
             master.odown_since.get_or_insert(now);
         }

@@ -1,7 +1,7 @@
 //! Decides which commands the stale-reads port forwards.
 
 use crate::upstream::command_table::commands;
-use crate::upstream::{Control, Upstream};
+use crate::upstream::{Control, Upstream, command_table};
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
@@ -70,8 +70,9 @@ pub(super) async fn fetch_read_commands(
     sender: watch::Sender<BTreeSet<String>>,
 ) {
     loop {
-        if let Ok(mut control) = Control::connect(&env, &upstream, PROVE_DEADLINE).await
-            && let Ok(reply @ Value::Array(_)) = control.call(&[b"COMMAND"], PROVE_DEADLINE).await
+        let connect = || Control::connect(&env, &upstream, PROVE_DEADLINE);
+        if let Ok(mut control) = connect().await
+            && let Ok(reply @ Value::Array(_)) = command_table::read(&mut control, connect()).await
         {
             sender.send_replace(read_commands(&reply));
             return;

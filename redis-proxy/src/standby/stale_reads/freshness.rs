@@ -10,7 +10,7 @@
 
 use super::SharedState;
 use super::connection::connect_as_proxy;
-use crate::standby::report::ServerObservation;
+use crate::standby::observe::ServerObservation;
 use crate::upstream::barrier::BARRIER;
 use redoubt_client::Client;
 use redoubt_env::Env;

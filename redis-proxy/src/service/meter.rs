@@ -1,0 +1,174 @@
+//! Decides from the probe's results when a fault is reported, and when the cell gives way. This module is pure.
+//!
+//! A fault that no standby can foresee may hit every cell in turn. Say that cell A gives way at 0 s, B fails too and gives way at 4 s, and
+//! A fails again at once. A must now stay, or the handovers would never end. So a cell gives way only for a fault that begins some time
+//! after its last handover of this kind, and that time doubles with each such handover.
+
+use super::fault::Fault;
+use redoubt_env::planted;
+use redoubt_types::BootTime;
+use std::time::Duration;
+
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+/// A cell that has not given way for this long beyond its pause begins with the first pause again.
+const FORGET_AFTER: Duration = Duration::from_secs(3600);
+
+/// Limits how often a cell gives way. It outlasts the cell's sessions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct GiveWayLimit {
+    /// A fault that begins earlier causes no handover.
+    not_before: BootTime,
+    pause: Duration,
+}
+
+impl GiveWayLimit {
+    /// Records that the cell has given way.
+    pub(crate) fn record(&mut self, now: BootTime) {
+        self.pause = match now.since(self.not_before) > FORGET_AFTER {
+            true => FIRST_PAUSE,
+            false => (self.pause * 2).max(FIRST_PAUSE),
+        };
+        self.not_before = now.plus(self.pause);
+    }
+}
+
+/// Follows the probes of one session.
+#[derive(Debug)]
+pub(super) struct Meter {
+    limit: GiveWayLimit,
+    failing: Option<Failing>,
+}
+
+/// An unbroken series of failed probes.
+#[derive(Debug)]
+struct Failing {
+    since: BootTime,
+    fault: Fault,
+    /// When the probes began to fail with the newest fault.
+    same_since: BootTime,
+}
+
+/// A fault that has lasted too long.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Lasting<'a> {
+    pub(super) fault: &'a Fault,
+    pub(super) gives_way: bool,
+}
+
+impl Meter {
+    pub(super) fn new(limit: GiveWayLimit) -> Self {
+        Meter { limit, failing: None }
+    }
+
+    /// Takes the result of a probe that ran from `began` until `now`.
+    pub(super) fn record(
+        &mut self,
+        result: Result<(), Fault>,
+        began: BootTime,
+        now: BootTime,
+    ) -> Option<Lasting<'_>> {
+        let earlier = self.failing.take();
+        let fault = match result {
+            Err(fault) => fault,
+            Ok(()) if planted::on("outage_is_never_cleared") => earlier
+                .as_ref()
+                .filter(|it| began.since(it.since) > it.fault.patience())?
+                .fault
+                .clone(),
+            Ok(()) => return None,
+        };
+        let since = earlier.as_ref().map_or(began, |earlier| earlier.since);
+        // One failed probe never causes a handover, because the proxy itself may have been paused meanwhile.
+        let repeated = earlier.filter(|earlier| earlier.fault.is_like(&fault));
+        let gives_way = fault.is_local()
+            && since >= self.limit.not_before
+            && repeated
+                .as_ref()
+                .is_some_and(|earlier| now.since(earlier.same_since) >= fault.patience());
+        let same_since = repeated.map_or(began, |earlier| earlier.same_since);
+        let fault = &self
+            .failing
+            .insert(Failing {
+                since,
+                fault,
+                same_since,
+            })
+            .fault;
+        (now.since(since) >= fault.patience()).then_some(Lasting { fault, gives_way })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::fault::Refusal;
+
+    fn at(ms: u64) -> BootTime {
+        BootTime::new(Duration::from_millis(ms))
+    }
+
+    fn refused(refusal: Refusal) -> Fault {
+        Fault::Refused(refusal, String::new())
+    }
+
+    /// Fails a probe every 500 ms for a minute from `from_ms` on. Returns after how many milliseconds the fault is reported, and the cell
+    /// gives way.
+    fn fail(limit: GiveWayLimit, fault: &Fault, from_ms: u64) -> (Option<u64>, Option<u64>) {
+        let (mut meter, mut reported) = (Meter::new(limit), None);
+        for ms in (0..60_000).step_by(500) {
+            let now = at(from_ms + ms);
+            if let Some(lasting) = meter.record(Err(fault.clone()), now, now) {
+                reported.get_or_insert(ms);
+                if lasting.gives_way {
+                    return (reported, Some(ms));
+                }
+            }
+        }
+        (reported, None)
+    }
+
+    #[test]
+    fn every_lasting_fault_is_reported_and_only_a_local_one_causes_a_handover() {
+        let too_many = Fault::NoNewConnection("ERR max number of clients reached".to_owned());
+        for (fault, expected) in [
+            (refused(Refusal::Misconf), (Some(1000), Some(1000))),
+            (refused(Refusal::ClusterDown), (Some(3000), Some(3000))),
+            (Fault::WritesHeld, (Some(3000), Some(3000))),
+            (refused(Refusal::Oom), (Some(1000), None)),
+            (Fault::Busy, (Some(3000), None)),
+            (Fault::NoCommit, (Some(3000), None)),
+            (too_many, (Some(3000), None)),
+        ] {
+            assert_eq!(fail(GiveWayLimit::default(), &fault, 0), expected, "{fault:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_cause_needs_its_own_time_and_a_success_ends_the_fault() {
+        let mut meter = Meter::new(GiveWayLimit::default());
+        let mut record = |result, began, now| meter.record(result, at(began), at(now)).map(|it| it.gives_way);
+        assert_eq!(record(Err(Fault::NoBarrier), 0, 9000), Some(false));
+        assert_eq!(record(Err(refused(Refusal::NoReplicas)), 9500, 9500), Some(false));
+        assert_eq!(
+            record(Err(refused(Refusal::NoReplicas)), 10_000, 10_000),
+            Some(false)
+        );
+        assert_eq!(record(Ok(()), 10_500, 10_500), None);
+        assert_eq!(record(Err(Fault::Busy), 11_000, 11_000), None);
+    }
+
+    #[test]
+    fn a_fault_that_follows_the_writer_stops_causing_handovers() {
+        for cells in 2..=5 {
+            let (mut limits, mut now_ms, mut handovers) = (vec![GiveWayLimit::default(); cells], 0, 0);
+            while let (_, Some(after_ms)) = fail(limits[handovers % cells], &Fault::WritesHeld, now_ms) {
+                now_ms += after_ms + 500;
+                limits[handovers % cells].record(at(now_ms));
+                handovers += 1;
+                assert!(handovers <= 2 * cells, "{cells} cells");
+            }
+            // The cell gives way again for a fault that begins later.
+            assert!(fail(limits[0], &Fault::WritesHeld, now_ms + 60_000).1.is_some());
+        }
+    }
+}

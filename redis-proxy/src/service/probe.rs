@@ -1,0 +1,280 @@
+//! Probes the path of a client's write twice a second: a connection, the server's checks, the barrier, the commit and the lease.
+//!
+//! The write is `SETRANGE KEY 0 ""`. The server checks it like any write that needs memory. But an empty value changes nothing, whether the
+//! key exists or not. So the probe adds no byte to the stream. It makes no request to the journal either, and only waits for the commits and
+//! renewals that happen anyway.
+
+use super::Service;
+use super::fault::{Fault, PATIENCE, Refusal};
+use super::meter::{GiveWayLimit, Meter};
+use super::refusals::{RefusalCounter, RefusalTotals};
+use crate::hold::ReleasePoint;
+use crate::session::Session;
+use crate::upstream::barrier::{BARRIER, BarrierResult, barrier_result_of};
+use crate::upstream::{Control, OWN, PROBE_KEY, ProveError, prove};
+use redoubt_env::{Env, planted};
+use redoubt_resp::reply::Value;
+use redoubt_shards::{Slots, slot_of};
+use redoubt_types::warning::Topic;
+use redoubt_types::{BootTime, Offset};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const PROBE_EVERY: Duration = Duration::from_millis(500);
+/// How often the probe opens a new connection, as a client that logs in does.
+const CONNECT_EVERY: Duration = Duration::from_secs(2);
+/// After this time without a reply to the write, the probe checks whether the server answers other commands.
+const HELD_AFTER: Duration = Duration::from_millis(500);
+/// A server that needs longer for two replies is working on long commands.
+const QUICK: Duration = Duration::from_millis(250);
+
+/// The probe of one session.
+pub(crate) struct Probe {
+    env: Env,
+    session: Arc<Session>,
+    control: Option<Control>,
+    /// When the probe next opens a connection.
+    connect_at: BootTime,
+    /// The key of the write. It is `None` once the server has said that the proxy may not send the write.
+    key: Option<String>,
+    refusals: RefusalCounter,
+}
+
+impl Probe {
+    pub(crate) fn new(env: Env, session: Arc<Session>, totals: RefusalTotals) -> Self {
+        Probe {
+            connect_at: env.now(),
+            env,
+            session,
+            control: None,
+            key: Some(PROBE_KEY.to_owned()),
+            refusals: RefusalCounter::new(totals),
+        }
+    }
+
+    /// Probes until the session ends or begins to hand over, and publishes the result in `service`.
+    pub(crate) async fn run(mut self, limit: GiveWayLimit, service: watch::Sender<Service>) {
+        let (env, session) = (self.env.clone(), Arc::clone(&self.session));
+        let (mut meter, server) = (Meter::new(limit), session.upstream.address());
+        loop {
+            let began = env.now();
+            let result = match self.probe().await {
+                // A busy server makes each step fail in its own way.
+                Err(_) if session.hold.is_busy() => Err(Fault::Busy),
+                result => result,
+            };
+            if !session.is_open() {
+                return;
+            }
+            let lasting = meter.record(result, began, env.now());
+            let measured = match lasting.filter(|_| !planted::on("probe_is_not_reported")) {
+                Some(lasting) => {
+                    self.refusals.end_series();
+                    Service {
+                        warning: Some(lasting.fault.warning(server)),
+                        gives_way: lasting.gives_way,
+                    }
+                }
+                None => Service {
+                    warning: self
+                        .refusals
+                        .warning(server)
+                        .filter(|_| !planted::on("probe_is_not_reported")),
+                    gives_way: false,
+                },
+            };
+            service.send_if_modified(|published| publish(published, measured));
+            env.sleep_until(began.plus(PROBE_EVERY)).await;
+        }
+    }
+
+    /// Each step has its own time limit, because a slow server makes every step slow.
+    async fn probe(&mut self) -> Result<(), Fault> {
+        let began = self.env.now();
+        if let Some(kind) = self.session.pause.active(began) {
+            return Err(Fault::Paused(kind));
+        }
+        // The connection is dropped after a failure, because a reply may still be on its way.
+        let mut control = match self.control.take() {
+            Some(control) => control,
+            None => self.connect().await.map_err(|error| match error.is_refusal() {
+                true => Fault::NoNewConnection(error.to_string()),
+                false => Fault::Silent(error.to_string()),
+            })?,
+        };
+        let offset = self.read_counts(&mut control).await?;
+        let (answered_at, refused) = (self.env.now(), self.write(&mut control).await?);
+        self.control = Some(control);
+        if let Some((refusal, error)) = refused {
+            // Stalled commits cause this refusal too (H12).
+            if refusal == Refusal::NoReplicas {
+                self.wait_for_commit(offset, answered_at).await?;
+            }
+            return Err(Fault::Refused(refusal, error));
+        }
+        let is_quick = self.env.now().since(began) < QUICK;
+        self.wait_for_commit(offset, answered_at).await?;
+        match self.check_other_connections().await {
+            // Long commands delay those connections too, and would do so on any server.
+            Err(Fault::NoBarrier) if !is_quick => {
+                Err(Fault::Silent("it runs one long command after another".to_owned()))
+            }
+            Err(Fault::NoNewConnection(_)) if !is_quick => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Checks the connections that clients depend on: the barrier's, a new one, and those that other loops open.
+    async fn check_other_connections(&mut self) -> Result<(), Fault> {
+        let barrier = self.env.timeout(PATIENCE, self.session.next_barrier()).await;
+        barrier.map_err(|_| Fault::NoBarrier)?;
+        if self.env.now() >= self.connect_at {
+            let connected = self.connect().await;
+            self.control = Some(connected.map_err(|error| Fault::NoNewConnection(error.to_string()))?);
+        }
+        let mut loops = self.env.failing_loops().into_iter();
+        let blocking = loops.find(|warning| warning.topic == Topic::Outage);
+        blocking.map_or(Ok(()), |warning| Err(Fault::Loop(warning)))
+    }
+
+    async fn connect(&mut self) -> Result<Control, ProveError> {
+        let proven = self.env.timeout(PATIENCE, prove(&self.session, &self.env)).await;
+        let proven = proven.map_err(io::Error::other)??;
+        self.connect_at = self.env.now().plus(CONNECT_EVERY);
+        Ok(proven.control)
+    }
+
+    /// Reads the server's counts of errors, and returns its offset.
+    async fn read_counts(&mut self, control: &mut Control) -> Result<Offset, Fault> {
+        let sent_at = self.session.mark(self.env.now());
+        let commands = [BARRIER, &[b"INFO", b"errorstats", OWN]];
+        let replies = control.call_all(&commands, PATIENCE).await;
+        let replies = replies.map_err(|error| Fault::Silent(error.to_string()))?;
+        if let Some(errorstats) = replies.get(1).and_then(Value::as_bytes) {
+            self.refusals.read(errorstats, self.env.now());
+        }
+        let result = barrier_result_of(&self.session, replies.first().unwrap_or(&Value::Null));
+        match result {
+            BarrierResult::Offset(offset) => Ok(offset),
+            BarrierResult::Busy(_) => {
+                result.record(&self.session, sent_at, self.env.now());
+                // Only the barrier task finds the end of the script in time.
+                self.session.hold.request_barrier();
+                Err(Fault::Busy)
+            }
+            // The barrier task gets the same reply, and ends the session.
+            _ => {
+                self.session.hold.request_barrier();
+                Err(Fault::NoBarrier)
+            }
+        }
+    }
+
+    /// Sends the write, or else `PING`. Returns the server's refusal, if there is one.
+    async fn write(&mut self, control: &mut Control) -> Result<Option<(Refusal, String)>, Fault> {
+        let slots = self.session.shard.get().map(|shard| shard.settled_slots());
+        let command: &[&[u8]] = match self.key.as_mut().and_then(|key| key_in(key, slots.as_ref())) {
+            Some(key) => &[b"SETRANGE", key.as_bytes(), b"0", b""],
+            None => &[b"PING", OWN],
+        };
+        let is_held = async {
+            // The first barrier may have been sent before the write. The server has certainly had the write before the second.
+            for _ in 0..2 {
+                self.env.sleep(HELD_AFTER).await;
+                self.session.next_barrier().await;
+            }
+            self.env.sleep(HELD_AFTER).await;
+        };
+        let reply = tokio::select! {
+            biased;
+            reply = control.call(command, PATIENCE) => reply.map_err(|error| Fault::Silent(error.to_string()))?,
+            () = is_held => return Err(Fault::WritesHeld),
+        };
+        let Some(error) = reply.as_error() else {
+            return Ok(None);
+        };
+        if let Some(refusal) = Refusal::of(error) {
+            self.refusals.add_own(refusal);
+            return Ok(Some((refusal, error.to_owned())));
+        }
+        if error.starts_with("MOVED ") {
+            let error = "CLUSTERDOWN The server has not opened a slot that its shard owns";
+            return Ok(Some((Refusal::ClusterDown, error.to_owned())));
+        }
+        if (error.starts_with("NOPERM") || error.contains("unknown command")) && self.key.take().is_some() {
+            tracing::info!(
+                error,
+                "the probe sends PING instead of a write, so some faults show only when clients are refused. Give the proxy's user \
+                 `+setrange ~{PROBE_KEY}*`"
+            );
+        }
+        // Any other error, such as `WRONGTYPE`, comes after the server's checks.
+        Ok(None)
+    }
+
+    /// Waits as a reply does that the server has sent at `offset` and at the time `answered_at`.
+    async fn wait_for_commit(&mut self, offset: Offset, answered_at: BootTime) -> Result<(), Fault> {
+        let mut release_point = self.session.hold.release_point();
+        let is_released = |point: &ReleasePoint| point.is_present(answered_at) && point.committed() >= offset;
+        if self
+            .env
+            .timeout(PATIENCE, release_point.wait_for(is_released))
+            .await
+            .is_ok()
+        {
+            return Ok(());
+        }
+        // In quorum mode no lease reaches into the future, so this asks for a renewal within the second half of the wait.
+        let has_lease = release_point.borrow().is_present(answered_at.plus(PATIENCE / 2));
+        Err(if has_lease {
+            Fault::NoCommit
+        } else {
+            Fault::NoLease
+        })
+    }
+}
+
+/// Replaces `published`, and logs the change. Returns whether there was one.
+fn publish(published: &mut Service, measured: Service) -> bool {
+    let remedy = |service: &Service| service.warning.as_ref().map(|warning| warning.remedy.clone());
+    match &measured.warning {
+        _ if remedy(published) == remedy(&measured) => {}
+        Some(warning) => tracing::warn!("{warning}"),
+        None => tracing::info!("clients are served again"),
+    }
+    if measured.gives_way && !published.gives_way {
+        tracing::warn!("this cell asks the leader for a handover to a fit standby");
+    }
+    std::mem::replace(published, measured) != *published
+}
+
+/// Returns `key`, after changing it to a key in `slots` if the server has only those. Returns `None` if it has no slots.
+fn key_in<'a>(key: &'a mut String, slots: Option<&Slots>) -> Option<&'a str> {
+    if let Some(slots) = slots.filter(|slots| !slots.contains(slot_of(key.as_bytes()))) {
+        let mut keys = (0_u32..).map(|number| format!("{PROBE_KEY}:{number}"));
+        *key = (!slots.is_empty()).then(|| keys.find(|key| slots.contains(slot_of(key.as_bytes()))))??;
+    }
+    Some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_slot_has_a_key() {
+        let keys = (0..200_000).map(|number| slot_of(format!("{PROBE_KEY}:{number}").as_bytes()));
+        assert_eq!(
+            std::collections::BTreeSet::from_iter(keys).len(),
+            Slots::all().len()
+        );
+        let (mut key, slots) = (PROBE_KEY.to_owned(), Slots::from_iter([7]));
+        assert_eq!(
+            key_in(&mut key, Some(&slots)).map(|key| slot_of(key.as_bytes())),
+            Some(7)
+        );
+        assert_eq!(key_in(&mut key, Some(&Slots::default())), None);
+    }
+}

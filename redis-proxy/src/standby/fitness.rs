@@ -1,0 +1,127 @@
+//! Checks that a standby would serve after a takeover, although its data is in order: it must make progress, and pass a rehearsal.
+
+use crate::service::remedy;
+use crate::upstream::{Control, OWN, Upstream};
+use redoubt_env::Env;
+use redoubt_resp::reply::Value;
+use redoubt_types::limits::PROVE_DEADLINE;
+use redoubt_types::warning::with_remedy;
+use redoubt_types::{BootTime, Offset};
+use std::time::Duration;
+
+/// How long a server may stay behind the tail without applying anything.
+const STALL_MAX: Duration = Duration::from_secs(2);
+/// A server that reads this much between two inspections is receiving a large command, which it can't apply yet.
+const LARGE_READ_BYTES: u64 = 256 * 1024;
+
+/// Follows a replica's offset. This type is pure.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// The bytes that the server had applied, and had read.
+    last: (Offset, u64),
+    stalled_since: Option<BootTime>,
+}
+
+impl Progress {
+    /// Whether the server has stalled. It has applied `applied` and read `read`, and `tail` is a tail from before that inspection.
+    pub(super) fn has_stalled(
+        &mut self,
+        applied: Offset,
+        read: u64,
+        tail: Option<Offset>,
+        now: BootTime,
+    ) -> bool {
+        let (applied_before, read_before) = std::mem::replace(&mut self.last, (applied, read));
+        let moves = applied != applied_before || read >= read_before + LARGE_READ_BYTES;
+        if moves || tail.is_none_or(|tail| applied >= tail) {
+            self.stalled_since = None;
+            return false;
+        }
+        now.since(*self.stalled_since.get_or_insert(now)) >= STALL_MAX
+    }
+}
+
+/// Tries on a new connection what a takeover and its clients will need. Returns why they would fail. Changes nothing on the server.
+///
+/// With `commands`, the rehearsal also sends the commands of a takeover, with invalid arguments. The server counts those as errors, so the
+/// caller asks for them only after a change.
+pub(super) async fn rehearse(
+    env: &Env,
+    upstream: &Upstream,
+    commands: Option<Promotion>,
+) -> Result<(), String> {
+    const MIN_REPLICAS: &str = "min-replicas-to-write";
+    let fails = |cause: &str, error: &str| {
+        let remedy = remedy::for_error(error, upstream.address());
+        Err(with_remedy(&format!("{cause}: {error}"), &remedy))
+    };
+    let mut requests: Vec<&[&[u8]]> = vec![&[b"PING", OWN], &[b"CONFIG", b"GET", b"min-replicas-to-write"]];
+    if let Some(promotion) = commands {
+        requests.push(match promotion {
+            Promotion::ReplicaOf => &[b"REPLICAOF", OWN, OWN],
+            Promotion::ClusterFailover => &[b"CLUSTER", b"FAILOVER", OWN],
+        });
+        // The server refuses this `PSYNC` for its offset, and also because earlier replies are still unsent.
+        requests.extend::<[&[&[u8]]; 3]>([&[b"CLIENT", b"INFO"], &[b"REPLCONF", OWN], &[b"PSYNC", OWN, OWN]]);
+    }
+    let call = async {
+        let mut control = Control::connect(env, upstream, PROVE_DEADLINE).await?;
+        control.call_all(&requests, PROVE_DEADLINE).await
+    };
+    let replies = match call.await {
+        Ok(replies) => replies,
+        // A promotion closes all clients.
+        Err(error) if error.to_string().contains("max number of clients") => return Ok(()),
+        Err(error) => return fails("its server takes no new connection", &error.to_string()),
+    };
+    for error in replies.iter().filter_map(Value::as_error) {
+        if error.starts_with("MISCONF") {
+            return fails("its server would refuse every write", error);
+        }
+        if error.starts_with("NOPERM") || error.starts_with("NOAUTH") || error.contains("unknown command") {
+            return fails("its server refuses a command that a takeover needs", error);
+        }
+    }
+    let wanted = replies
+        .get(1)
+        .and_then(|reply| reply.field(MIN_REPLICAS)?.as_str()?.parse().ok());
+    match wanted {
+        Some(wanted @ 2_u64..) => fails(
+            "its server would refuse every write",
+            &format!("NOREPLICAS, because its {MIN_REPLICAS} is {wanted}"),
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// The command that promotes the server.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Promotion {
+    ReplicaOf,
+    ClusterFailover,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_stalls_only_behind_the_tail_and_without_a_large_read() {
+        let mut progress = Progress::default();
+        // Each step has the second, the applied bytes, the read bytes, the tail, and whether the server has stalled.
+        for (second, applied, read, tail, has_stalled) in [
+            (0, 10, 10, Some(10), false),
+            (9, 10, 10, Some(10), false),
+            (10, 10, 10, Some(20), false),
+            (12, 10, 20, Some(20), true),
+            (13, 10, 1 << 20, Some(1 << 30), false),
+            (16, 10, 2 << 20, Some(1 << 30), false),
+            (17, 15, 2 << 20, Some(1 << 30), false),
+            (20, 15, 2 << 20, None, false),
+        ] {
+            let now = BootTime::new(Duration::from_secs(second));
+            let found = progress.has_stalled(Offset::new(applied), read, tail.map(Offset::new), now);
+            assert_eq!(found, has_stalled, "{second}");
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Inspects the cell's server twice a second, gives a standby the journal's settings, and decides whether the standby is fit.
+
+use super::StandbyReason;
+use super::fitness::{self, Progress, Promotion};
+use super::serving_cell::WriterLocation;
+use super::warnings::{Audit, Warnings};
+use crate::service::remedy::{self, START_EMPTY};
+use crate::settings::apply::{Applier, ApplyError};
+use crate::takeover::server::Server;
+use crate::takeover::server_state::ServerState;
+use crate::upstream::Upstream;
+use redoubt_client::{CatchUp, Cell, CellResponse, Client, Writer};
+use redoubt_env::{Env, planted};
+use redoubt_types::warning::{Topic, with_remedy};
+use redoubt_types::{BootTime, HolderId, Offset, ReplId, RunId};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The pause between two inspections. It is also the time limit of the requests to the journal.
+pub(super) const OBSERVE_EVERY: Duration = Duration::from_millis(500);
+/// The proxy checks the server's settings and replication stream once in this many inspections. The results rarely change.
+const SETTINGS_EVERY: u32 = 10;
+/// A standby rehearses once in this many inspections, and in each inspection while the rehearsal fails.
+const REHEARSE_EVERY: u32 = 2;
+
+/// The last observation of the cell's server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ServerObservation {
+    /// When the server replied, if it did.
+    pub(crate) at: Option<BootTime>,
+    /// The server's process.
+    pub(crate) run_id: Option<RunId>,
+    /// The server's product, version and capabilities. Empty unless it replied.
+    pub(crate) description: String,
+    /// The server's settings that the stream does not carry.
+    pub(crate) settings: Vec<String>,
+    pub(crate) is_master: bool,
+    /// Whether the server is a replica whose link is up.
+    pub(crate) is_fed: bool,
+    /// Whether the server is a replica that has reached the journal's tail since its link came up (H29).
+    pub(crate) has_caught_up: bool,
+    /// The server's replication offset.
+    pub(crate) offset: Offset,
+    /// Why the server's data can't be used, neither for a takeover nor for stale reads. Empty if it can.
+    pub(crate) unfit: String,
+    /// Why a takeover would fail although the data can be used. Empty if it would succeed.
+    pub(crate) would_fail: String,
+    /// The cell's warnings.
+    pub(crate) warnings: Warnings,
+}
+
+impl ServerObservation {
+    /// Returns why the server can't take over, if it can't.
+    pub(crate) fn why_unfit(&self) -> Option<&String> {
+        [&self.unfit, &self.would_fail]
+            .into_iter()
+            .find(|why| !why.is_empty())
+    }
+}
+
+/// Returns the reason of a cell whose server is still a master.
+pub(super) fn still_master() -> String {
+    with_remedy(
+        "its server is still the master that it was, and is about to be fed",
+        &format!("Wait a few seconds. If this lasts: {START_EMPTY}"),
+    )
+}
+
+/// The task that observes the cell's server.
+pub(crate) struct Observer {
+    pub(crate) env: Env,
+    pub(crate) client: Client,
+    pub(crate) server: Server,
+    pub(crate) upstream: Upstream,
+    /// The address of the cell's replay.
+    pub(crate) replay: String,
+    pub(crate) audit: Audit,
+    pub(crate) applier: Arc<Applier>,
+    pub(crate) holder: HolderId,
+    pub(crate) writer_location: watch::Receiver<WriterLocation>,
+    pub(crate) standby_reason: watch::Receiver<StandbyReason>,
+    /// The leader's response to the last report.
+    pub(crate) leader: watch::Receiver<CellResponse>,
+}
+
+/// The results that one inspection keeps for the next.
+#[derive(Default)]
+struct Checks {
+    stream: StreamCheck,
+    catch_up: CatchUp,
+    progress: Progress,
+    settings: Vec<String>,
+    /// The process and the settings with which the server has accepted the commands of a takeover.
+    rehearsed: Option<(RunId, Vec<String>)>,
+    /// Why the last rehearsal has failed.
+    rehearsal_failure: Option<String>,
+}
+
+/// Compares a replica's stream with the journal's lineage (H26).
+#[derive(Default)]
+struct StreamCheck {
+    /// The last replid that was found to belong to this journal.
+    known: Option<ReplId>,
+    /// Why the last check found that the stream belongs to another history.
+    foreign: Option<String>,
+}
+
+impl StreamCheck {
+    /// Compares the stream with the journal's lineage if the replid is new or `is_due` is set. Otherwise reuses the last result. If the
+    /// stream belongs to another history, returns the reason.
+    async fn run(&mut self, client: &Client, server_state: &ServerState, is_due: bool) -> Option<String> {
+        if !server_state.replication.link_up {
+            return None;
+        }
+        let replid = Some(server_state.replication.replid);
+        if (is_due || self.known != replid)
+            && let Ok(journal) = client.describe(OBSERVE_EVERY).await
+        {
+            self.foreign = server_state.why_stream_is_foreign(&journal.into());
+            self.known = replid.filter(|_| self.foreign.is_none());
+        }
+        self.foreign.clone()
+    }
+}
+
+impl Observer {
+    /// Inspects the server for ever, and publishes each observation in `observations`.
+    pub(crate) async fn run(mut self, observations: watch::Sender<ServerObservation>) {
+        let mut checks = Checks::default();
+        for round in 0_u32.. {
+            let writer = self.writer_location.borrow().writer().cloned();
+            let tail = self.leader.borrow().tail;
+            let mut observation = match self.server.inspect().await {
+                Ok(state) => {
+                    self.observe(&mut checks, &state, writer.as_ref(), tail, round)
+                        .await
+                }
+                Err(error) => ServerObservation {
+                    unfit: self.with_remedy(&error.to_string()),
+                    ..ServerObservation::default()
+                },
+            };
+            observation.warnings = self.audit.warnings().clone();
+            observation.settings.clone_from(&checks.settings);
+            let before = observations.borrow().clone();
+            if !before.is_fed || before.run_id != observation.run_id || before.offset > observation.offset {
+                checks.catch_up = CatchUp::default();
+            }
+            let catch_up = checks
+                .catch_up
+                .check(&self.client, observation.offset, OBSERVE_EVERY);
+            observation.has_caught_up = observation.is_fed && catch_up.await;
+            observations.send_replace(observation);
+            self.env.sleep(OBSERVE_EVERY).await;
+        }
+    }
+
+    /// Judges a server that has answered. `writer` and `tail` are from before that answer.
+    async fn observe(
+        &mut self,
+        checks: &mut Checks,
+        state: &ServerState,
+        writer: Option<&Writer>,
+        tail: Option<Offset>,
+        round: u32,
+    ) -> ServerObservation {
+        let (run_id, is_due) = (state.server.run_id, round % SETTINGS_EVERY == 0);
+        let (offset, read) = (state.replication.offset, self.server.read_offset);
+        let has_stalled = checks.progress.has_stalled(offset, read, tail, self.env.now());
+        // A loading server refuses some of the audit's commands.
+        if !state.server.loading && (is_due || self.audit.is_new(run_id)) {
+            self.audit.run(&mut self.server, run_id).await;
+        }
+        let is_writer = writer.is_some_and(|w| w.holder == Some(self.holder) && !w.released);
+        let mut unfit = match is_writer {
+            true => None,
+            false => match checks.stream.run(&self.client, state, is_due).await {
+                None => self.why_unfit(state, writer),
+                foreign => foreign,
+            },
+        };
+        // An unfit server may belong to another journal, and must not get this journal's users.
+        let is_standby =
+            !is_writer && unfit.is_none() && checks.stream.known == Some(state.replication.replid);
+        if self.applier.refusal(run_id).is_some() || is_standby {
+            unfit = match self.applier.follow(run_id, OBSERVE_EVERY).await {
+                Ok(()) => unfit,
+                Err(ApplyError::Refused(why)) => Some(why),
+                Err(error @ ApplyError::Server(_)) => Some(self.with_remedy(&error.to_string())),
+                Err(error @ ApplyError::Journal(_)) => {
+                    Some(with_remedy(&error.to_string(), remedy::REACH_THE_NODES))
+                }
+            };
+        }
+        if self.applier.take_changed() || is_due {
+            checks.settings = self.server.settings(state).await;
+        }
+        let would_fail = match !is_writer && unfit.is_none() {
+            true => {
+                self.why_takeover_would_fail(checks, state, has_stalled, round)
+                    .await
+            }
+            false => None,
+        };
+        ServerObservation {
+            at: Some(self.env.now()),
+            run_id: Some(run_id),
+            description: state.description(),
+            is_master: state.is_master(),
+            is_fed: !state.is_master() && state.replication.link_up,
+            offset,
+            unfit: unfit.unwrap_or_default(),
+            would_fail: would_fail.unwrap_or_default(),
+            ..ServerObservation::default()
+        }
+    }
+
+    /// Returns why the server's data can't be used to take over from `last_writer`.
+    fn why_unfit(&self, state: &ServerState, last_writer: Option<&Writer>) -> Option<String> {
+        if state.server.loading {
+            return Some(Cell::LOADING.to_owned());
+        }
+        let standby_reason = self.standby_reason.borrow();
+        if standby_reason.refused {
+            return Some(standby_reason.why.clone());
+        }
+        let session = last_writer.and_then(|writer| writer.session.as_ref());
+        if let Some(why) = state.unsupported().or_else(|| state.not_to_be_fed(session)) {
+            return Some(why);
+        }
+        if state.is_master() {
+            return Some(still_master());
+        }
+        if !state.replication.link_up {
+            let remedy = match state.replication.sync_in_progress {
+                true => "Wait until the server has received its base.".to_owned(),
+                false => format!(
+                    "Start the `redoubt-replay` of this cell, with `--listen {}`, and let it reach its `--endpoints`. If the replay has a \
+                     password, send `CONFIG SET masterauth PASSWORD` to the server at {}.",
+                    self.replay,
+                    self.upstream.address()
+                ),
+            };
+            return Some(with_remedy("its server's link to the replay is down", &remedy));
+        }
+        state.not_to_be_promoted(session)
+    }
+
+    async fn why_takeover_would_fail(
+        &mut self,
+        checks: &mut Checks,
+        state: &ServerState,
+        has_stalled: bool,
+        round: u32,
+    ) -> Option<String> {
+        let mut loops = self.env.failing_loops().into_iter();
+        if let Some(replay) = loops.find(|warning| warning.topic == Topic::Replay) {
+            return Some(replay.to_string());
+        }
+        if has_stalled && !planted::on("stalled_standby_is_fit") {
+            return Some(remedy::stall_reason(&self.replay, state.replication.offset));
+        }
+        let current = Some((state.server.run_id, checks.settings.clone()));
+        let has_changed = checks.rehearsed != current;
+        if has_changed || checks.rehearsal_failure.is_some() || round % REHEARSE_EVERY == 0 {
+            let promotion = match self.server.is_in_cluster_mode {
+                true => Promotion::ClusterFailover,
+                false => Promotion::ReplicaOf,
+            };
+            let rehearsal = fitness::rehearse(&self.env, &self.upstream, has_changed.then_some(promotion));
+            checks.rehearsal_failure = rehearsal.await.err();
+            if checks.rehearsal_failure.is_none() {
+                checks.rehearsed = current;
+            }
+        }
+        checks.rehearsal_failure.clone()
+    }
+
+    fn with_remedy(&self, error: &str) -> String {
+        with_remedy(error, &remedy::for_error(error, self.upstream.address()))
+    }
+}

@@ -1,0 +1,106 @@
+//! Starts the tasks that run beside a cell's takeover: they follow the writer, observe the server and the replay, and report to the leader.
+
+use super::Cell;
+use super::server::Server;
+use crate::accept::client_limit::ClientLimit;
+use crate::standby::observe::Observer;
+use crate::standby::report::Reporter;
+use crate::standby::warnings::Audit;
+use crate::standby::{CellStatus, replay_check, serving_cell};
+use redoubt_env::Task;
+use redoubt_env::net::host_of;
+use redoubt_security::Reloads;
+use redoubt_types::Offset;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+impl Cell {
+    /// Starts the tasks, which run until they are dropped.
+    pub(crate) fn start_reporting(
+        &self,
+        reloads: Reloads,
+        client_limit: ClientLimit,
+    ) -> ([Task<()>; 5], CellStatus) {
+        let (env, config, client, location) = (&self.env, &self.config, &self.client, &self.writer_location);
+        let responses = watch::Sender::default();
+        let status = CellStatus {
+            writer_location: location.subscribe(),
+            standby_reason: self.standby_reason.subscribe(),
+            server: self.server_observation.subscribe(),
+            service: self.service.subscribe(),
+            leader: responses.subscribe(),
+        };
+        let observer = Observer {
+            env: env.clone(),
+            client: client.clone(),
+            server: Server::new(env.clone(), self.upstream.clone(), &config.replay),
+            upstream: self.upstream.clone(),
+            replay: config.replay.clone(),
+            audit: Audit::new(env.clone(), self.upstream.clone(), config),
+            applier: Arc::clone(&self.performer.applier),
+            holder: self.holder,
+            writer_location: location.subscribe(),
+            standby_reason: status.standby_reason.clone(),
+            leader: status.leader.clone(),
+        };
+        let reporter = Reporter {
+            env: env.clone(),
+            client: client.clone(),
+            cell: self.blank_report(),
+            upstream: redoubt_client::Upstream {
+                address: config.upstream.clone(),
+                is_tls: config.upstream_tls,
+                network: redoubt_client::own_network(env),
+                cell_host: host_of(self.reached_at.as_deref().unwrap_or_default()).to_owned(),
+                is_master: false,
+            },
+            reloads,
+            client_limit,
+            observation: status.server.clone(),
+            serving: self.serving.subscribe(),
+            service: status.service.clone(),
+            writer_location: location.clone(),
+            standby_reason: status.standby_reason.clone(),
+            hand_over_refusal: self.hand_over_refusal.subscribe(),
+        };
+        let (replay, upstream) = (config.replay.clone(), config.upstream.clone());
+        let tasks = [
+            env.spawn(serving_cell::follow_writer(client.clone(), location.clone())),
+            env.spawn(serving_cell::follow_renewals(
+                env.clone(),
+                client.clone(),
+                location.clone(),
+            )),
+            env.spawn(observer.run(self.server_observation.clone())),
+            env.spawn(replay_check::run(
+                env.clone(),
+                replay,
+                upstream,
+                status.server.clone(),
+            )),
+            env.spawn(reporter.run(responses, self.hand_over.clone())),
+        ];
+        (tasks, status)
+    }
+
+    /// Returns a report that has only the cell's identity and addresses.
+    fn blank_report(&self) -> redoubt_client::Cell {
+        let tls = self.config.tls_addresses();
+        redoubt_client::Cell {
+            name: self.config.name.clone(),
+            holder: self.holder,
+            address: self.reached_at.clone().unwrap_or_default(),
+            sentinel: self.config.sentinel_at(),
+            stale_reads: self.config.stale_reads_at(),
+            tls_address: tls.clients,
+            tls_sentinel: tls.sentinel,
+            tls_stale_reads: tls.stale_reads,
+            offset: Offset::ZERO,
+            unfit: String::new(),
+            server: String::new(),
+            settings: Vec::new(),
+            warnings: Vec::new(),
+            upstream: None,
+        }
+    }
+}

@@ -33,6 +33,11 @@ fn declare(lab: &Lab, keys: &str) {
 
 /// Creates the instance, with TLS between all programs. Returns the operator and the agent of b1.
 async fn create(lab: &Lab, keys: &str) -> (Process, Process) {
+    create_with(lab, keys, &[]).await
+}
+
+/// Like [`create`], with extra flags for the operator.
+async fn create_with(lab: &Lab, keys: &str, flags: &[&str]) -> (Process, Process) {
     let certs = lab.dir().join("certs");
     let cells = [A1, A2, B1].map(|host| format!("--cell={}", host.ip()));
     let mut command = Command::new(binary("redoubt"));
@@ -58,7 +63,7 @@ async fn create(lab: &Lab, keys: &str) -> (Process, Process) {
     start_agent(lab, A1).await;
     start_agent(lab, A2).await;
     let agent = start_agent(lab, B1).await;
-    let operator = start_operator(lab, "op-1");
+    let operator = start_operator(lab, "op-1", flags);
     wait_settled_on_a1(lab).await;
     (operator, agent)
 }
@@ -78,10 +83,10 @@ async fn start_agent(lab: &Lab, host: Host) -> Process {
     lab.start_agent(host, &flags.each_ref().map(String::as_str)).await
 }
 
-fn start_operator(lab: &Lab, name: &str) -> Process {
+fn start_operator(lab: &Lab, name: &str, extra: &[&str]) -> Process {
     let [ca, cert, key, secrets] = &credentials(lab, "admin");
     let flags: [&str; 5] = [ca, cert, key, secrets, "--metrics=10.77.0.2:9100"];
-    lab.start_operator(name, CLIENT, &flags)
+    lab.start_operator(name, CLIENT, &[&flags, extra].concat())
 }
 
 async fn wait_settled_on_a1(lab: &Lab) -> Plan {
@@ -318,7 +323,9 @@ async fn plain_servers_are_created_failed_over_changed_and_deleted() {
 async fn a_task_survives_crashes_of_operator_and_agent_and_runs_once() {
     const TASK: &str = "deploy 1 container to b1";
     let Some(lab) = Lab::enter() else { return };
-    let (operator, agent) = create(&lab, "").await;
+    // With the default tries, the task would fail after two seconds, and the operator would begin another.
+    let patience = ["--command-tries=100", "--command-time-limit=1h"];
+    let (operator, agent) = create_with(&lab, "", &patience).await;
     let earlier = last_task(&lab).await;
 
     // The task stays open while the agent can't store it.
@@ -333,11 +340,12 @@ async fn a_task_survives_crashes_of_operator_and_agent_and_runs_once() {
     lab.plan_until("an open task", is_open).await;
     operator.kill().await;
     agent.kill().await;
-    assert!(is_open(&lab.plan().await.unwrap()));
+    // No operator runs, so the store can't change. The wait only covers a `plan` that fails to read it in time.
+    lab.plan_until("the task after the crashes", is_open).await;
 
     fs::rename(&moved_records, &records).unwrap();
     start_agent(&lab, B1).await;
-    let successor = start_operator(&lab, "op-2");
+    let successor = start_operator(&lab, "op-2", &[]);
     wait_settled_on_a1(&lab).await;
 
     let mut events = lab.events().await;

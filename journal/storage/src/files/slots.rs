@@ -186,15 +186,10 @@ struct SlotContents {
 
 fn read(file: &dyn File, path: &Path, magic: [u8; 8]) -> Result<SlotContents, OpenError> {
     let mut both = vec![0; 2 * SLOT_BYTES];
-    let read = file.read_at(&mut both, 0).map_err(OpenError::io("read", path))?;
-    both.truncate(read);
-    let slot = |i: usize| {
-        let block = both
-            .get(i * SLOT_BYTES..(i + 1) * SLOT_BYTES)
-            .ok_or(HeaderError::Damaged);
-        block.and_then(|b| decode(&magic, b))
-    };
-    let (a, b) = (slot(0), slot(1));
+    // A slot that is unreadable or missing becomes zeros, and so counts as damaged.
+    editlog::read_at_zeroing_unreadable(file, path, &mut both, 0).map_err(OpenError::io("read", path))?;
+    let (a, b) = both.split_at(SLOT_BYTES);
+    let (a, b) = (decode(&magic, a), decode(&magic, b));
     // A slot of a newer format version must not count as damage. Otherwise this function would return the other slot's value, which may be
     // outdated.
     for s in [&a, &b] {

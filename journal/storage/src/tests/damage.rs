@@ -363,8 +363,7 @@ fn an_unreadable_page_counts_as_damaged() {
             }
             Err(OpenError::Io { path, .. }) => {
                 let name = path.file_name().unwrap().to_string_lossy().into_owned();
-                let refused = ["identity", "vote", &format!("editlog-{last:010}")];
-                assert!(refused.contains(&&*name), "read {nth} of {name}");
+                assert_eq!(name, format!("editlog-{last:010}"), "read {nth}");
             }
             Err(e) => panic!("read {nth}: {e}"),
         }

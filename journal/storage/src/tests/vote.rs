@@ -2,6 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
+use redoubt_env::sim_files::{Call, Fault};
 
 fn vote(term: u64) -> Vote {
     Vote {
@@ -45,6 +46,21 @@ fn h05_rot_of_the_newer_slot() {
                 1 - slot
             );
         }
+    }
+}
+
+#[test]
+fn h05_one_unreadable_slot_keeps_the_vote() {
+    // The first fault hits the read of a whole file. The second hits one of the two reads of its slots, which follow.
+    for (whole, slot) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+        let node = Node::new(1);
+        let storage = node.start();
+        assert!(save(&storage, 8));
+        drop(storage);
+        node.files.fail_nth(Call::Read, whole, Fault::Io);
+        node.files.fail_nth(Call::Read, whole + slot, Fault::Io);
+        assert_eq!(node.open().unwrap().1.vote, Some(vote(8)));
+        assert_eq!(node.files.failed_calls(), [Call::Read; 2]);
     }
 }
 

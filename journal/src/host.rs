@@ -17,6 +17,7 @@ pub(crate) mod place_leaders;
 pub(crate) mod poll_copies;
 mod questions;
 pub(crate) mod sync_members;
+pub(crate) mod warnings;
 
 pub(crate) use copy_handle::{CopyHandle, CopyState, OpenCopy};
 

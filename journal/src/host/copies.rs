@@ -3,6 +3,7 @@
 //! The catalog (the list of named journals) is stored in the journal `default`. A copy that is already on the disk starts without waiting
 //! for the catalog, so that damage to `default` does not delay that copy.
 
+use super::warnings::failing_loop;
 use super::{CopyHandle, CopyState, Host, lifecycle};
 use crate::host::catalog::{JOURNALS, copy_dir, parse_copy_dir};
 use crate::raft::{CopyConfig, MetadataStore, NamedJournal, NodeConfig};
@@ -66,17 +67,22 @@ impl CopyTasks {
     /// Starts the tasks of the named journals, and repeats that whenever the catalog changes.
     pub(crate) async fn follow_catalog(&mut self) -> Infallible {
         let mut catalogs = self.host.catalog.subscribe();
-        let mut last_error = String::new();
+        let mut retry = self.host.env.retry();
         loop {
             catalogs.mark_unchanged();
             match self.reconcile().await {
-                Ok(()) => drop(catalogs.changed().await),
+                Ok(()) => {
+                    retry.succeeded();
+                    drop(catalogs.changed().await);
+                }
                 Err(error) => {
-                    let why = with_causes(&error);
-                    if why != last_error {
-                        tracing::error!("no named journal can be opened yet: {why}");
-                        last_error = why;
-                    }
+                    let cause = format!("no named journal can be opened yet: {}", with_causes(&error));
+                    let remedy = format!(
+                        "Make {} a directory that the user of redoubt-journal can write, on a disk with free space.",
+                        self.dir().display()
+                    );
+                    let warning = failing_loop(&JournalName::default(), &cause, &remedy);
+                    retry.failed(self.host.env.now(), warning);
                     self.host.env.sleep(RETRY_AFTER).await;
                 }
             }

@@ -7,9 +7,11 @@
 
 use super::Host;
 use super::poll_copies::{MemberSync, Plan};
+use super::warnings::failing_loop;
 use crate::raft::describe_status;
 use redoubt_proto::v1::groups_client::GroupsClient;
 use redoubt_proto::v1::{AlignGroupRequest, AlignGroupResponse, JoinGroupRequest, RaftEnvelope};
+use redoubt_types::JournalName;
 use redoubt_types::limits::RPC_DEADLINE;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -23,32 +25,46 @@ const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// The longest time that this task spends on one journal before it moves on.
 const TIME_PER_JOURNAL_MAX: Duration = Duration::from_secs(60);
+const STUCK_REMEDY: &str = "`redoubt journal list` names that journal. Start redoubt-journal on each member that is down, and free space \
+    on each full disk. If a member's disk is gone, run `redoubt member replace NAME HOST:PORT`.";
 
 /// After every survey, works on each journal whose voters still differ from those of `default`.
 pub(crate) async fn run(host: &Host) -> Infallible {
     let mut surveys = host.surveys.latest.subscribe();
+    let mut retry = host.env.retry();
     loop {
         drop(surveys.changed().await);
         let Some(survey) = host.latest_survey() else {
+            retry.succeeded();
             continue;
         };
         let unfinished: Vec<u64> = survey.unfinished().map(|(number, _)| number).collect();
         host.surveys
             .notes
             .send_modify(|notes| notes.retain(|number, _| unfinished.contains(number)));
+        let mut stuck = None;
         for number in unfinished {
-            sync_journal(host, number).await;
+            stuck = sync_journal(host, number).await.err().or(stuck);
+        }
+        match stuck {
+            None => retry.succeeded(),
+            Some(note) => {
+                let cause = format!("the voters of a named journal can't be changed: {note}");
+                let warning = failing_loop(&JournalName::default(), &cause, STUCK_REMEDY);
+                retry.failed(host.env.now(), warning);
+            }
         }
     }
 }
 
-async fn sync_journal(host: &Host, number: u64) {
+/// Returns the last note as an error if the change makes no progress.
+async fn sync_journal(host: &Host, number: u64) -> Result<(), String> {
     let began = host.env.now();
     let (mut last_note, mut last_progress) = (String::new(), began);
     while let Some(Plan::Align(alignment)) = host.latest_survey().map(|survey| survey.plan(number)) {
         let stepped = host.env.timeout(STEP_DEADLINE, step(host, number, alignment));
         let note = match stepped.await {
-            Ok(Ok(response)) if response.done => return,
+            Ok(Ok(response)) if response.done => break,
             Ok(Ok(response)) => response.note,
             Ok(Err(status)) => describe_status(&status),
             Err(elapsed) => elapsed.to_string(),
@@ -60,11 +76,15 @@ async fn sync_journal(host: &Host, number: u64) {
                 .send_modify(|notes| drop(notes.insert(number, note.clone())));
             (last_note, last_progress) = (note, now);
         }
-        if now.since(last_progress) >= STUCK_AFTER || now.since(began) >= TIME_PER_JOURNAL_MAX {
-            return;
+        if now.since(last_progress) >= STUCK_AFTER {
+            return Err(last_note);
+        }
+        if now.since(began) >= TIME_PER_JOURNAL_MAX {
+            break;
         }
         host.env.sleep(STEP_EVERY + now.since(last_progress) / 4).await;
     }
+    Ok(())
 }
 
 async fn step(host: &Host, number: u64, alignment: MemberSync) -> Result<AlignGroupResponse, Status> {

@@ -3,7 +3,9 @@
 
 use super::JournalCopy;
 use crate::base::ReadBaseError;
+use crate::host::warnings::failing_loop;
 use crate::raft::members::addresses::ProbeHistory;
+use redoubt_env::Retry;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,24 +28,10 @@ impl JournalCopy {
 
     /// Fetches and repairs bases and trims the log, for as long as the copy lives.
     pub(super) async fn maintain_bases(copy: Weak<JournalCopy>) {
-        let mut last_logged = String::new();
+        let mut retry = None;
         while let Some(copy) = copy.upgrade() {
-            match copy.check_and_trim_bases().await {
-                Ok(()) => last_logged.clear(),
-                // Log each reason once, rather than each attempt.
-                Err(why) if why != last_logged => {
-                    tracing::warn!("{why}");
-                    last_logged = why;
-                }
-                Err(_) => {}
-            }
-            if last_logged.is_empty() {
-                copy.pause_upkeep(CHECK_BASES_EVERY).await;
-                continue;
-            }
-            let env = copy.env().clone();
-            drop(copy);
-            env.sleep(CHECK_BASES_EVERY).await;
+            let result = copy.check_and_trim_bases().await;
+            copy.pause_after(result, &mut retry, CHECK_BASES_EVERY).await;
         }
     }
 
@@ -75,11 +63,11 @@ impl JournalCopy {
 
     /// Checks the free space periodically, for as long as the copy lives.
     pub(super) async fn watch_free_space(copy: Weak<JournalCopy>) {
+        let mut retry = None;
         while let Some(copy) = copy.upgrade() {
-            if let Err(why) = copy.space.check_free_space().await {
-                tracing::warn!("how much room the next base has is not known: {why}");
-            }
-            copy.pause_upkeep(CHECK_SPACE_EVERY).await;
+            let result = copy.space.check_free_space().await;
+            let result = result.map_err(|why| format!("the space for the next base is not known: {why}"));
+            copy.pause_after(result, &mut retry, CHECK_SPACE_EVERY).await;
         }
     }
 
@@ -112,6 +100,31 @@ impl JournalCopy {
         // obsolete. An obsolete base may also occupy the space that the journal's current base needs.
         self.trimmer.trim_below_bases().await?;
         repaired
+    }
+
+    /// Records the result of a background task's round, and pauses the task. A task that fails goes on even while the journal is quiet.
+    async fn pause_after(
+        self: Arc<Self>,
+        result: Result<(), String>,
+        retry: &mut Option<Retry>,
+        pause: Duration,
+    ) {
+        let Err(why) = result else {
+            *retry = None;
+            return self.pause_upkeep(pause).await;
+        };
+        let (env, journal) = (self.env().clone(), self.journal());
+        let remedy = format!(
+            "Start the nodes that are down. Make {} writable for the user of redoubt-journal, and free space on its disk. \
+             If no node has an intact base, restart this one with the URL of the archive in `--archive`.",
+            self.config().dir.join("bases").display()
+        );
+        let warning = failing_loop(journal, &why, &remedy);
+        retry
+            .get_or_insert_with(|| env.retry())
+            .failed(env.now(), warning);
+        drop(self);
+        env.sleep(pause).await;
     }
 
     /// Pauses a background task for `pause`, and then for as long as the journal is quiet. A journal is quiet when it has not changed for a

@@ -2,6 +2,7 @@
 
 use super::{ResponseStream, Router, RpcResult};
 use crate::host::catalog::member_from_wire;
+use crate::host::warnings;
 use crate::raft::{Change, ChangeProgress, JournalCopy};
 use crate::server::audit;
 use crate::server::request::meant;
@@ -48,6 +49,7 @@ impl Router {
         let (host, commits) = (&self.0, &copy.appends.durations);
         let mut vitals = host.disk_needs.vitals();
         vitals.certificate_warnings = host.config.ports.reloads.certificate_warnings(&host.env);
+        vitals.warnings = warnings::of_journal(&host.env, copy.journal());
         vitals.commits = commits.count();
         vitals.commit_time = Duration::from_secs_f64(commits.sum());
         vitals

@@ -1,0 +1,27 @@
+//! Words the warnings of the node's loops that keep failing, and chooses the journal whose status shows each.
+//!
+//! A warning about one copy appears only in that journal's status, because a caller may have no right to know the other journals. A warning
+//! about the whole node appears in the status of `default`.
+
+use redoubt_env::Env;
+use redoubt_types::JournalName;
+use redoubt_types::warning::{Topic, Warning};
+
+/// Returns the warning of a loop that works on `journal`. A loop of the whole node works on `default`.
+pub(crate) fn failing_loop(journal: &JournalName, cause: &str, remedy: &str) -> Warning {
+    // Loops with the same remedy count as one, so the remedy names the journal too.
+    let check = format!("`redoubt health --journal {journal}` shows when the task works again.");
+    let cause = format!("{}{cause}", prefix(journal));
+    Warning::new(Topic::Retry, cause, format!("{remedy} {check}"))
+}
+
+/// Returns the warnings for the status of `journal`.
+pub(crate) fn of_journal(env: &Env, journal: &JournalName) -> Vec<String> {
+    let (prefix, mut warnings) = (prefix(journal), env.failing_loops());
+    warnings.retain(|warning| warning.cause.starts_with(&prefix));
+    Vec::from_iter(warnings.iter().map(Warning::to_string))
+}
+
+fn prefix(journal: &JournalName) -> String {
+    format!("journal {journal}: ")
+}

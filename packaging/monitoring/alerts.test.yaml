@@ -20,6 +20,16 @@ tests:
       - {eval_time: 20s, expr: 'count(ALERTS{alertstate="firing", alertname="RedoubtJournalDegraded"})', exp_samples: []}
       - {eval_time: 40s, expr: 'count(ALERTS{alertstate="firing", alertname="RedoubtJournalDown"})', exp_samples: []}
 
+  - name: a failing probe is an outage, and other refusals degrade
+    interval: 5s
+    input_series:
+      - {series: 'redoubt_ui_problem{journal="a",kind="not_served"}', values: 1x6}
+      - {series: 'redoubt_ui_problem{journal="b",kind="writes_fail"}', values: 1x6}
+      - {series: 'redoubt_ui_problem{journal="c",kind="commands_refused"}', values: 1x6}
+    promql_expr_test:
+      - {eval_time: 20s, expr: 'count(ALERTS{alertstate="firing", alertname="RedoubtJournalDown"})', exp_samples: [{value: 2}]}
+      - {eval_time: 20s, expr: 'count(ALERTS{alertstate="firing", alertname="RedoubtJournalDegraded"})', exp_samples: [{value: 1}]}
+
   - name: the page reports a degraded journal
     interval: 5s
     input_series:

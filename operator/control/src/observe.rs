@@ -20,6 +20,8 @@ pub(crate) struct ObservedInstance {
     /// The instance's containers. For a site that does not answer, these are the last known containers.
     pub(crate) containers: Vec<ObservedContainer>,
     pub(crate) journal: JournalState,
+    /// The fault that the serving cell's probe has found.
+    pub(crate) fault: Option<ServiceFault>,
     /// The journal's quotas, if they are known.
     pub(crate) quota: Option<Quota>,
     pub(crate) restore: RestoreState,
@@ -31,6 +33,16 @@ pub(crate) struct ObservedInstance {
     pub(crate) other_virtual_ips: BTreeMap<IpAddr, String>,
     /// How long this operator has watched the instance.
     pub(crate) watched_for: Duration,
+}
+
+/// A serving cell's report that its clients are not served, or that their writes fail.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ServiceFault {
+    pub(crate) cell: String,
+    /// Whether reads fail too.
+    pub(crate) is_outage: bool,
+    /// The cell's warning, with its remedy.
+    pub(crate) text: String,
 }
 
 /// What the instance's journal says about a restore.

@@ -129,6 +129,9 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         plan_restore(&inputs, &mut plan);
         return plan;
     }
+    if let Some(fault) = &observed.fault {
+        plan.add_wait_reason(format!("the master {} reports that {}", fault.cell, fault.text));
+    }
     failover::plan(&inputs, &mut plan);
     repair::plan(&inputs, &mut plan);
     if declared.is_some() {
@@ -198,6 +201,11 @@ impl<'a> PlanInputs<'a> {
         let count = self.wanted_counts.get(site).copied().unwrap_or(0) as usize;
         let mut kept = self.containers().filter(|other| other.site == site).take(count);
         kept.any(|other| other.name() == container.name())
+    }
+
+    /// Whether the serving cell reports that it serves no client.
+    fn has_outage(&self) -> bool {
+        self.observed.fault.as_ref().is_some_and(|fault| fault.is_outage)
     }
 
     fn is_master(&self, container: &ObservedContainer) -> bool {

@@ -1,6 +1,7 @@
 //! Runs the loop of one instance: it observes, plans, begins tasks and records their results.
 
 mod backoff;
+mod give_way;
 mod start;
 
 use crate::context::Context;
@@ -12,6 +13,7 @@ use crate::record::Record;
 use crate::stored::{Changes, OpenTask, OperatorStore, TaskHeading, TaskResult, put_record, put_removal};
 use crate::task::{RecordChange, Task};
 use backoff::Backoff;
+use give_way::GiveWays;
 use redoubt_executor::Failure;
 use redoubt_types::BootTime;
 use start::Start;
@@ -30,6 +32,7 @@ struct Reconciler {
     running: Vec<RunningTask>,
     starting: Vec<StartingTask>,
     backoff: Backoff,
+    give_ways: GiveWays,
     /// When the latest task ended. Observations from before this time are ignored.
     acted_at: BootTime,
     /// Whether a failover was planned since the master last served clients. This applies only to plain servers, which have no journal.
@@ -65,6 +68,7 @@ pub(crate) async fn run(
         running: Vec::new(),
         starting: Vec::new(),
         backoff: Backoff::default(),
+        give_ways: GiveWays::default(),
         saw_failure: false,
         acted_at: context.env.now(),
         context,
@@ -131,7 +135,27 @@ impl Reconciler {
         if !before.instance.journal && self.record.instance.server.secret != before.instance.server.secret {
             self.observer = Observer::new(&self.context, &self.record.instance);
         }
-        Ok(plan(&declaration, &self.record, observed))
+        let mut plan = plan(&declaration, &self.record, observed);
+        self.delay_handovers(&mut plan, observed);
+        Ok(plan)
+    }
+
+    /// Replaces each handover to a cell that has recently given way by a reason to wait.
+    fn delay_handovers(&mut self, plan: &mut Plan, observed: &ObservedInstance) {
+        let is_handover = |running: &RunningTask| matches!(running.task, Task::Handover { .. });
+        let now = self.context.env.now();
+        self.give_ways
+            .observe(observed, self.running.iter().any(is_handover), now);
+        plan.tasks.retain(|(task, why)| match task {
+            Task::Handover { to, .. } if !self.give_ways.allows(&to.container, now) => {
+                let (cell, journal) = (&to.container, &self.name);
+                plan.wait_reasons.push(format!(
+                    "{why}, but {cell} has recently given way: to move it now, run `redoubt failover --journal {journal} --to {cell}`"
+                ));
+                false
+            }
+            _ => true,
+        });
     }
 
     async fn begin_tasks(&mut self, plan: Plan, observed: &ObservedInstance) -> Result<(), String> {

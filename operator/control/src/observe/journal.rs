@@ -1,6 +1,6 @@
 //! Asks the leader of an instance's journal for the state of that instance's cells.
 
-use super::{JournalState, RestoreState, Role};
+use super::{JournalState, RestoreState, Role, ServiceFault};
 use crate::context::Context;
 use crate::perform::restore_state;
 use crate::record::JournalEnd;
@@ -8,6 +8,7 @@ use redoubt_client::{Cell, Client, ClientError, Description, EventKind, NodeStat
 use redoubt_executor::Failure;
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::Epoch;
+use redoubt_types::warning::Topic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ const SERVER_IS_SILENT: &str = "the server can't be asked";
 #[derive(Clone)]
 pub(super) struct JournalView {
     pub(super) journal: JournalState,
+    pub(super) fault: Option<ServiceFault>,
     pub(super) restore: RestoreState,
     pub(super) data_version: Option<String>,
     /// The product and version of each cell's server.
@@ -32,6 +34,7 @@ impl JournalView {
     pub(super) fn without_cells(journal: JournalState) -> Self {
         JournalView {
             journal,
+            fault: None,
             restore: RestoreState::Allowed,
             data_version: None,
             versions: BTreeMap::new(),
@@ -120,6 +123,9 @@ impl JournalReader {
             Some((cell.name.clone(), ServerCapabilities::parse(&cell.server)?.name()))
         });
         Ok(JournalView {
+            fault: writer
+                .as_deref()
+                .and_then(|name| fault(latest_report(&status, name)?)),
             restore: restore_state(&description),
             data_version: data_version(&description),
             versions: versions.collect(),
@@ -169,11 +175,33 @@ pub(crate) fn serving_cell(writer: &Writer) -> Option<String> {
 /// Returns the role of the cell that holds the lease. When a server hangs, its proxy keeps the lease for a while, but the proxy's reports
 /// arrive late. So this function uses the latest report, even if that report is old.
 fn role_of_writer(status: &NodeStatus, name: &str) -> Role {
-    let reports = status.cells.iter().filter(|(cell, _)| cell.name == name);
-    match reports.min_by_key(|(_, age)| *age) {
-        Some((cell, _)) if cell.unfit.starts_with(SERVER_IS_SILENT) => Role::Silent(cell.unfit.clone()),
+    match latest_report(status, name) {
+        Some(cell) if cell.unfit.starts_with(SERVER_IS_SILENT) && !is_busy(cell) => {
+            Role::Silent(cell.unfit.clone())
+        }
         _ => Role::Master,
     }
+}
+
+fn latest_report<'a>(status: &'a NodeStatus, name: &str) -> Option<&'a Cell> {
+    let reports = status.cells.iter().filter(|(cell, _)| cell.name == name);
+    reports.min_by_key(|(_, age)| *age).map(|(cell, _)| cell)
+}
+
+/// Whether the server answers that it runs a long script. Such a server does not hang.
+fn is_busy(cell: &Cell) -> bool {
+    cell.unfit.contains("BUSY ")
+}
+
+/// Returns the worst fault among a serving cell's warnings.
+fn fault(cell: &Cell) -> Option<ServiceFault> {
+    let find = |topic| cell.warnings.iter().find(|text| Topic::of(text) == topic);
+    let outage = find(Topic::Outage);
+    Some(ServiceFault {
+        cell: cell.name.clone(),
+        is_outage: outage.is_some(),
+        text: outage.or(find(Topic::WritesFail))?.clone(),
+    })
 }
 
 fn roles(status: &NodeStatus) -> BTreeMap<String, Role> {
@@ -182,7 +210,7 @@ fn roles(status: &NodeStatus) -> BTreeMap<String, Role> {
         let mut replays = status.replicas.iter();
         let has_replay = replays.any(|(replay, _, age)| *replay == cell.name && *age < REPORT_AGE_MAX);
         let role = match (has_replay && !cell.server.is_empty(), cell.unfit.is_empty()) {
-            _ if cell.unfit == Cell::LOADING => Role::Unready(cell.unfit.clone()),
+            _ if cell.unfit == Cell::LOADING || is_busy(cell) => Role::Unready(cell.unfit.clone()),
             (true, true) => Role::Replica {
                 offset: cell.offset.get(),
             },

@@ -142,6 +142,7 @@ impl Observer {
             sites,
             containers,
             journal: view.journal,
+            fault: view.fault,
             quota: self.context.quota(&record.instance.name),
             restore: view.restore,
             data_version: view.data_version,

@@ -23,7 +23,11 @@ const WRITES_BLOCKED: [(&str, &str); 2] = [
     ("min-replicas-to-write", "1000000"),
     ("min-replicas-max-lag", "10"),
 ];
-const WRITES_ALLOWED: [(&str, &str); 2] = [("min-replicas-to-write", "0"), ("min-replicas-max-lag", "10")];
+/// The same settings, each with its older name and its default.
+const WRITES_ALLOWED: [([&str; 2], &str); 2] = [
+    (["min-replicas-to-write", "min-slaves-to-write"], "0"),
+    (["min-replicas-max-lag", "min-slaves-max-lag"], "10"),
+];
 
 /// Promotes `to` after the master has failed. The failed master is unreachable or already a replica, so this task sends it no command and
 /// demotes it only in the operator's record. Later tasks direct the clients to `to`, and make the failed master a replica as soon as it
@@ -164,11 +168,9 @@ async fn download(job: &TaskContext, mut server: Connection, path: &Path) -> Res
 pub(super) async fn allow_writes(job: &TaskContext, target: &Target) -> Result<TaskOutcome, Failure> {
     let allow_writes = || async {
         let (mut server, _) = connect(job, target).await?;
-        for (key, default) in WRITES_ALLOWED {
-            let mut lines = job.instance.server.config.iter().rev();
-            let declared = lines.find_map(|line| line.trim().strip_prefix(key));
-            let value = declared.map_or(default, str::trim);
-            server.call(&["CONFIG", "SET", key, value]).await?;
+        for (names, default) in WRITES_ALLOWED {
+            let value = declared_number(&job.instance.server.config, names).unwrap_or(default);
+            server.call(&["CONFIG", "SET", names[0], value]).await?;
         }
         Ok(())
     };
@@ -176,6 +178,16 @@ pub(super) async fn allow_writes(job: &TaskContext, target: &Target) -> Result<T
     job.run(command, allow_writes).await?;
     let effect = RecordChange::WritesAllowed(target.container.clone());
     done("it takes writes", effect)
+}
+
+/// Returns the number that the last line with one of `names` sets. The server ignores the case of a name, and accepts quotes.
+fn declared_number<'a>(config: &'a [String], names: [&str; 2]) -> Option<&'a str> {
+    config.iter().rev().find_map(|line| {
+        let mut words = line.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+        let (name, value) = (words.next()?, words.next()?);
+        let is_wanted = names.iter().any(|known| known.eq_ignore_ascii_case(name));
+        is_wanted.then_some(value)
+    })
 }
 
 /// Connects to the server, and checks that it is still the process that the planner saw. Also returns its `INFO`.
@@ -211,4 +223,22 @@ fn host_and_port(target: &Target) -> Result<(&str, &str), Failure> {
 fn command(weight: Weight, target: &Target, action: &str) -> Command {
     let name = target.address.as_ref().unwrap_or(&target.container);
     Command::new(weight, name, action)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thaw_finds_the_declared_number_in_every_spelling() {
+        for (last, expected) in [
+            ("hz 5", "1"),
+            ("min-slaves-to-write 2", "2"),
+            (" MIN-REPLICAS-TO-WRITE\t\"3\"", "3"),
+            ("min-slaves-max-lag 4", "1"),
+        ] {
+            let config = ["min-replicas-to-write 1", last].map(str::to_owned);
+            assert_eq!(declared_number(&config, WRITES_ALLOWED[0].0), Some(expected));
+        }
+    }
 }

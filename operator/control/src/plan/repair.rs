@@ -148,7 +148,11 @@ fn should_restart_for_settings(
         JournalState::Unused => inputs.master.is_some() || !container.is_running(),
         JournalState::Missing | JournalState::Unavailable(_) => false,
     };
+    // If the master has the current settings and serves nobody, the earlier settings may be the only ones that work.
+    let are_settings_suspect =
+        inputs.has_outage() && inputs.master.is_some_and(|master| !master.report.outdated);
     container.report.outdated
+        && !are_settings_suspect
         && container.role != Role::Master
         && is_dispensable
         && (container.has_ended() || unchanged_for >= inputs.delays.down_after)

@@ -17,6 +17,11 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         }
     }
     let Some(master) = inputs.master else { return };
+    // The new settings may have caused an outage, and the cells hand over by themselves if that helps. A lone container has no other way to
+    // get corrected settings. Writes that fail stop nothing, because a setting such as `maxmemory` mends them.
+    if inputs.has_outage() && inputs.containers().count() > 1 {
+        return;
+    }
     let is_unready = |container: &&ObservedContainer| {
         container.is_running() && container.is_replica() && container.report.is_unready
     };

@@ -5,6 +5,7 @@ mod effects;
 mod shards;
 mod world;
 
+use crate::observe::ServiceFault;
 use effects::Delivery;
 use proptest::prelude::*;
 use world::{ProcessState, World};
@@ -111,6 +112,34 @@ fn a_roll_out_waits_until_the_restarted_standby_is_ready() {
     assert!(world.step().wait_reasons[0].contains("readiness probe"));
     world.unready.clear();
     assert_eq!(world.run(99), "demote a1, promote a2; restart a1");
+}
+
+fn fault(cell: &str, is_outage: bool) -> Option<ServiceFault> {
+    Some(ServiceFault {
+        cell: cell.to_owned(),
+        is_outage,
+        text: "the probe fails".to_owned(),
+    })
+}
+
+#[test]
+fn a_master_whose_probe_fails_is_neither_settled_nor_restarted() {
+    for is_outage in [false, true] {
+        let mut world = settled(true);
+        world.fault = fault("a1", is_outage);
+        assert_eq!(world.run(999), "");
+        assert!(world.step().wait_reasons[0].contains("the probe fails"));
+    }
+}
+
+#[test]
+fn a_roll_out_stops_at_an_outage_but_not_at_writes_that_fail() {
+    let mut world = settled(true);
+    world.fault = fault("a2", true);
+    world.declare("", NEW_SETTING);
+    assert!(world.run(999).ends_with("demote a1, promote a2"));
+    world.fault = fault("a2", false);
+    assert_eq!(world.run(99), "restart a1");
 }
 
 #[test]

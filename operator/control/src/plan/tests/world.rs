@@ -4,7 +4,7 @@
 use crate::declaration::{Declaration, parse};
 use crate::observe::{
     JournalState, ObservedContainer, ObservedInstance, ObservedSite, RestoreState, Role, ServerState,
-    SiteState,
+    ServiceFault, SiteState,
 };
 use crate::plan::{Plan, plan};
 use crate::record::{JournalEnd, Record};
@@ -60,6 +60,8 @@ pub(super) struct World {
     pub(super) has_quorum: bool,
     pub(super) writer: Option<String>,
     pub(super) released_by: Option<String>,
+    /// The fault that a cell reports while it is the writer.
+    pub(super) fault: Option<ServiceFault>,
     pub(super) base: Option<BTreeSet<u64>>,
     pub(super) is_deleted: bool,
     pub(super) quota: Quota,
@@ -106,6 +108,7 @@ impl World {
             has_quorum: true,
             writer: None,
             released_by: None,
+            fault: None,
             base: None,
             is_deleted: false,
             quota: Quota::default(),
@@ -279,6 +282,10 @@ impl World {
             sites,
             containers,
             journal,
+            fault: self
+                .fault
+                .clone()
+                .filter(|fault| self.writer.as_ref() == Some(&fault.cell)),
             quota: Some(self.quota),
             restore: match self.data_version {
                 Some(_) if self.record.instance.journal => RestoreState::Forbidden,

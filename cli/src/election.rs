@@ -1,7 +1,7 @@
 //! Makes reports wait briefly for an election. Healthy nodes move leaders by themselves, and a report must not call that an outage.
 
 use crate::status::{NodeResponse, View};
-use redoubt_client::{Client, ClientError, JournalList, ListedJournal};
+use redoubt_client::{Client, ClientError, JournalList, ListedJournal, VitalsByNode};
 use redoubt_env::Env;
 use redoubt_types::BootTime;
 use std::time::Duration;
@@ -32,6 +32,11 @@ impl<'a> ElectionWait<'a> {
 pub(crate) fn lacks_confirmation(responses: &[NodeResponse], view: &View) -> bool {
     let statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
     !view.confirmed && is_majority(statuses.map(|status| status.members.len()))
+}
+
+/// Whether the leader is so new that some cells may not have reported to it yet.
+pub(crate) fn has_new_leader(vitals: &VitalsByNode) -> bool {
+    vitals.values().any(|vitals| vitals.is_new_leader)
 }
 
 /// Whether most members of a journal answer, but no member leads.

@@ -10,10 +10,15 @@ use redoubt_client::{Client, ClientError, EventKind, JournalEvent};
 use redoubt_env::Env;
 use redoubt_security::{Caller, ClusterTls, Role};
 use serde::Serialize;
+use std::cell::Cell;
 use std::time::Duration;
 
 /// After a request to a node fails, the command waits this long before it asks another node.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long the command follows one node before it asks a quorum for the events that this node may lack.
+const CONFIRM_EVERY: Duration = Duration::from_secs(3);
+/// The time limit for that question.
+const CONFIRM_DEADLINE: Duration = Duration::from_secs(15);
 
 /// An event in the form of `--output json`, which prints one object per line.
 #[derive(Serialize)]
@@ -144,21 +149,37 @@ async fn print_events(
     output: Output,
     actions: &Actions,
 ) -> Result<(), Failure> {
-    let (mut last, mut has_received_event) = (0, false);
+    let (last, has_received_event) = (Cell::new(0), Cell::new(false));
+    let print = |event: JournalEvent| {
+        last.set(event.number);
+        has_received_event.set(true);
+        actions.print_until(event.at);
+        output::line(&line(output::name_of(client.journal()), &event, output));
+        true
+    };
+    let failure = |error| Failure::from_client_error("no events are known", &error);
+    if !follow {
+        return client.events(0, false, print).await.map_err(failure);
+    }
     loop {
-        let result = client
-            .events(last, follow, |event| {
-                last = event.number;
-                has_received_event = true;
-                actions.print_until(event.at);
-                output::line(&line(output::name_of(client.journal()), &event, output));
-                true
-            })
-            .await;
+        // A node that was removed or cut off keeps its stream open, and sends nothing. Only a node with a quorum serves a listing.
+        let result = match env
+            .timeout(CONFIRM_EVERY, client.events(last.get(), true, print))
+            .await
+        {
+            Ok(result) => result,
+            Err(_) => match env
+                .timeout(CONFIRM_DEADLINE, client.events(last.get(), false, print))
+                .await
+            {
+                Ok(Err(error @ ClientError::Unavailable(_))) => Err(error),
+                _ => continue,
+            },
+        };
         match result {
-            Err(ClientError::Unavailable(_)) if follow && has_received_event => env.sleep(RETRY_PAUSE).await,
-            Ok(()) if follow => env.sleep(RETRY_PAUSE).await,
-            result => return result.map_err(|e| Failure::from_client_error("no events are known", &e)),
+            Err(ClientError::Unavailable(_)) if has_received_event.get() => {}
+            result => result.map_err(failure)?,
         }
+        env.sleep(RETRY_PAUSE).await;
     }
 }

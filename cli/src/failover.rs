@@ -1,10 +1,16 @@
-//! `redoubt failover`: hands the writer's role over to another cell.
+//! `redoubt failover`: hands the writer's role over to another cell, and checks that this cell serves clients.
 
+mod leader;
+
+use crate::args::Journal;
 use crate::failure::Failure;
 use crate::output;
-use redoubt_client::{Client, Writer, WriterError};
+use leader::{Leader, LeaderView};
+use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
-use redoubt_verdict::{hand_over_refusal, is_silent};
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::warning::Topic;
+use redoubt_verdict::hand_over_refusal;
 use std::time::Duration;
 
 /// The time limit for finding the leader.
@@ -16,96 +22,172 @@ const CELL_DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 /// The leader forgets a handover that has not begun within this time. Until then, the writer may still withdraw a refusal.
 const PLAN_EXPIRY: Duration = Duration::from_secs(6);
 /// The pause between attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+struct Handover<'a> {
+    env: &'a Env,
+    client: Client,
+    leader: Leader,
+    /// The writer at the start of the command.
+    before: Writer,
+}
 
 /// Hands the writer's role over to the cell `to`, and waits until the new writer serves. If `to` is `None`, the cell that is nearest to the
 /// journal's tail takes over.
 ///
 /// # Errors
-/// When no cell can take over, or when the chosen cell fails to take over.
-pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<(), Failure> {
-    let before = client.describe(REQUEST_TIMEOUT).await;
-    let before = before
-        .map_err(|e| Failure::from_client_error("nothing is handed over", &e))?
-        .writer;
-    let retry_until = env.now().plus(CELL_DISCOVERY_WAIT);
-    // A refusal is reported for a moment after its cause has ended.
-    while let Some(refused) = refusal(client, &before).await {
-        if env.now() >= retry_until {
-            return Err(refused);
-        }
-        env.sleep(RETRY_PAUSE).await;
-    }
-    let next = loop {
-        match client.hand_over(to, REQUEST_TIMEOUT).await {
-            Ok(next) => break next,
-            Err(WriterError::Refused { .. }) if env.now() < retry_until => env.sleep(RETRY_PAUSE).await,
-            Err(WriterError::Refused { message, .. }) => {
-                // The leader refuses a handover to the cell that already serves. In that case there is nothing to do.
-                return match serving_cell(client).await {
-                    Some(name) if to == Some(name.as_str()) => {
-                        output::line_about(client.journal(), &format!("{name} serves"));
-                        Ok(())
-                    }
-                    _ => Err(Failure::failed(message)),
-                };
-            }
-            Err(e) => return Err(Failure::unavailable(format!("nothing is handed over: {e}"))),
-        }
+/// When no cell can take over, or when the chosen cell fails to take over or serves no client.
+pub(crate) async fn run(env: &Env, journal: Journal, to: Option<&str>) -> Result<(), Failure> {
+    let (leader, client) = (Leader::new(env, &journal), crate::client(env, journal));
+    let described = client.describe(REQUEST_TIMEOUT).await;
+    let described = described.map_err(|e| Failure::from_client_error("nothing is handed over", &e))?;
+    let handover = Handover {
+        env,
+        client,
+        leader,
+        before: described.writer,
     };
-    output::note(&format!("  {} hands over to {}", before.holder_name, next.name));
-    let mut watch = client.watch_writer();
-    let served = async {
-        loop {
-            let writer = watch.next().await;
-            if writer.epoch > before.epoch && writer.serves() {
-                return writer;
-            }
-        }
-    };
-    let refused = async {
-        loop {
-            env.sleep(PLAN_EXPIRY).await;
-            if let Some(refused) = refusal(client, &before).await {
-                return refused;
-            }
-        }
-    };
-    let writer = tokio::select! {
-        biased;
-        writer = env.timeout(HANDOVER_TIMEOUT, served) => writer,
-        refused = refused => return Err(refused),
-    };
-    let writer = writer.map_err(|_| {
-        Failure::unavailable(format!(
-            "{} has not taken over within {HANDOVER_TIMEOUT:?}: see redoubt events and its log; its server may not have caught up",
-            next.name
-        ))
-    })?;
-    if writer.holder != Some(next.holder) {
-        return Err(Failure::failed(format!(
-            "{} serves, and not {}, which could not take over",
-            writer.holder_name, next.name
-        )));
-    }
-    output::line_about(client.journal(), &format!("{} serves", writer.holder_name));
+    let next = handover.request(to).await?;
+    handover.wait_for(&next, described.leader).await?;
+    output::line_about(handover.client.journal(), &format!("{} serves", next.name));
     Ok(())
 }
 
-/// Returns the failure to show if `writer` reports that it refuses a handover.
-async fn refusal(client: &Client, writer: &Writer) -> Option<Failure> {
-    // Only an adopted server of a shard causes a refusal. The question to all nodes would wait for a silent one.
-    redoubt_shards::split_shard_name(client.journal())?;
-    let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
-    let mut reports = statuses.flat_map(|status| status.cells);
-    let (cell, _) = reports.find(|(cell, age)| writer.holder == Some(cell.holder) && !is_silent(*age))?;
-    let why = hand_over_refusal(&cell)?;
-    Some(Failure::failed(format!("{} can't hand over: {why}", cell.name)))
+impl Handover<'_> {
+    /// Asks for the handover, and returns the cell that is to serve.
+    async fn request(&self, to: Option<&str>) -> Result<Cell, Failure> {
+        let (env, began) = (self.env, self.env.now());
+        let mut first_refused = None;
+        loop {
+            let view = self.leader.ask().await;
+            if let Some(cell) = view.as_ref().and_then(|view| self.wanted_writer(view, to)) {
+                return Ok(cell.clone());
+            }
+            // A refusal is reported for a moment after its cause has ended.
+            let refused = match view.and_then(|view| self.refusal(&view)) {
+                Some(refused) => refused,
+                // The deadline allows no second try after a lost response. The first try may have caused the handover.
+                None => match self.client.hand_over(to, RPC_DEADLINE).await {
+                    Ok(next) => {
+                        output::note(&format!(
+                            "  {} hands over to {}",
+                            self.before.holder_name, next.name
+                        ));
+                        return Ok(next);
+                    }
+                    Err(WriterError::Refused { message, .. }) => Failure::failed(message),
+                    Err(WriterError::Unavailable(_)) if env.now().since(began) < REQUEST_TIMEOUT => continue,
+                    Err(e) => return Err(Failure::unavailable(format!("nothing is handed over: {e}"))),
+                },
+            };
+            if env.now().since(*first_refused.get_or_insert(env.now())) >= CELL_DISCOVERY_WAIT {
+                return Err(refused);
+            }
+            env.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the cell that holds the lease, if the command needs no handover away from that cell.
+    fn wanted_writer<'v>(&self, view: &'v LeaderView, to: Option<&str>) -> Option<&'v Cell> {
+        let writer = &view.writer;
+        let is_wanted = match to {
+            Some(name) => writer.holder_name == name,
+            None => self.before.serves() && writer.holder != self.before.holder,
+        };
+        view.report_of(writer.holder)
+            .filter(|_| is_wanted && has_lease(writer))
+    }
+
+    /// Waits until `next` serves clients. `asked` is the leader that has the request.
+    async fn wait_for(&self, next: &Cell, mut asked: Option<String>) -> Result<(), Failure> {
+        let (env, began, name) = (self.env, self.env.now(), &next.name);
+        let mut failure = Failure::unavailable(format!(
+            "{name} has not taken over within {HANDOVER_TIMEOUT:?}: see redoubt events and its log; its server may not have caught up"
+        ));
+        while env.now().since(began) < HANDOVER_TIMEOUT {
+            match self.leader.ask().await {
+                None => {}
+                Some(view) if view.writer.holder == Some(next.holder) => match check_service(&view, next) {
+                    Ok(()) => return Ok(()),
+                    Err(why) => failure = Failure::failed(format!("{name} has taken over, but {why}")),
+                },
+                Some(view) if view.writer.epoch > self.before.epoch => {
+                    if view.writer.serves() {
+                        return Err(lost_to_another(&view, next));
+                    }
+                }
+                Some(view) => {
+                    let refused = self.refusal(&view);
+                    if let Some(refused) = refused.filter(|_| env.now().since(began) >= PLAN_EXPIRY) {
+                        return Err(refused);
+                    }
+                    // A leader keeps the request only in its memory. The repeated request names the cell, so it can't cause a second
+                    // handover: the leader refuses a handover to the writer.
+                    if view.address != asked
+                        && view.writer.serves()
+                        && self.client.hand_over(Some(name), RPC_DEADLINE).await.is_ok()
+                    {
+                        asked = view.address;
+                    }
+                }
+            }
+            env.sleep(RETRY_PAUSE).await;
+        }
+        Err(failure)
+    }
+
+    /// Returns the failure to show if the former writer reports that it refuses a handover.
+    fn refusal(&self, view: &LeaderView) -> Option<Failure> {
+        // Only an adopted server of a shard causes a refusal.
+        redoubt_shards::split_shard_name(self.client.journal())?;
+        let cell = view.report_of(self.before.holder)?;
+        let why = hand_over_refusal(cell)?;
+        Some(Failure::failed(format!("{} can't hand over: {why}", cell.name)))
+    }
 }
 
-/// Returns the name of the cell that serves with a valid lease.
-async fn serving_cell(client: &Client) -> Option<String> {
-    let writer = client.describe_with_lease(REQUEST_TIMEOUT).await.ok()?.writer;
-    let has_lease = writer.lease_remaining.is_some_and(|left| !left.is_zero());
-    (writer.serves() && has_lease).then_some(writer.holder_name)
+fn has_lease(writer: &Writer) -> bool {
+    !writer.released && writer.lease_remaining.is_some_and(|left| !left.is_zero())
+}
+
+/// Checks that the writer `next` serves clients. The error says why it does not.
+fn check_service(view: &LeaderView, next: &Cell) -> Result<(), String> {
+    let report = view
+        .report_of(Some(next.holder))
+        .ok_or("it does not report to the journal")?;
+    let warning = |topic| report.warnings.iter().find(|text| Topic::of(text) == topic);
+    if let Some(outage) = warning(Topic::Outage) {
+        return Err(outage.clone());
+    }
+    // The session's record comes before the promotion, which may still fail. An earlier release reports no `upstream`, even for a standby.
+    let is_master = report
+        .upstream
+        .as_ref()
+        .map_or(next.upstream.is_none(), |it| it.is_master);
+    if !(is_master && view.writer.serves() && has_lease(&view.writer)) {
+        return Err(format!("it does not serve{}", reason_of(report)));
+    }
+    // A fault such as `maxmemory` is the same on every cell, and the handover itself has worked.
+    if let Some(warning) = warning(Topic::WritesFail) {
+        output::note(&format!("warning: {}: {warning}", next.name));
+    }
+    Ok(())
+}
+
+fn lost_to_another(view: &LeaderView, next: &Cell) -> Failure {
+    let reason = view.report_of(Some(next.holder)).map(reason_of);
+    Failure::failed(format!(
+        "{} serves, and not {}, which could not take over{}",
+        view.writer.holder_name,
+        next.name,
+        reason.unwrap_or_default()
+    ))
+}
+
+/// Returns the reason why a cell is unfit after a colon, or nothing.
+fn reason_of(cell: &Cell) -> String {
+    match cell.unfit.is_empty() {
+        true => String::new(),
+        false => format!(": {}", cell.unfit),
+    }
 }

@@ -2,8 +2,9 @@
 
 use crate::args::Health;
 use crate::declared::DeclaredReader;
-use crate::election::{ElectionWait, lacks_confirmation, lacks_leader};
+use crate::election::{ElectionWait, has_new_leader, lacks_confirmation, lacks_leader};
 use crate::failure::Failure;
+use crate::journal_name;
 use crate::output::{self, Output, size};
 use crate::shards::list::DatasetView;
 use crate::status::{self, View};
@@ -30,6 +31,9 @@ pub(crate) struct Survey {
     pub(crate) journals: Vec<JournalHealth>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     datasets: Vec<DatasetView>,
+    /// The error for a journal that was named and does not exist.
+    #[serde(skip)]
+    unknown_name: Option<Failure>,
 }
 
 #[derive(Serialize)]
@@ -54,8 +58,10 @@ impl Survey {
         args: &Health,
         declared: &mut DeclaredReader,
     ) -> Survey {
-        let listed = nodes.journals(Duration::ZERO).await;
-        let listed = &listed.map(|list| list.journals).unwrap_or_default();
+        let list = nodes.journals(Duration::ZERO).await.ok();
+        let named = list.as_ref().zip(args.journal.as_ref());
+        let unknown_name = named.and_then(|(list, name)| journal_name::check(list, name).err());
+        let listed = &list.map(|list| list.journals).unwrap_or_default();
         let names = match &args.journal {
             None if !listed.is_empty() => Vec::from_iter(listed.iter().map(|journal| journal.name.clone())),
             name => vec![name.clone().unwrap_or_default()],
@@ -78,7 +84,9 @@ impl Survey {
             };
             let own = listed.iter().find(|journal| journal.name == name);
             JournalHealth {
-                is_electing: lacks_confirmation(&responses, &view) || own.is_some_and(lacks_leader),
+                is_electing: lacks_confirmation(&responses, &view)
+                    || has_new_leader(&vitals)
+                    || own.is_some_and(lacks_leader),
                 view,
                 virtual_ips: declared.virtual_ips(name.as_str()),
                 backup_age_ms: None,
@@ -94,6 +102,7 @@ impl Survey {
         Survey {
             level: level.unwrap_or(Level::Down),
             journals,
+            unknown_name,
             datasets: DatasetView::of(datasets, &args.journal.clone().unwrap_or_default()),
         }
     }
@@ -120,7 +129,7 @@ async fn backup_age(env: &Env, nodes: &Client, journal: &JournalHealth) -> Optio
 }
 
 /// # Errors
-/// When a journal is degraded or down. The table is printed first.
+/// When the named journal does not exist. Also when a journal is degraded or down, and then the table is printed first.
 pub(crate) async fn run(env: &Env, args: &Health, output: Output) -> Result<(), Failure> {
     let nodes = crate::client(env, args.nodes());
     let mut declared = DeclaredReader::new(env, &nodes);
@@ -133,6 +142,9 @@ pub(crate) async fn run(env: &Env, args: &Health, output: Output) -> Result<(), 
             break survey;
         }
     };
+    if let Some(failure) = survey.unknown_name.take() {
+        return Err(failure);
+    }
     let add_age =
         async |journal: &mut JournalHealth| journal.backup_age_ms = backup_age(env, &nodes, journal).await;
     stream::iter(&mut survey.journals)

@@ -23,6 +23,7 @@ mod failover;
 mod failure;
 mod health;
 mod journal;
+mod journal_name;
 mod member;
 mod operator;
 mod output;
@@ -200,7 +201,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             admin,
             output,
         } => events::run(env, tls, &client(env, journal), follow, admin, output).await,
-        Command::Failover { journal, to } => failover::run(env, &client(env, journal), to.as_deref()).await,
+        Command::Failover { journal, to } => failover::run(env, journal, to.as_deref()).await,
         Command::Archive { command } => match command {
             ArchiveCommand::List { of } => archive::list(of).await,
             ArchiveCommand::Verify { of } => archive::verify(env, of).await,

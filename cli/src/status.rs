@@ -5,9 +5,10 @@ mod view;
 
 use crate::args::Journal;
 use crate::declared::DeclaredReader;
-use crate::election::{ElectionWait, lacks_confirmation, lacks_leader};
+use crate::election::{ElectionWait, has_new_leader, lacks_confirmation, lacks_leader};
 use crate::failure::{self, Failure};
 use crate::journal::list::Summary;
+use crate::journal_name;
 use crate::output::{self, Output};
 use crate::shards::list::DatasetView;
 use redoubt_client::{Client, ClientError, Reason};
@@ -38,16 +39,20 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
             client.journals(Duration::ZERO),
             refuse_unknown(&client)
         );
-        let ((responses, _), list, _) = &results;
+        let ((responses, vitals), list, _) = &results;
         let is_electing = lacks_confirmation(responses, &View::new(responses, env.wall()))
+            || has_new_leader(vitals)
             || list.iter().flat_map(|list| &list.journals).any(lacks_leader);
         // Ask again if host names were still being looked up, so that a slow name server does not make the nodes look unreachable.
         if !(env.net().finish_look_ups().await || (is_electing && wait.pause().await)) {
             break results;
         }
     };
-    existence_check?;
     let list = list.ok();
+    if let Some(list) = list.as_ref().filter(|_| !name.is_default()) {
+        journal_name::check(list, &name)?;
+    }
+    existence_check?;
     if name.is_default()
         && list
             .as_ref()

@@ -12,17 +12,26 @@ mod status;
 
 use crate::args::Ui;
 use crate::failure::Failure;
-use crate::output;
+use crate::{journal_name, output};
 use api::Api;
 use guard::Guard;
 use redoubt_env::files::read_password;
 use redoubt_env::{Env, Task};
+use std::time::Duration;
 
 /// Serves the page until a signal ends the process.
 ///
 /// # Errors
-/// The same as for [`serve`].
+/// When the named journal does not exist, or [`serve`] fails.
 pub(crate) async fn run(env: &Env, args: Ui) -> Result<(), Failure> {
+    // The page must also start while the nodes are down.
+    if let Some(name) = &args.journals.journal
+        && let Ok(list) = crate::client(env, args.journals.nodes())
+            .journals(Duration::ZERO)
+            .await
+    {
+        journal_name::check(&list, name)?;
+    }
     let address = args.listen.clone();
     let _server = serve(env, args).await?;
     output::line(&format!("The page is at http://{address}/"));

@@ -5,6 +5,7 @@ use crate::duration;
 use crate::journal::list::Summary;
 use crate::output::{self, size};
 use redoubt_client::{ADOPTED, ADOPTING};
+use redoubt_types::warning::split_remedy;
 use redoubt_verdict::Verdict;
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
                 } else {
                     "take"
                 };
-                text.push_str(&format!("\n {} can't {verb} over: {why}", cell.name));
+                text.push_str(&format!("\n {} can't {verb} over: {}", cell.name, cause(why)));
             }
             if !cell.differs.is_empty() {
                 let settings = cell.differs.join(", ");
@@ -51,7 +52,7 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
     }
     for cell in &view.cells {
         for warning in &cell.warnings {
-            text.push_str(&format!("\n {}: {warning}", cell.name));
+            text.push_str(&format!("\n {}: {}", cell.name, cause(warning)));
         }
     }
     if !view.replicas.is_empty() {
@@ -59,9 +60,14 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
         text.push_str(&replicas(&view.replicas, columns));
     }
     for warning in &view.replay_warnings {
-        text.push_str(&format!("\n {}", warning.replace(char::is_control, " ")));
+        text.push_str(&format!("\n {}", cause(warning).replace(char::is_control, " ")));
     }
     text
+}
+
+/// Leaves out the remedy of a reported text, because the verdict shows it.
+fn cause(text: &str) -> &str {
+    split_remedy(text).0
 }
 
 fn or_dash<T: ToString>(value: Option<T>) -> String {

@@ -77,11 +77,12 @@ function cell(member, { writer, verdict }) {
   const as = (...state) => [member.name, member.address, ...state];
   if (member.is_silent) return as("silent", "down", lastReport(member));
   if (member.writes && writer.lease === "held") {
-    const serves = !verdict.problems.some(({ kind }) => kind === "no_writer" || kind === "no_quorum");
+    const serves = !verdict.problems.some(({ kind }) => ["no_writer", "no_quorum", "not_served"].includes(kind));
     return as(serves ? "serving" : "not serving", serves ? "active" : "degraded", member.server.split(",")[0]);
   }
   if (member.age_ms > REPORT_LATE_MS) return as("late", "degraded", lastReport(member));
-  if (member.unfit) return as("unfit", "degraded", member.unfit);
+  // The verdict shows the remedy.
+  if (member.unfit) return as("unfit", "degraded", member.unfit.split(". To mend it: ")[0]);
   return member.writes ? as(`lease ${writer.lease}`, "degraded", "") : as("standby", "well", lag(member.lag_bytes));
 }
 

@@ -1,12 +1,14 @@
 //! Checks the quorum, the members, their disks and their certificates.
 
-use crate::{Facts, Kind, Problem, RENEW_CERTIFICATE};
-use redoubt_client::{Description, Follows, MemberStanding, NodeStatus};
+use crate::{Facts, Kind, Problem};
+use redoubt_client::{ClientError, Description, Follows, Member, MemberStanding, NodeStatus};
 use redoubt_types::Vitals;
 use redoubt_types::warning::rough_duration;
 
 /// The fewest voters that survive the loss of a node.
 const VOTERS_MIN: usize = 3;
+/// The command that starts a node for `redoubt member`.
+const NEW_NODE: &str = "`redoubt-journal --name NAME --dir EMPTY-DIRECTORY --listen HOST:PORT`";
 
 /// Returns the leader and its description of the journal, if a quorum confirms that description.
 pub(crate) fn confirmed_leader<'a>(facts: &Facts<'a>) -> Option<(&'a NodeStatus, &'a Description)> {
@@ -18,72 +20,177 @@ pub(crate) fn why_no_quorum(facts: &Facts<'_>) -> Problem {
     let failed = facts.responses.iter().filter(|(_, status)| status.is_err());
     let failed = Vec::from_iter(failed.map(|(endpoint, _)| endpoint.as_str()));
     let has_copy = facts.statuses().any(|status| status.identity.cluster.is_some());
-    let (message, remedy) = if failed.len() == facts.responses.len() {
+    let (message, remedy) = if let Some((name, why)) = troubles(facts).next() {
+        (
+            format!(
+                "No leader has a quorum. Node {name} runs, but its copy of the journal is closed: {why}."
+            ),
+            format!(
+                "Start redoubt-journal on each node that is down. {}",
+                reopen(name, why)
+            ),
+        )
+    } else if let Some((endpoint, why)) = facts.responses.iter().find_map(tls_failure) {
+        (
+            format!("No leader with a quorum answers. TLS fails with {endpoint}: {why}."),
+            format!(
+                "Give this command and the node at {endpoint} the files of one CA, in `--cluster-ca`, `--cluster-cert` and `--cluster-key`. \
+                 `redoubt certs DIRECTORY --node HOST` issues the node's files, and HOST must be the host in its `--listen`."
+            ),
+        )
+    } else if failed.len() == facts.responses.len() {
         (
             "No journal node answers.".to_owned(),
-            "Start the nodes, and check --endpoints and the certificates.",
+            format!(
+                "Start redoubt-journal at {}. If the nodes run, give this command their `--listen` addresses in `--endpoints`. \
+                 If they use TLS, give it `--cluster-ca`, `--cluster-cert` and `--cluster-key` too.",
+                failed.join(", ")
+            ),
         )
     } else if !has_copy && facts.journal.is_default() {
         (
             "No node that answers belongs to a cluster.".to_owned(),
-            "If all nodes are new, run `redoubt bootstrap`. Never bootstrap a member that has lost its data.",
+            "If all nodes are new, run `redoubt bootstrap`. Never bootstrap a member that has lost its data: \
+             mount its volume, or add the other nodes to `--endpoints`.".to_owned(),
         )
     } else if !has_copy {
         (
             "No node that answers has a copy of the journal.".to_owned(),
-            "Run `redoubt journal list` for the reason.",
+            format!(
+                "Start redoubt-journal on each node that is down. If `redoubt journal list` lacks the journal, correct its name, \
+                 or run `redoubt journal create {}`.",
+                facts.journal
+            ),
         )
     } else if failed.is_empty() {
         (
             "No leader has a quorum.".to_owned(),
-            "Check that a majority of the nodes run and reach each other.",
+            "Start redoubt-journal on each member that `redoubt member list` shows and that is down. \
+             Open each member's port to all other members."
+                .to_owned(),
         )
     } else {
+        let failed = failed.join(", ");
         (
+            format!("No leader has a quorum. There is no answer from {failed}."),
             format!(
-                "No leader has a quorum. There is no answer from {}.",
-                failed.join(", ")
+                "Start redoubt-journal at {failed}. If most nodes have lost their disks, follow `redoubt recover --help`."
             ),
-            "Start the missing nodes. If most nodes have lost their disks, see `redoubt recover --help`.",
         )
     };
     Problem::new(Kind::NoQuorum, message, remedy)
+}
+
+fn tls_failure((endpoint, status): &(String, Result<NodeStatus, ClientError>)) -> Option<(&String, &String)> {
+    match status {
+        Err(ClientError::Unavailable(why)) if why.contains("TLS") || why.contains("certificate") => {
+            Some((endpoint, why))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the name of each running node whose copy of the journal is closed, with the node's reason.
+fn troubles<'a>(facts: &Facts<'a>) -> impl Iterator<Item = &'a (String, String)> + use<'a> {
+    let own = facts.listed.iter().find(|listed| listed.name == *facts.journal);
+    own.into_iter().flat_map(|listed| &listed.troubles)
+}
+
+/// Returns why a running member's copy is closed. A node whose copy of `default` is closed lists nothing, but its refusal has the reason.
+fn trouble_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a str> {
+    let listed = troubles(facts).find(|(name, _)| *name == member.name);
+    let refusal = || match facts.responses.iter().find(|(at, _)| *at == member.address)? {
+        (_, Err(ClientError::Unavailable(why))) => why.get(why.find("this node ")?..),
+        _ => None,
+    };
+    listed.map(|(_, why)| why.as_str()).or_else(refusal)
+}
+
+/// Returns the remedy for a copy that is closed because of `why`. Nodes of every release use these words.
+fn reopen(name: &str, why: &str) -> String {
+    let replace = format!("start {NEW_NODE}, and run `redoubt member replace {name} HOST:PORT`");
+    if why.contains("waits for room") {
+        format!(
+            "Free space on the disk of node {name}, or enlarge it. The node then opens the copy by itself."
+        )
+    } else if why.contains("is repairing") {
+        format!(
+            "Keep all other nodes running, because {name} fetches the damaged part from them. If its disk keeps failing, {replace}."
+        )
+    } else if why.contains("is opening") {
+        format!(
+            "Wait until {name} has read its log. If that never ends, make its `--dir` writable for the user of redoubt-journal, or {replace}."
+        )
+    } else {
+        format!(
+            "Make the `--dir` of {name} and all files in it writable for the user of redoubt-journal, and then restart that node. If its disk is broken, {replace}."
+        )
+    }
+}
+
+/// Returns how well a member follows. A new leader has not heard from its members yet, so their answers to the caller count instead.
+fn follows(facts: &Facts<'_>, leader: &NodeStatus, standing: &MemberStanding) -> Follows {
+    let is_new = facts
+        .vitals
+        .get(&leader.identity.node)
+        .is_some_and(|it| it.is_new_leader);
+    let may_run =
+        status_of(facts, &standing.member).is_some() || facts.statuses().count() == facts.responses.len();
+    match is_new && may_run {
+        true => Follows::Level,
+        false => standing.follows(),
+    }
+}
+
+fn status_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a NodeStatus> {
+    facts
+        .statuses()
+        .find(|status| status.identity.node == member.node)
 }
 
 /// Returns the problems that the leader sees in the members.
 pub(crate) fn member_problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
     let voters = || leader.standings.iter().filter(|standing| standing.votes);
     let majority = voters().count() / 2 + 1;
-    let level = voters().filter(|voter| voter.follows() == Follows::Level).count();
+    let level = voters()
+        .filter(|voter| follows(facts, leader, voter) == Follows::Level)
+        .count();
     let margin = match level.saturating_sub(majority) {
         0 => " The loss of another node would stop all writes.",
         _ => "",
     };
     let standings = leader.standings.iter();
     let mut problems =
-        Vec::from_iter(standings.filter_map(|standing| member_problem(facts, standing, margin)));
+        Vec::from_iter(standings.filter_map(|standing| member_problem(facts, leader, standing, margin)));
     if (1..VOTERS_MIN).contains(&voters().count()) {
         problems.push(Problem::new(
             Kind::FewMembers,
             "The journal has fewer than three voters, so the loss of one node would stop all writes.",
-            "Start another node, and run `redoubt member add HOST:PORT`.",
+            format!("Start {NEW_NODE} on another host, and run `redoubt member add HOST:PORT`. Repeat that until there are three."),
         ));
     }
     let has_space = |voter: &&MemberStanding| {
-        let status = facts.statuses().find(|s| s.identity.node == voter.member.node);
-        voter.follows() != Follows::Missing && !status.is_some_and(lacks_space)
+        follows(facts, leader, voter) != Follows::Missing
+            && !status_of(facts, &voter.member).is_some_and(lacks_space)
     };
     if facts.statuses().any(lacks_space) && voters().filter(has_space).count() < majority {
+        let full = facts.statuses().filter(|status| lacks_space(status));
+        let full = Vec::from_iter(full.map(|status| status.identity.name.as_str()));
         problems.push(Problem::new(
             Kind::NoSpace,
             "Writes wait, because no majority of the nodes has space for them.",
-            "Free space on the nodes' disks, or enlarge them.",
+            free_space(&full.join(", ")),
         ));
     }
     problems
 }
 
-fn member_problem(facts: &Facts<'_>, standing: &MemberStanding, margin: &str) -> Option<Problem> {
+fn member_problem(
+    facts: &Facts<'_>,
+    leader: &NodeStatus,
+    standing: &MemberStanding,
+    margin: &str,
+) -> Option<Problem> {
     let (member, name) = (&standing.member, &standing.member.name);
     let margin = if standing.votes { margin } else { "" };
     let is_wiped = |status: &&NodeStatus| {
@@ -95,25 +202,58 @@ fn member_problem(facts: &Facts<'_>, standing: &MemberStanding, margin: &str) ->
         return Some(Problem::new(
             Kind::MemberMissing,
             format!("Node {name} has lost its data.{margin}"),
-            format!("Mount its volume, or run `redoubt member replace {name} {address}`."),
+            format!(
+                "Run `redoubt member replace {name} {address}`. If its volume is only not mounted, mount it and restart that node instead."
+            ),
         ));
     }
-    match standing.follows() {
-        Follows::Level => None,
-        Follows::Lags => Some(Problem::new(
+    let (address, status) = (&member.address, status_of(facts, member));
+    let replace = format!("start {NEW_NODE}, and run `redoubt member replace {name} HOST:PORT`");
+    let (kind, fault, remedy) = match (follows(facts, leader, standing), trouble_of(facts, member)) {
+        (Follows::Level, _) => return None,
+        (Follows::Lags, _) if status.is_some_and(lacks_space) => (
             Kind::MemberLags,
-            format!("Node {name} lags behind the leader.{margin}"),
-            "Read its log, unless `redoubt member list` shows that it is catching up.",
-        )),
-        Follows::Missing => Some(Problem::new(
-            Kind::MemberMissing,
+            "lags behind the leader".to_owned(),
+            free_space(name),
+        ),
+        (Follows::Lags, _) => (
+            Kind::MemberLags,
+            "lags behind the leader".to_owned(),
             format!(
-                "Node {name} at {} does not answer the leader.{margin}",
-                member.address
+                "Wait while `redoubt member list` shows that it catches up. Otherwise its disk or network is too slow: on a faster host, {replace}."
             ),
-            format!("Start it. If its disk is gone, run `redoubt member replace {name} HOST:PORT`."),
-        )),
-    }
+        ),
+        (Follows::Missing, Some(why)) => (
+            Kind::MemberMissing,
+            format!("runs, but its copy of the journal is closed: {why}"),
+            reopen(name, why),
+        ),
+        (Follows::Missing, None) if status.is_some() => (
+            Kind::MemberMissing,
+            format!("runs, but does not answer the leader at {address}"),
+            format!(
+                "Open {address} to node {}. If {name} has another address now, run `redoubt member move {name} HOST:PORT`.",
+                leader.identity.name
+            ),
+        ),
+        (Follows::Missing, None) => (
+            Kind::MemberMissing,
+            format!("at {address} does not answer the leader"),
+            format!("Start redoubt-journal at {address}. If its disk is gone, {replace}."),
+        ),
+    };
+    Some(Problem::new(
+        kind,
+        format!("Node {name} {fault}.{margin}"),
+        remedy,
+    ))
+}
+
+fn free_space(nodes: &str) -> String {
+    format!(
+        "Delete other files from the disk that holds the `--dir` of {nodes}, or enlarge that disk. No restart is needed. \
+         `redoubt journal list` shows the journals' sizes."
+    )
 }
 
 fn lacks_space(status: &NodeStatus) -> bool {
@@ -122,15 +262,18 @@ fn lacks_space(status: &NodeStatus) -> bool {
 
 fn space_problem(facts: &Facts<'_>, status: &NodeStatus, vitals: &Vitals) -> Option<Problem> {
     let disk = format!("The disk of node {}", status.identity.name);
+    let remedy = free_space(&status.identity.name);
     if lacks_space(status) {
-        let remedy = format!("Free space there, or run {}.", facts.command("compact"));
+        let remedy = format!(
+            "{remedy} {} shrinks a journal, if the disk has space for a base.",
+            facts.command("compact")
+        );
         return Some(Problem::new(
             Kind::Disk,
             format!("{disk} has no space for more writes."),
             remedy,
         ));
     }
-    let remedy = "Free space there, or enlarge the disk. `redoubt journal list` shows the journals' sizes.";
     if vitals.is_disk_full {
         let message = format!("{disk} is full. The node has only the space that it allocated earlier.");
         return Some(Problem::new(Kind::Disk, message, remedy));
@@ -138,6 +281,20 @@ fn space_problem(facts: &Facts<'_>, status: &NodeStatus, vitals: &Vitals) -> Opt
     let time = rough_duration(vitals.disk_full_in?);
     let message = format!("{disk} will be full in about {time}.");
     Some(Problem::new(Kind::DiskFilling, message, remedy))
+}
+
+fn renew(status: &NodeStatus) -> String {
+    let own = status
+        .members
+        .iter()
+        .find(|member| member.node == status.identity.node);
+    let host = own.and_then(|member| member.address.rsplit_once(':'));
+    let host = host.map_or("HOST", |(host, _)| host.trim_matches(['[', ']']));
+    format!(
+        "Run `redoubt certs DIRECTORY --node {host}`, where DIRECTORY holds the CA. Add any other names of that host after commas. Copy the new \
+         files over those of the node's `--cluster-cert` and `--cluster-key`. No restart is needed. If the file is the CA's, create a new \
+         CA with `redoubt certs NEW-DIRECTORY`, and first append its ca.pem to every `--cluster-ca`."
+    )
 }
 
 /// Returns the problems that the nodes report about themselves.
@@ -155,13 +312,20 @@ pub(crate) fn own_problems(facts: &Facts<'_>) -> Vec<Problem> {
             problems.push(Problem::new(
                 Kind::Disk,
                 format!("The disk of node {name} is slow."),
-                "Look for other programs that use the disk.",
+                format!("Stop the other programs that `pidstat -d 1` shows writing on its host. Or stop {name}, move its `--dir` to a faster disk, and start it."),
             ));
         }
         for warning in &vitals.certificate_warnings {
             let message = format!("Node {name}: {warning}.");
-            problems.push(Problem::new(Kind::NodeCertificate, message, RENEW_CERTIFICATE));
+            problems.push(Problem::new(Kind::NodeCertificate, message, renew(status)));
         }
+        let subject = format!("Node {name}: ");
+        problems.extend(
+            vitals
+                .warnings
+                .iter()
+                .map(|text| Problem::from_warning(facts, &subject, text)),
+        );
     }
     let open = facts.statuses().filter(|status| status.is_open_to_all);
     let open = Vec::from_iter(open.map(|status| status.identity.name.as_str()));
@@ -172,7 +336,8 @@ pub(crate) fn own_problems(facts: &Facts<'_>) -> Vec<Problem> {
                 "Any host that reaches {} can read and write the journal.",
                 open.join(", ")
             ),
-            "Turn TLS on, with certificates from `redoubt certs`.",
+            "Run `redoubt certs DIRECTORY --node HOST` for each node, and the same with `--cell HOST` for each cell. Then restart every \
+             redoubt-journal, redoubt-proxy and redoubt-replay with its files in `--cluster-ca`, `--cluster-cert` and `--cluster-key`.",
         ));
     }
     problems

@@ -53,18 +53,23 @@ impl DatasetFacts {
     /// Returns the problems of slots with two owners or none.
     pub fn slot_problems(&self) -> Vec<Problem> {
         let name = &self.name;
+        let holders = |slots: &Slots| {
+            let shards = self.map.shards.iter();
+            let holders = shards.filter(|shard| !(&shard.record.slots & slots).is_empty());
+            Vec::from_iter(holders.map(|shard| shard.journal.as_str())).join(" or ")
+        };
         let faults = [
             (
                 Kind::SlotsUnowned,
                 &self.unowned,
                 "no owner",
-                "Repeat an interrupted `redoubt shards create`, or run",
+                "Repeat an interrupted `redoubt shards create`. Otherwise choose the shard that had these slots, or any shard".to_owned(),
             ),
             (
                 Kind::SlotsContested,
                 &self.contested,
                 "two owners",
-                "Choose the shard whose keys stay, with",
+                format!("Choose the shard whose keys stay, which is {}", holders(&self.contested)),
             ),
         ];
         let found = faults.into_iter().filter(|(_, slots, ..)| !slots.is_empty());
@@ -72,7 +77,7 @@ impl DatasetFacts {
             Problem::new(
                 kind,
                 format!("The slots {slots} of dataset {name} have {fault}, so no shard serves them."),
-                format!("{advice} `redoubt shards assign {name} --slots {slots} --to SHARD`."),
+                format!("{advice}. Then run `redoubt shards assign {name} --slots {slots} --to SHARD`."),
             )
         }))
     }
@@ -100,7 +105,10 @@ pub(crate) fn problems(facts: &Facts<'_>, now: WallTime) -> Vec<Problem> {
 }
 
 fn start_cell(shard: &JournalName) -> String {
-    format!("Start a cell of {shard}, or see `redoubt status --journal {shard}`.")
+    format!(
+        "Start the redis-server, redoubt-replay and redoubt-proxy of a cell of {shard}. If they run, follow the remedy that \
+         `redoubt health --journal {shard}` prints."
+    )
 }
 
 fn move_problem(
@@ -123,11 +131,20 @@ fn move_problem(
         ));
     }
     let age = Duration::from_millis(now.ms().saturating_sub(record.given_move()?.given?.ms()));
+    // The target takes the slots, and then the source deletes its copies. A new master resumes either step.
+    let late = if dataset.map.is_taken(source) {
+        source
+    } else {
+        target
+    };
     (age > GIVEN_AGE_MAX).then(|| {
         Problem::new(
             Kind::MoveStuck,
             format!("{subject} has not ended after {} minutes.", age.as_secs() / 60),
-            "Read the logs of both serving proxies, and compare the clocks of their hosts.",
+            format!(
+                "Set the clocks of both shards' hosts, for example with `chronyc makestep`. If the move still waits, run \
+                 `redoubt failover --journal {late}`, or restart the redoubt-proxy of its only cell."
+            ),
         )
     })
 }

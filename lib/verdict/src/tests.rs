@@ -223,6 +223,52 @@ fn a_lost_member_degrades_and_a_lost_quorum_is_down() {
 }
 
 #[test]
+fn a_new_leader_blames_only_the_members_that_fail_the_caller_too() {
+    let elect = |c: &mut Cluster| {
+        c.vitals(1).is_new_leader = true;
+        c.leader().standings[1].heard = None;
+        c.leader().standings[2].lacks = Some(1 << 20);
+    };
+    assert_eq!(after(elect), Verdict::default());
+    assert_finds(
+        &[Kind::MemberMissing],
+        "Start redoubt-journal at host3:7100",
+        |c| {
+            elect(c);
+            c.stop(2);
+        },
+    );
+}
+
+#[test]
+fn a_node_that_runs_is_not_called_stopped() {
+    assert_finds(&[Kind::MemberMissing], "Open host2:7100 to node n1", |c| {
+        c.leader().standings[1].heard = None
+    });
+    for (why, remedy) in [
+        (
+            "this node waits for room on its disk",
+            "Free space on the disk of node n3",
+        ),
+        ("this node is repairing its log", "Keep all other nodes running"),
+        ("open vote: Permission denied", "writable"),
+    ] {
+        assert_finds(&[Kind::MemberMissing], remedy, |c| {
+            c.stop(2);
+            c.listed.push(ListedJournal {
+                name: JournalName::default(),
+                number: 0,
+                quota: Quota::default(),
+                copies: Vec::new(),
+                troubles: vec![("n3".to_owned(), why.to_owned())],
+                members_done: None,
+                members_note: String::new(),
+            });
+        });
+    }
+}
+
+#[test]
 fn writes_stop_only_when_no_majority_has_space() {
     let fill = |c: &mut Cluster, node: usize| c.nodes[node].disk.condition = "low".to_owned();
     assert_finds(&[Kind::Disk], "n2 has no space", |c| fill(c, 1));

@@ -174,6 +174,21 @@ async fn an_expired_client_loses_its_connection_and_resumes_no_session() {
 }
 
 #[tokio::test]
+async fn an_expired_client_loses_its_connection_while_the_disk_hangs() {
+    let ca = Ca::new("ca");
+    let node = ca.sign("node", now());
+    let server = server(&node);
+    // Opening a named pipe blocks for as long as it has no writer.
+    let pipe = ca.dir.path().join("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&pipe).status();
+    assert!(made.unwrap().success());
+    fs::rename(pipe, node.cluster_ca.unwrap()).unwrap();
+    let client = client(&ca.sign("admin", now() - DAY + Duration::from_secs(4)));
+    let mut pair = connect(&server, &client).await.unwrap();
+    assert_closes(&mut pair.accepted, "certificate expired").await;
+}
+
+#[tokio::test]
 async fn a_wrong_clock_is_explained_with_dates_on_both_sides() {
     let ca = Ca::new("ca");
     let date = |at: OffsetDateTime| format!("{}-{:02}-{:02}T", at.year(), u8::from(at.month()), at.day());

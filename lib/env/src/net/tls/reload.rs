@@ -39,7 +39,7 @@ pub(super) struct Credentials<C> {
 
 impl<C: Send + Sync + 'static> Credentials<C> {
     /// Loads the files. A thread then rereads them until the returned value is dropped. It is a thread and not a task, because a disk can
-    /// hang.
+    /// hang. For the same reason, another thread closes the connections of expired clients.
     pub(super) fn load_and_watch(
         files: Arc<dyn Files>,
         identity: Option<Identity>,
@@ -56,10 +56,22 @@ impl<C: Send + Sync + 'static> Credentials<C> {
             ca,
             build,
         });
-        let watched = Arc::downgrade(&credentials);
-        let thread = thread::Builder::new().name("certificates".to_owned());
-        thread.spawn(move || Self::read_on_a_timer(&watched))?;
+        let [read, checked] = [&credentials; 2].map(Arc::downgrade);
+        let thread = |name: &str| thread::Builder::new().name(name.to_owned());
+        thread("certificates").spawn(move || Self::read_on_a_timer(&read))?;
+        thread("expired clients").spawn(move || Self::close_expired_on_a_timer(&checked))?;
         Ok(credentials)
+    }
+
+    fn close_expired_on_a_timer(watched: &Weak<Self>) {
+        loop {
+            thread::sleep(READ_EVERY);
+            let Some(credentials) = watched.upgrade() else {
+                return;
+            };
+            let now = UnixTime::now();
+            credentials.close_untrusted(|peer| peer.is_expired_client(now));
+        }
     }
 
     fn read_on_a_timer(watched: &Weak<Self>) {
@@ -77,8 +89,6 @@ impl<C: Send + Sync + 'static> Credentials<C> {
                 );
             }
             logged = error;
-            let now = UnixTime::now();
-            credentials.close_untrusted(|peer| peer.is_expired_client(now));
         }
     }
 

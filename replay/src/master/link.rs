@@ -38,6 +38,8 @@ pub(crate) enum LinkError {
     Io(#[from] io::Error),
     #[error("{0}")]
     Handshake(#[from] HandshakeError),
+    #[error("the peer left before PSYNC")]
+    NoRequest,
     #[error("no PSYNC within {HANDSHAKE_DEADLINE:?}")]
     Slow,
     #[error("the replica was silent for {REPLICA_SILENCE_MAX:?}")]
@@ -112,6 +114,8 @@ pub(super) async fn serve(shared: Arc<Shared>, id: u64, conn: Box<dyn Conn>, pee
             tracing::error!(peer, "link closed: {e}");
             shared.registry().record_error(e.to_string());
         }
+        // Proxies and load balancers connect only to see whether the replay runs.
+        Err(e @ LinkError::NoRequest) => tracing::debug!(peer, "link closed: {e}"),
         Err(e) => tracing::info!(peer, "link closed: {e}"),
     }
 }
@@ -134,6 +138,7 @@ async fn link(
             drain(shared, &mut conn).await;
             return Err(error);
         }
+        Err(LinkError::Closed | LinkError::Io(_)) => return Err(LinkError::NoRequest),
         request => request?,
     };
     if let Some(password) = &shared.password

@@ -8,8 +8,8 @@ use redoubt_rdb::empty_rdb;
 use redoubt_resp::psync::MasterHandshake;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
-    DevCluster, Options, Program, Scrape, Server, assert_contains, eventually, free_address, free_port,
-    run_commands, sign_with_cluster_ca, try_connect_as, try_exec, words_of,
+    Authority, DevCluster, Options, Program, Scrape, Server, assert_contains, eventually, free_address, free_port,
+    run_commands, sign_with_cluster_ca, try_connect_as, try_exec, wait_for_log, words_of,
 };
 use std::io;
 use std::path::Path;
@@ -75,6 +75,26 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     assert!(cluster.log("replay-1").contains(warning));
     let metrics = Scrape::fetch(&replay.metrics.unwrap()).await.unwrap();
     assert_eq!(metrics.value(r#"redoubt_replay_unsafe{setting="listen"}"#), 1.0);
+}
+
+#[tokio::test]
+async fn a_peer_that_sends_nothing_is_closed_and_not_logged() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cert, key) = Authority::new(dir.path(), "replicas").sign("replay");
+    let [plain, tls, node] = [(); 3].map(|()| free_address());
+    let line = format!(
+        "--endpoints {node} --compact off --listen {plain} --tls-listen {tls} --tls-cert {cert} --tls-key {key}"
+    );
+    let replay = Program::start("redoubt-replay", &words_of(&line), &dir.path().join("log"));
+    wait_for_log("serving the journal", SOON, || replay.log()).await;
+    for address in [plain, tls] {
+        let mut check = TcpStream::connect(&address).await.unwrap();
+        let peer = check.local_addr().unwrap().to_string();
+        check.shutdown().await.unwrap();
+        check.read_to_end(&mut Vec::new()).await.unwrap();
+        let log = replay.log();
+        assert!(!log.contains(&peer) && !log.contains("was refused"), "{log}");
+    }
 }
 
 async fn ping(tls: &ClusterTls, address: &str) -> io::Result<()> {

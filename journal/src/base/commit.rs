@@ -231,7 +231,13 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// The leader's schedule of compactions.
     pub(crate) fn schedule(&self) -> MutexGuard<'_, CompactionSchedule> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+        let (term, base_at) = {
+            let state = self.consensus.state();
+            (state.applied_term(), state.admission.base().map(Base::at))
+        };
+        let mut schedule = self.schedule.lock().unwrap_or_else(PoisonError::into_inner);
+        schedule.observe(term, base_at);
+        schedule
     }
 
     /// Makes a base the journal's base, if a majority of the voters vouch for it.

@@ -14,6 +14,7 @@ use crate::{ResponseStream, RpcResult};
 use futures_util::stream::{self, StreamExt};
 use redoubt_proto::{cluster_id, node_id, replid, v1};
 use redoubt_types::Offset;
+use redoubt_types::warning::{Topic, Warning};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
@@ -76,8 +77,16 @@ impl ClusterService {
 
     fn compaction_status(&self) -> v1::FoldStatus {
         let (bytes_since_base, _) = self.copy.since_base();
+        let now = self.copy.env().now();
+        // The writer of a journal without cells makes its own bases.
+        let has_cells = !self.cells.all(now).is_empty();
         let schedule = self.copy.compaction_schedule();
-        let (replay, message) = schedule.last();
+        let remedy = "Set `compact = \"on\"` for one redoubt-replay of this journal, and restart it.";
+        let no_offer = Warning::new(Topic::Compaction, "no replay offers to compact", remedy).to_string();
+        let (replay, message) = match has_cells && schedule.lacks_offers(now) {
+            true => ("", no_offer.as_str()),
+            false => schedule.last(),
+        };
         v1::FoldStatus {
             state: schedule.state().to_owned(),
             replay: replay.to_owned(),

@@ -353,6 +353,7 @@ impl JournalService {
         let (mut differing, mut upstreams) = (Vec::new(), Vec::new());
         if refused.is_none() {
             let (env, mut schedule) = (self.copy.env(), self.copy.compaction_schedule());
+            schedule.hear_report(env.now());
             for replica in &r.differing {
                 // Ignore the reported difference if another replay now feeds this replica.
                 if !self.replica_reports.is_fed_by_another(env, &r.replay, replica) {

@@ -2,40 +2,30 @@
 
 use crate::cells::sentence_end;
 use crate::{Facts, Kind, Problem};
-use redoubt_client::{NodeStatus, ReplicaReport, Writer};
+use redoubt_client::{CompactionStatus, NodeStatus, ReplicaReport, Writer};
 use redoubt_types::Offset;
+use redoubt_types::warning::{Topic, split_remedy};
 use std::collections::BTreeSet;
 
 /// The share of the disk quota from which a journal counts as nearly full.
 const NEAR_QUOTA_PERCENT: u128 = 90;
 /// A new archive is reported only after its first upload, which usually takes a minute.
 const FIRST_UPLOAD_MS: u64 = 120_000;
+/// An election or a restart can interrupt a compaction, and the next attempt then succeeds. So a failure without a remedy counts only once
+/// this many attempts have failed.
+const INTERRUPTIONS_MAX: u32 = 3;
 
 pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) -> Vec<Problem> {
     let mut problems = Vec::from_iter(quota_problem(facts));
     problems.extend(archive_problems(facts, writer));
     if let Some(compaction) = &leader.fold {
-        if compaction.failures > 0 {
-            // While the next attempt runs, the message is its progress.
-            let why = match &*compaction.state {
-                "failed" => format!(": {}", sentence_end(&compaction.message)),
-                _ => ".".to_owned(),
-            };
-            problems.push(Problem::new(
-                Kind::CompactionFails,
-                format!("Compaction fails, so the journal keeps growing{why}"),
-                format!(
-                    "Read the log of replay {}, then run {}.",
-                    compaction.replay,
-                    facts.command("compact")
-                ),
-            ));
-        }
+        problems.extend(compaction_problem(facts, compaction));
         problems.extend(compaction.differing.iter().map(|replica| {
             Problem::new(
                 Kind::ReplicaDiffers,
                 format!("The data of server {replica} differs from the journal."),
-                "Its replay reloads it. Find the client that writes to it directly.",
+                "Its replay reloads it as soon as it is connected. Run `CONFIG SET replica-read-only yes` on that server, so that no \
+                 client can write to it directly.",
             )
         }));
     }
@@ -49,11 +39,42 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     problems
 }
 
+fn compaction_problem(facts: &Facts<'_>, compaction: &CompactionStatus) -> Option<Problem> {
+    let CompactionStatus { replay, message, .. } = compaction;
+    let (cause, remedy) = split_remedy(message);
+    let has_failed = compaction.state == "failed";
+    // The replays' trials say that none could compact, or the leader says that none offers to.
+    if Topic::of(cause) == Topic::Compaction && (has_failed || replay.is_empty()) {
+        let subject = match replay.is_empty() {
+            true => "The journal keeps growing, because ".to_owned(),
+            false => format!("No replay can compact, so the journal keeps growing. At replay {replay}, "),
+        };
+        return Some(Problem::from_warning(facts, &subject, message));
+    }
+    let compact = facts.command("compact");
+    let remedy = match remedy.filter(|_| has_failed && compaction.failures > 0) {
+        Some(remedy) if remedy.contains("`redoubt compact`") => facts.name_journal(remedy),
+        Some(remedy) => format!("{remedy} Then run {compact}."),
+        None if compaction.failures < INTERRUPTIONS_MAX => return None,
+        None => format!(
+            "Run {compact}, which tries again and prints the result. If the replay or its scratch server is killed, give its host \
+             memory for one more copy of the dataset."
+        ),
+    };
+    // While the next attempt runs, the message is its progress.
+    let why = match has_failed {
+        true => format!(": {}", sentence_end(cause)),
+        false => ".".to_owned(),
+    };
+    let message = format!("Compaction fails at replay {replay}, so the journal keeps growing{why}");
+    Some(Problem::new(Kind::CompactionFails, message, remedy))
+}
+
 fn quota_problem(facts: &Facts<'_>) -> Option<Problem> {
     let name = facts.journal;
     let listed = facts.listed.iter().find(|listed| listed.name == *name)?;
-    let percent =
-        u128::from(listed.leader()?.disk_bytes?) * 100 / u128::from(listed.quota.disk_bytes?.max(1));
+    let (used, quota) = (listed.leader()?.disk_bytes?, listed.quota.disk_bytes?.max(1));
+    let percent = u128::from(used) * 100 / u128::from(quota);
     let (kind, message) = match percent {
         ..NEAR_QUOTA_PERCENT => return None,
         NEAR_QUOTA_PERCENT..100 => (
@@ -66,7 +87,10 @@ fn quota_problem(facts: &Facts<'_>) -> Option<Problem> {
         ),
     };
     let compact = facts.command("compact");
-    let remedy = format!("Run {compact}, or `redoubt journal quota {name} --disk-quota SIZE`.");
+    let doubled_mib = used.max(quota).div_ceil(1 << 19);
+    let remedy = format!(
+        "Run `redoubt journal quota {name} --disk-quota {doubled_mib}MiB`. If the dataset is much smaller than the quota, {compact} is enough."
+    );
     Some(Problem::new(kind, message, remedy))
 }
 
@@ -88,19 +112,22 @@ pub fn archived_end(facts: &Facts<'_>) -> Option<Offset> {
 
 fn archive_problems(facts: &Facts<'_>, writer: &Writer) -> Vec<Problem> {
     let failing = archive_reports(facts).filter(|(_, report)| report.state == "failing");
-    let failing = BTreeSet::from_iter(failing.map(|(replay, report)| (replay, &report.address)));
+    let mut failing = BTreeSet::from_iter(failing.map(|(replay, report)| (replay, &report.address)));
+    // After a few seconds the replay itself warns, and names the cause.
+    let warnings = facts.statuses().flat_map(|status| &status.replay_warnings);
+    for text in warnings.filter(|text| Topic::of(text) == Topic::Archive) {
+        failing
+            .retain(|(replay, _)| !text.starts_with(&format!("{}: ", replay.trim_end_matches("-archive"))));
+    }
     let problem = |(replay, url): (&str, &String)| {
         let message = format!("Replay {replay} can't write the archive {url}.");
-        Problem::new(
-            Kind::ArchiveFails,
-            message,
-            "Read its log, and check the store and the credentials.",
-        )
+        let remedy = "Let redoubt-replay write there, or set its `archive` to another place and restart it.";
+        Problem::new(Kind::ArchiveFails, message, remedy)
     };
     let mut problems = Vec::from_iter(failing.into_iter().map(problem));
     let served_ms = writer.renewed_wall.ms().saturating_sub(writer.since.ms());
     if facts.needs_archive && served_ms >= FIRST_UPLOAD_MS && archive_reports(facts).next().is_none() {
-        let remedy = "Check that the replays run, and read their logs.";
+        let remedy = "Start the redoubt-replay of a cell, with `archive` set as in the declaration.";
         problems.push(Problem::new(
             Kind::ArchiveFails,
             "No replay reports the archive.",

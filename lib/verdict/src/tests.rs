@@ -394,13 +394,47 @@ fn unsafe_settings_and_failed_compactions_degrade() {
             c.leader().fold = Some(CompactionStatus {
                 state: "failed".to_owned(),
                 replay: "r".to_owned(),
-                message: "no server".to_owned(),
+                message: "no server. To mend it: Start it.".to_owned(),
                 bytes_since_base: 0,
                 failures: 1,
                 differing: vec!["host:7201".to_owned()],
             });
         },
     );
+}
+
+#[test]
+fn a_compaction_is_a_problem_if_it_can_not_work_but_not_if_it_was_interrupted() {
+    let status = |state: &str, replay: &str, message: &str, failures| {
+        let status = CompactionStatus {
+            state: state.to_owned(),
+            replay: replay.to_owned(),
+            message: message.to_owned(),
+            bytes_since_base: 0,
+            failures,
+            differing: Vec::new(),
+        };
+        move |c: &mut Cluster| c.leader().fold = Some(status)
+    };
+    let (fails, trial) = (
+        [Kind::CompactionFails],
+        "a compaction would fail: NOAUTH. To mend it: Set it.",
+    );
+    assert_finds(&fails, "NOAUTH. Set it.", status("failed", "r", trial, 0));
+    assert_finds(&fails, "NOAUTH. Set it.", status("idle", "", trial, 0));
+    assert_finds(
+        &fails,
+        "no quorum. Run `redoubt compact`",
+        status("failed", "r", "no quorum", 3),
+    );
+    assert_finds(&fails, "growing. Run", status("folding", "r", "begins", 3));
+    for (state, message, failures) in [
+        ("failed", "no quorum", 2),
+        ("folding", "begins", 1),
+        ("idle", trial, 0),
+    ] {
+        assert_eq!(after(status(state, "r", message, failures)), Verdict::default());
+    }
 }
 
 #[test]
@@ -432,6 +466,11 @@ fn a_failing_or_missing_archive_degrades() {
         "b can't write the archive s3://backups",
         |c| report(c, "failing"),
     );
+    assert_finds(&[Kind::ArchiveFails], "denied. Allow it.", |c| {
+        report(c, "failing");
+        let warning = "b: the archive can't be written: denied. To mend it: Allow it.";
+        c.leader().replay_warnings.push(warning.to_owned());
+    });
     assert_finds(&[Kind::ArchiveFails], "No replay reports", |c| {
         report(c, "online")
     });
@@ -487,8 +526,8 @@ fn certificates_and_a_late_archive_have_their_own_kinds() {
         c.standby().0.warnings.push(expired.to_owned());
         c.leader().replay_warnings.push(format!("r: {expired}"));
     });
-    let late = "r: the archive is late: it lacks writes";
-    assert_finds(&[Kind::ArchiveLate], "Check the store", |c| {
+    let late = "r: the archive is late: it lacks writes. To mend it: Restart it.";
+    assert_finds(&[Kind::ArchiveLate], "writes. Restart it.", |c| {
         c.leader().replay_warnings.push(late.to_owned())
     });
 }

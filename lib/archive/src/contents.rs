@@ -100,8 +100,7 @@ async fn bases(
 ) -> Result<Vec<Base>, ArchiveError> {
     let mut bases = Vec::new();
     for name in archive.base_names().await?.0 {
-        let is_outside_gaps = !last.gaps.iter().any(|gap| gap.holds(name.at));
-        if name.at < beginning.at || name.at > last.end.at || !is_outside_gaps {
+        if name.at < beginning.at || !last.reaches(name.at) {
             continue;
         }
         match cached.iter().find(|base| base.name == name) {

@@ -8,6 +8,8 @@ pub const SPAN_BYTES: usize = 16 * 1024 * 1024;
 /// The writer uploads an object that is not yet full once the object's first entry is this old. So this much history is lost if all journal
 /// nodes are lost at once.
 pub const SPAN_AGE_MAX: Duration = Duration::from_secs(60);
+/// The same for the first object after a failure.
+pub(crate) const OVERDUE_AGE_MAX: Duration = Duration::from_secs(1);
 /// A very large transaction is uploaded as several separate objects, called pieces, so that the whole transaction is never in memory. One
 /// piece is this many times as large as a normal object. For example, with objects of 16 MiB, a transaction that exceeds 32 MiB is uploaded
 /// in pieces of 32 MiB.
@@ -40,6 +42,14 @@ pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(15);
 pub(crate) const BASE_CHUNK_DEADLINE: Duration = Duration::from_secs(40);
 /// The pause after a failure of the store or the journal.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// How long the store may take to answer the first trial of a write.
+pub(crate) const FIRST_TRIAL_DEADLINE: Duration = Duration::from_secs(5);
+/// How often the writer tries a write to a directory.
+pub(crate) const TRIAL_DIRECTORY_EVERY: Duration = Duration::from_secs(4);
+/// The same for an object store, which charges for each request.
+pub(crate) const TRIAL_STORE_EVERY: Duration = Duration::from_secs(60);
+/// The same after a trial has failed. The second failure is reported.
+pub(crate) const TRIAL_RETRY_EVERY: Duration = Duration::from_secs(3);
 /// How long the writer waits for unreachable nodes when all reachable nodes have trimmed the bytes that it needs next. After this wait, the
 /// writer leaves a gap in the archive. The nodes keep trimming meanwhile, so the wait is short compared with a journal's retention (a day).
 pub(crate) const GAP_WAIT_MAX: Duration = Duration::from_secs(600);

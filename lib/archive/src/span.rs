@@ -76,6 +76,11 @@ pub struct Span {
 }
 
 impl Span {
+    /// Whether the archive that ends with this object reaches offset `at`. It reaches both ends of a gap, but no offset between them.
+    pub(crate) fn reaches(&self, at: Offset) -> bool {
+        at <= self.end.at && !self.gaps.iter().any(|gap| gap.from < at && at < gap.to)
+    }
+
     /// Returns the piece that holds the byte at offset `at`, or the first piece if `at` is before all pieces. Returns `None` if the span is
     /// not split into pieces.
     pub(crate) fn piece(&self, at: Offset) -> Option<&Piece> {

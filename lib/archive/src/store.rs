@@ -308,15 +308,26 @@ impl JournalArchive {
 
     /// Whether the store honours [`PutPolicy::CreateOnly`]. Finds out by trying to create an object that already exists.
     pub(crate) async fn can_put_once(&self) -> Result<bool, ArchiveError> {
-        let object = [Bytes::from_static(
-            b"Whoever archives here makes sure that this can't be written twice.\n",
-        )];
-        let put = |policy| self.put(&self.probe, &object, policy);
+        let put = |policy| self.put_probe(policy);
         if put(PutPolicy::CreateOnly).await.is_err() {
             // Some stores refuse conditional writes but accept all others.
             return put(PutPolicy::Overwrite).await.map(|_| false);
         }
         Ok(!put(PutPolicy::CreateOnly).await?)
+    }
+
+    /// Tries whether the store accepts a write. It writes only the object of [`JournalArchive::can_put_once`]. A store checks the right
+    /// to write before it finds that this object exists.
+    pub(crate) async fn try_write(&self) -> Result<(), ArchiveError> {
+        if self.put_probe(PutPolicy::CreateOnly).await.is_err() {
+            self.put_probe(PutPolicy::Overwrite).await?;
+        }
+        Ok(())
+    }
+
+    async fn put_probe(&self, policy: PutPolicy) -> Result<bool, ArchiveError> {
+        let text = b"Whoever archives here makes sure that this can't be written twice.\n";
+        self.put(&self.probe, &[Bytes::from_static(text)], policy).await
     }
 
     /// Writes a piece of the span `name`. The piece's first entry begins at `start`. `writer` is a number that is unique to this attempt to

@@ -448,6 +448,29 @@ async fn bytes_trimmed_before_archiving_are_reported_as_a_gap() {
 }
 
 #[tokio::test]
+async fn the_bases_at_both_ends_of_a_gap_are_listed() {
+    let objects = objects(&entries(&seed(100)));
+    let (first, mut third) = (objects[0].clone(), objects[2].clone());
+    let (from, to) = (first.0.end, third.0.start);
+    third.0.gaps.push(Gap {
+        from: from.at,
+        to: to.at,
+    });
+    let (_dir, archive) = empty();
+    put(&archive, Offset::ZERO, first).await;
+    put(&archive, from.at, third).await;
+    let within = Place {
+        at: from.at.advance(1),
+        ..from
+    };
+    for (base, rdb) in [from, within, to].iter().map(base_at) {
+        archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
+    }
+    let listed = crate::Contents::list(&archive).await.unwrap().bases;
+    assert_eq!(Vec::from_iter(listed.iter().map(Base::at)), [from.at, to.at]);
+}
+
+#[tokio::test]
 async fn verify_finds_damaged_missing_and_inconsistent_objects() {
     let seed = seed(50);
     let (dir, archive) = source(&seed).await;

@@ -13,10 +13,12 @@ pub(crate) mod batch;
 mod next;
 mod report;
 mod settings;
+mod trouble;
 
 use crate::format;
 use crate::limits::{
-    CONFIRM_DEADLINE, GAP_WAIT_MAX, PIECE_SPANS, RETRY_PAUSE, STANDBY_PAUSE, VERIFY_BYTES_PER_SECOND,
+    CONFIRM_DEADLINE, GAP_WAIT_MAX, OVERDUE_AGE_MAX, PIECE_SPANS, RETRY_PAUSE, STANDBY_PAUSE,
+    VERIFY_BYTES_PER_SECOND,
 };
 use crate::span::{Piece, Span};
 use crate::store::{Archive, ArchiveError, JournalArchive, PutPolicy};
@@ -37,6 +39,7 @@ use std::convert::Infallible;
 use std::num::NonZeroU64;
 use std::time::Duration;
 use tokio::sync::watch;
+use trouble::Trouble;
 
 /// How an archive is written.
 #[derive(Clone, Debug)]
@@ -119,13 +122,16 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
         archive.clone(),
         config.keep,
         state.subscribe(),
+        Trouble::new(&env, &url),
     ));
     let _settings = env.spawn(settings::archive_settings(
         env.clone(),
         client.clone(),
         archive.clone(),
         config.age_max,
+        Trouble::new(&env, &url),
     ));
+    let _trying = env.spawn(trouble::try_store(env.clone(), archive.clone(), url.clone()));
     let _verifying = config
         .verify_every
         .map(|every| env.spawn(verify_periodically(env.clone(), archive.clone(), every)));
@@ -138,6 +144,7 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
     );
     let _reporting = env.spawn(reporting);
     let writer = ArchiveWriter {
+        trouble: Trouble::new(&env, &url),
         env,
         client,
         archive,
@@ -163,6 +170,7 @@ struct ArchiveWriter {
     cluster: ClusterId,
     config: ArchiveConfig,
     state: watch::Sender<WriterProgress>,
+    trouble: Trouble,
     /// The name of the newest known object.
     newest: Option<Offset>,
     /// Whether another writer won the race for the last object.
@@ -186,9 +194,17 @@ impl ArchiveWriter {
             let text = error.to_string();
             if text != last_logged || !self.state.borrow().failing {
                 tracing::error!("the journal is not archived for now: {text}");
-                last_logged = text;
+                last_logged.clone_from(&text);
             }
-            self.state.send_modify(|state| state.failing = true);
+            match error {
+                WriteError::Archive(error) => self.store_failed(&error),
+                // An election causes these. If they last, the archive becomes late.
+                WriteError::Journal(_) | WriteError::SlotRecord(_) => {}
+                _ => {
+                    self.state.send_modify(|state| state.failing = true);
+                    self.trouble.journal_failed(&self.client, text).await;
+                }
+            }
             self.env.sleep(RETRY_PAUSE).await;
         }
     }
@@ -198,8 +214,29 @@ impl ArchiveWriter {
         loop {
             let next = self.find_next_span().await?;
             self.remove_orphaned_pieces(next.name).await?;
+            if self.state.borrow().failing && self.is_tail(next.start.at).await {
+                self.succeeded();
+            }
             self.write_until_race_lost(next, put).await?;
+            self.succeeded();
         }
+    }
+
+    /// Whether the journal ends at `at`, so that nothing is left to write.
+    async fn is_tail(&self, at: Offset) -> bool {
+        let journal = self.client.describe(RPC_DEADLINE).await;
+        journal.is_ok_and(|journal| journal.position.tail <= at)
+    }
+
+    fn store_failed(&mut self, error: &ArchiveError) {
+        self.state.send_modify(|state| state.failing = true);
+        self.trouble.store_failed(error);
+    }
+
+    fn succeeded(&mut self) {
+        self.state
+            .send_if_modified(|state| std::mem::take(&mut state.failing));
+        self.trouble.succeeded();
     }
 
     /// Returns the write mode for this store. If the store has no conditional writes, first waits until no other replay archives there.
@@ -361,6 +398,7 @@ impl ArchiveWriter {
             tracing::debug!(from = %span.start.at, to = %span.end.at, "archived");
             self.newest = Some(next.name);
             next = NextSpan::after(&span);
+            self.trouble.succeeded();
             self.state.send_replace(WriterProgress {
                 last: Some(span),
                 ..WriterProgress::default()
@@ -394,7 +432,7 @@ impl ArchiveWriter {
 
     /// Writes an object. Returns `false` if the store refused it because it exists.
     async fn put_with_retry(
-        &self,
+        &mut self,
         name: Offset,
         object: &[Bytes],
         put: PutPolicy,
@@ -404,7 +442,7 @@ impl ArchiveWriter {
                 // The failed write may still arrive later and replace the object. So the retry must write the same bytes.
                 Err(e) if put == PutPolicy::Overwrite => {
                     tracing::error!("the journal is not archived for now: {e}");
-                    self.state.send_modify(|state| state.failing = true);
+                    self.store_failed(&e);
                     self.env.sleep(RETRY_PAUSE).await;
                 }
                 result => return Ok(result?),
@@ -425,6 +463,10 @@ impl ArchiveWriter {
             // it runs.
             bytes_max += bytes_max / 4;
             age_max += age_max / 4;
+        }
+        if self.state.borrow().failing {
+            // The entries are overdue, and only a write shows that the failure has ended.
+            age_max = age_max.min(OVERDUE_AGE_MAX);
         }
         let mut builder = SpanBuilder::new(next.start, next.captured);
         let (writer, mut pieces) = (self.env.random_nonzero(), Vec::new());

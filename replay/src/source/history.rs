@@ -133,7 +133,13 @@ pub(crate) async fn find_position(
     moment: Moment,
     tail: Offset,
 ) -> Result<StreamPosition, HistoryError> {
-    if from.at >= tail {
+    // An archive may lack the stream after `from`, so read nothing that is not needed.
+    let is_at_moment = match moment {
+        Moment::Offset(at) => at == from.at,
+        Moment::Txid(txid) => txid.get() == from.transactions,
+        Moment::Tail | Moment::Time(_) => false,
+    };
+    if is_at_moment || from.at >= tail {
         return Ok(from);
     }
     // `position` is the position after the last whole transaction. `chain` and `at` also cover the bytes of an unfinished transaction.

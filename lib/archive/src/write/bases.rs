@@ -1,9 +1,10 @@
 //! Copies bases into an archive, and removes expired objects from it. A *base* is an RDB file with the whole dataset at one offset.
 
 use super::WriterProgress;
+use super::trouble::Trouble;
 use crate::limits::{BASE_CHUNK_DEADLINE, BASES_EVERY};
 use crate::retention::needed_from;
-use crate::span::{Gap, Span};
+use crate::span::Span;
 use crate::store::{ArchiveError, JournalArchive};
 use futures_util::stream;
 use redoubt_client::{Client, ClientError};
@@ -43,6 +44,7 @@ pub(super) async fn archive_bases(
     archive: JournalArchive,
     keep: Option<Duration>,
     mut state: watch::Receiver<WriterProgress>,
+    mut trouble: Trouble,
 ) {
     let mut archiver = BaseArchiver {
         env: env.clone(),
@@ -55,10 +57,12 @@ pub(super) async fn archive_bases(
     };
     loop {
         let last = state.borrow_and_update().last.clone();
-        if let Some(last) = last
-            && let Err(e) = archiver.update(&last).await
-        {
-            tracing::warn!("the archive's bases: {e}");
+        if let Some(last) = last {
+            match archiver.update(&last).await {
+                Ok(()) => trouble.succeeded(),
+                Err(BaseArchiverError::Archive(error)) => trouble.store_failed(error),
+                Err(error) => trouble.journal_failed(&archiver.client, error.to_string()).await,
+            }
         }
         // Check again even if no object was written, because the journal may have a new base.
         let _changed = env.timeout(BASES_EVERY, state.changed()).await;
@@ -69,7 +73,7 @@ impl BaseArchiver {
     async fn update(&mut self, last: &Span) -> Result<(), BaseArchiverError> {
         let (held, _) = self.client.bases().await?;
         // Skip a base that the archived stream has not reached yet, or that lies in a gap. A restore could not use it.
-        let missing = |base: &&Base| !self.archived.contains_key(&base.name) && is_reached(base, last);
+        let missing = |base: &&Base| !self.archived.contains_key(&base.name) && last.reaches(base.at());
         let missing: Vec<_> = held.iter().filter(missing).cloned().collect();
         if !missing.is_empty() || !self.listed {
             self.list_archived().await?;
@@ -148,9 +152,4 @@ impl BaseArchiver {
         tracing::info!(before = %from, objects = removed, "removed what is too old from the archive");
         Ok(())
     }
-}
-
-fn is_reached(base: &Base, last: &Span) -> bool {
-    let contains_base = |gap: &Gap| gap.from < base.at() && base.at() < gap.to;
-    base.at() <= last.end.at && !last.gaps.iter().any(contains_base)
 }

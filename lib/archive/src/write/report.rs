@@ -5,7 +5,7 @@ use crate::limits::{LATE_GRACE, LATE_INTERVALS, LATE_SAMPLES, REPORT_EVERY};
 use redoubt_client::{Client, ReplicaReport};
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::warning::{LATE_ARCHIVE, rough_duration};
+use redoubt_types::warning::{Topic, Warning, rough_duration};
 use redoubt_types::{BootTime, Offset};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -92,7 +92,9 @@ impl Deadlines {
         // A failure has its own report, and a standby does not know the archive's end.
         (end < self.due_end && !progress.failing && !progress.standby).then(|| {
             let delay = rough_duration(self.delay_max);
-            format!("{LATE_ARCHIVE}it lacks writes that are older than {delay}")
+            let remedy = "Restart redoubt-replay, which ends an upload that hangs. If the archive stays late, set the replay's `archive` \
+                          to a store that it reaches faster than the clients write.";
+            Warning::new(Topic::LateArchive, format!("it lacks writes that are older than {delay}"), remedy).to_string()
         })
     }
 }

@@ -9,14 +9,17 @@
 //! are unchanged, and the scratch directory is removed.
 //!
 //! The [`schedule`] module waits until the leader picks this replay to compact. The [`candidates`] and [`choose`] modules select the live
-//! server. The [`build`] module then runs one compaction, and uses [`live_replica`] to read the live server's dataset and offset.
+//! server. The [`build`] module then runs one compaction, and uses [`live_replica`] to read the live server's dataset and offset. The
+//! [`trial`] module finds obstacles in advance, and [`remedy`] says how to mend each failure.
 
 mod build;
 mod candidates;
 mod choose;
 mod counters;
 mod live_replica;
+mod remedy;
 mod schedule;
+mod trial;
 
 pub(crate) use counters::CompactionCounters;
 pub(crate) use schedule::run_compactions;

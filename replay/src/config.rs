@@ -92,6 +92,12 @@ pub(crate) const CATCH_UP_POLL_EVERY: Duration = Duration::from_millis(100);
 pub(crate) const UPSTREAMS_AGE_MAX: Duration = Duration::from_secs(5);
 /// The replay remembers a replica's full syncs after the replica's link has closed. It does so for at most this many replica addresses.
 pub(crate) const REPLICA_ADDRESSES_MAX: usize = 1024;
+/// The replay counts the failed links of at most this many replicas.
+pub(crate) const FAILING_REPLICAS_MAX: usize = 64;
+/// A replica that has not connected again this long after a failed link has stopped trying.
+pub(crate) const REPLICA_RETURN_MAX: Duration = Duration::from_millis(2500);
+/// Nodes refuse a report with more warnings.
+pub(crate) const WARNINGS_REPORTED_MAX: usize = 8;
 /// One report names at most this many replicas that differ from the journal. Nodes accept no more than this number.
 pub(crate) const DIFFERING_REPORTED_MAX: usize = 64;
 /// The longest time from connecting to a complete PSYNC. A stock replica needs a few round trips, and itself waits 5 s for each reply.
@@ -158,6 +164,22 @@ pub(crate) const LIVE_SILENCE_MAX: Duration = Duration::from_secs(60);
 pub(crate) const JOURNAL_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Compaction: how often to check that the scratch server is compatible with the journal's master.
 pub(crate) const COMPACTION_CHECK_EVERY: Duration = Duration::from_secs(15);
+/// The trial of a compaction: how often it runs if nothing has changed.
+pub(crate) const TRIAL_EVERY: Duration = Duration::from_secs(3);
+/// The trial: how often it looks for a change of the cells, and repeats a login that has just failed.
+pub(crate) const TRIAL_TICK: Duration = Duration::from_secs(1);
+/// The trial: how long a live server may take to accept a connection, and then to answer.
+pub(crate) const TRIAL_DEADLINE: Duration = Duration::from_secs(2);
+/// The trial: how long all live servers must refuse before the replay reports it.
+pub(crate) const TRIAL_REFUSED_FOR: Duration = Duration::from_secs(2);
+/// The trial: the same for servers that can't be reached while a cell serves. A takeover takes less time.
+pub(crate) const TRIAL_UNREACHABLE_FOR: Duration = Duration::from_secs(5);
+/// The trial: how long the servers may take to get a changed user.
+pub(crate) const TRIAL_SETTLE: Duration = Duration::from_secs(2);
+/// The trial: how often it tries the right to send PSYNC if nothing has changed.
+pub(crate) const TRIAL_RIGHTS_EVERY: Duration = Duration::from_secs(600);
+/// The trial: a directory with less free space counts as full.
+pub(crate) const SCRATCH_FREE_BYTES_MIN: u64 = 64 * 1024;
 /// Compaction: how long to wait until the journal has committed the stream up to the offset of a master's RDB. A journal election takes
 /// less time than this.
 pub(crate) const MASTER_COMMIT_WAIT: Duration = Duration::from_secs(2);

@@ -39,14 +39,31 @@ pub use source::{HistoryError, Moment};
 
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
+use std::path::PathBuf;
 
 /// Serves replicas until the future is dropped. The future is boxed, so that programs that poll it need not compile the whole replay again.
 ///
 /// # Errors
 /// When the replay can't start, for example because no endpoint is configured or the listen address can't be bound.
 pub fn run(config: Config, env: Env) -> BoxFuture<'static, Result<(), Error>> {
+    run_with_password_file(config, env, None)
+}
+
+/// Works like [`run`]. `file` holds the password of [`CompactionConfig::auth`], and is read again when a server refuses that password.
+///
+/// # Errors
+/// The same as for [`run`].
+pub fn run_with_password_file(
+    config: Config,
+    env: Env,
+    file: Option<PathBuf>,
+) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async {
-        Replay::bind(config, env).await?.serve().await;
+        let replay = Replay::bind(config, env).await?;
+        if let Some(file) = file {
+            replay.set_password_file(file);
+        }
+        replay.serve().await;
         Ok(())
     })
 }

@@ -11,7 +11,7 @@ use redoubt_client::{parse_listed_address, refuse_url};
 use redoubt_config::{Program, Service};
 use redoubt_env::{Env, ServiceState, raise_open_files};
 use redoubt_metrics::MetricsPort;
-use redoubt_replay::{Access, Config, run};
+use redoubt_replay::{Access, Config, run_with_password_file};
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
 use redoubt_security::{ClusterTls, PortRoles, Reloads};
 use redoubt_types::{ClusterId, JournalName};
@@ -123,6 +123,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
         .as_ref()
         .map_or("replay-1".to_owned(), |t| format!("into-{}", t.address()));
     let client_files = flags.replica_tls.client_files();
+    let password_file = flags.compaction.replica_password_file.clone();
     let mut config = Config {
         listen: flags.listen,
         access: Access {
@@ -146,6 +147,6 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
     let _archiving = flags.archiving.start(&config, &env)?;
     match target {
         Some(target) => flags.into.run(target, config, env).await,
-        None => Ok(run(config, env).await?),
+        None => Ok(run_with_password_file(config, env, password_file).await?),
     }
 }

@@ -1,6 +1,7 @@
 //! Acts as the master of stock replicas, over PSYNC.
 
 mod budget;
+mod failing;
 mod full_sync;
 mod link;
 mod password;
@@ -12,4 +13,4 @@ pub(crate) use link::handshake;
 pub(crate) use ports::listen_on;
 pub(crate) use registry::Follower;
 pub use serve::Replay;
-pub(crate) use serve::{Shared, Span, accept};
+pub(crate) use serve::{Shared, Span, accept, warnings};

@@ -5,10 +5,14 @@
 
 mod ahead;
 mod content;
+mod fingerprint;
 
 pub(crate) use content::{RdbContent, difference, uncompared_warning};
+pub(crate) use fingerprint::Fingerprint;
 
-use crate::config::{SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE, ScratchConfig};
+use crate::config::{
+    SCRATCH_FREE_BYTES_MIN, SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE, ScratchConfig,
+};
 use crate::error::Error;
 use crate::feed::{Feed, Progress};
 use crate::server::{ServerConnection, ServerError};
@@ -48,6 +52,8 @@ const DATABASES: u64 = 1024;
 pub(crate) enum ScratchError {
     #[error("its directory can't be made below {dir}: {source}")]
     Directory { dir: PathBuf, source: io::Error },
+    #[error("the disk of {0} is full")]
+    Full(PathBuf),
     #[error("{program} can't be started: {source}")]
     Start { program: PathBuf, source: io::Error },
     #[error("{program} ended at once{}", log_suffix(.log))]
@@ -97,18 +103,40 @@ impl ServerProgram {
     /// # Errors
     /// When the program can't be used to make bases.
     pub(crate) async fn probe(env: &Env, config: &ScratchConfig) -> Result<Self, ScratchError> {
+        let unusable = |source| ScratchError::Start {
+            program: config.server.clone(),
+            source,
+        };
+        let asked = env
+            .timeout(SCRATCH_START_DEADLINE, check_is_server(&config.server))
+            .await;
+        asked.map_err(io::Error::other).flatten().map_err(unusable)?;
         let (mut scratch, modules) = Scratch::launch(env, config, DATABASES).await?;
         let identity = scratch.identity.take().ok_or(ServerError::Closed)?;
         Ok(ServerProgram { identity, modules })
     }
 
-    /// Returns the reason why this program can't make a base of `journal`, if there is one.
-    pub(crate) fn incompatibility(&self, journal: &Description) -> Option<String> {
-        let writer = writer_of(journal)?;
+    /// Checks that this program can make a base of `journal`.
+    pub(crate) fn check_fits(&self, journal: &Description) -> Result<(), ScratchError> {
+        let Some(writer) = writer_of(journal) else {
+            return Ok(());
+        };
         let databases = writer.databases().unwrap_or_default();
         let scratch_server = ServerCapabilities::new(&self.identity, databases, self.modules.clone());
-        let why = scratch_server.passes_over(&writer)?;
-        Some(ScratchError::Unfit(why).to_string())
+        scratch_server
+            .passes_over(&writer)
+            .map_or(Ok(()), |why| Err(ScratchError::Unfit(why)))
+    }
+}
+
+/// Checks that the disk of the scratch servers is not full. The size of the next RDB is unknown.
+pub(crate) fn check_space(env: &Env, config: &ScratchConfig) -> Result<(), ScratchError> {
+    match env.files().volume(&config.dir) {
+        // Some file systems report no size at all.
+        Ok(volume) if volume.total > 0 && volume.free < SCRATCH_FREE_BYTES_MIN => {
+            Err(ScratchError::Full(config.dir.clone()))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -453,20 +481,13 @@ fn last_line(env: &Env, log: &Path) -> String {
         .to_owned()
 }
 
-/// Returns the output of `program --version`.
-///
-/// # Errors
-/// When the program can't be started or is not a server.
-pub(crate) async fn version_of(program: &Path) -> Result<String, String> {
+/// Checks that `program --version` names a server.
+async fn check_is_server(program: &Path) -> io::Result<()> {
     let mut command = Command::new(program);
     command.arg("--version");
-    let output = Child::output_of(command).await;
-    let output = output.map_err(|e| format!("{} can't be started: {e}", program.display()))?;
-    let text = String::from_utf8_lossy(&output).trim().to_owned();
-    if text.contains("server v=") {
-        Ok(text)
-    } else {
-        let excerpt: String = text.chars().take(200).collect();
-        Err(format!("{} --version says {excerpt:?}", program.display()))
+    let output = Child::output_of(command).await?;
+    match String::from_utf8_lossy(&output).trim() {
+        text if text.contains("server v=") => Ok(()),
+        text => Err(io::Error::other(format!("its --version says \"{text:.200}\""))),
     }
 }

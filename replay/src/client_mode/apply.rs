@@ -58,6 +58,7 @@ impl Follower {
             }
         }
         self.uncertain_batch = None;
+        self.retry.succeeded();
         self.progress
             .record_applied(&self.own_position.place, batch.captured(), batch.commands());
         let pause = self.rate_limit.record_sent(batch.commands(), self.env.now());

@@ -17,8 +17,9 @@ use crate::source::confirmed;
 use futures_util::FutureExt;
 use redoubt_client::{Client, ClientConfig, TailError, TailEvent, Tailer};
 use redoubt_env::net::{BoxFuture, Net};
-use redoubt_env::{Env, ServiceState};
+use redoubt_env::{Env, Retry, ServiceState};
 use redoubt_security::Reloads;
+use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{Db, Offset};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -27,6 +28,8 @@ use std::time::Duration;
 
 /// The pause between two attempts to reach the target.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A new connection counts as idle if the journal has no batch for it within this time.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// How many times the connection may break at the same batch. Some servers close the connection when they reject a request
 /// (`client-query-buffer-limit`). Without this limit, the replay would retry such a batch for ever.
 const BATCH_ATTEMPTS_MAX: u32 = 20;
@@ -65,6 +68,8 @@ pub(crate) struct Follower {
     pub(crate) translator: Translator,
     pub(crate) rate_limit: CommandRate,
     pub(crate) progress: Progress,
+    /// The failures since the target last accepted a batch.
+    pub(crate) retry: Retry,
     /// Whether this process may have written the position.
     pub(crate) may_have_written: bool,
     /// The position last read from the target.
@@ -155,6 +160,7 @@ async fn follow_for_ever(
     };
     let follower = Follower {
         rate_limit: CommandRate::new(config.commands_per_second_max, env.now()),
+        retry: env.retry(),
         env,
         net,
         client,
@@ -189,6 +195,14 @@ impl Follower {
                             why,
                         });
                     }
+                    let address = self.config.into.address();
+                    let cause = format!("it can't write to its target {address}: {why}");
+                    let remedy = format!(
+                        "Start a master at {address} that accepts `SET`. Or set `into` of redoubt-replay to the target's address, and \
+                         restart the replay."
+                    );
+                    self.retry
+                        .failed(self.env.now(), Warning::new(Topic::Retry, cause, remedy));
                     // Log once per reason, not once per attempt.
                     if why != last_logged {
                         tracing::warn!(target = self.config.into.address(), "trying again: {why}");
@@ -247,8 +261,20 @@ impl Follower {
             transactions: TransactionSplitter::new(place.clone()),
             ended: false,
         };
+        // A target that has nothing to apply is not failing. `next_batch` waits only while its batch is empty, so it may be cancelled.
+        let mut first = self
+            .env
+            .timeout(IDLE_AFTER, self.next_batch(&mut source, &place))
+            .await
+            .ok();
+        if first.is_none() {
+            self.retry.succeeded();
+        }
         loop {
-            let batch = self.next_batch(&mut source, &place).await?;
+            let batch = match first.take() {
+                Some(batch) => batch?,
+                None => self.next_batch(&mut source, &place).await?,
+            };
             if batch.is_empty() {
                 return Err(DisconnectReason::Done(place.offset));
             }

@@ -3,6 +3,7 @@
 
 use super::position::Place;
 use crate::config::CATCH_UP_POLL_EVERY;
+use crate::master::warnings;
 use crate::metrics::{self, Replica};
 use redoubt_client::{CatchUp, Client, ReplicaReport};
 use redoubt_env::Env;
@@ -105,7 +106,13 @@ pub(crate) async fn report_periodically(
     loop {
         env.sleep(REPORT_EVERY).await;
         let applied = *progress.lock();
-        let Some(offset) = applied.offset else { continue };
+        let warnings = warnings(&env, &reloads, &[]);
+        let Some(offset) = applied.offset else {
+            let _late = env
+                .timeout(RPC_DEADLINE, client.report_replay(&name, &[], &[], &warnings))
+                .await;
+            continue;
+        };
         let Ok(journal) = client.describe(RPC_DEADLINE).await else {
             continue;
         };
@@ -134,7 +141,6 @@ pub(crate) async fn report_periodically(
             state: applied.state().to_owned(),
             full_syncs: 0,
         };
-        let warnings = reloads.certificate_warnings(&env);
         let _late = env
             .timeout(
                 RPC_DEADLINE,

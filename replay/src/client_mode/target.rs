@@ -214,12 +214,10 @@ impl Target {
         if outcome != Outcome::Applied {
             return Ok(outcome);
         }
-        let _watch = self.read_reply().await?;
-        let get = self.read_reply().await?;
-        let multi = self.read_reply().await?;
-        if let Some(error) = multi.as_error() {
-            return Err(refused("MULTI", error));
-        }
+        // Without the WATCH, a delayed batch could be applied twice.
+        self.read_accepted("WATCH").await?;
+        let get = self.read_accepted("GET").await?;
+        self.read_accepted("MULTI").await?;
         // Another client may have written the position between EXEC and WATCH.
         let unchanged = get.as_bytes() == Some(value.as_bytes());
         Ok(if unchanged {
@@ -279,6 +277,15 @@ impl Target {
     async fn send(&mut self, bytes: &[u8]) -> Result<(), TargetError> {
         let sent = self.conn.write(bytes).await;
         sent.map_err(|e| TargetError::Lost(format!("the connection failed: {e}")))
+    }
+
+    /// Reads the reply to `command`. An error reply becomes an `Err`.
+    async fn read_accepted(&mut self, command: &str) -> Result<Value, TargetError> {
+        let reply = self.read_reply().await?;
+        match reply.as_error() {
+            Some(error) => Err(refused(command, error)),
+            None => Ok(reply),
+        }
     }
 
     async fn read_reply(&mut self) -> Result<Value, TargetError> {

@@ -26,6 +26,8 @@ pub(super) enum CompactionError {
     Tls(std::io::Error),
     #[error("no live replica to compare a base with, and no master that this replay can reach")]
     NoReplica,
+    #[error("this replay reaches no live server to compare a base with: {0}")]
+    Unreachable(String),
     #[error("{server} can't be compared with: {source}")]
     Live { server: String, source: LiveError },
     #[error("{0} requires a password, and gets it only after it has sent it: set its masterauth")]
@@ -40,12 +42,12 @@ pub(super) enum CompactionError {
     },
     #[error("{server} stands at {at}, no further than the base")]
     NothingNew { server: String, at: Offset },
-    #[error("{server} differs from the journal at {at}: {detail}; {outcome}")]
+    #[error("{server} differs from the journal at {at}: {detail}; {}", outcome(*.is_reloaded))]
     Differs {
         server: String,
         at: Offset,
         detail: String,
-        outcome: &'static str,
+        is_reloaded: bool,
     },
     #[error(
         "{server} ({theirs}) differs from a scratch server ({ours}) at {at}: {detail}; they are different servers, so \
@@ -62,6 +64,13 @@ pub(super) enum CompactionError {
     NoMajority(#[from] NoMajority),
     #[error("it can't be made the journal's base: {0}")]
     Commit(WriterError),
+}
+
+fn outcome(is_reloaded: bool) -> &'static str {
+    match is_reloaded {
+        true => "it is sent away and gets a full sync",
+        false => "it keeps its data, and the journal keeps its base",
+    }
 }
 
 /// A compaction in progress.
@@ -165,15 +174,11 @@ impl Compaction<'_> {
         links
             .iter()
             .for_each(|address| self.shared.mark_differing(address));
-        let outcome = match links.is_empty() {
-            false => "it is sent away and gets a full sync",
-            true => "it keeps its data, and the journal keeps its base",
-        };
         Err(CompactionError::Differs {
             server,
             at,
             detail,
-            outcome,
+            is_reloaded: !links.is_empty(),
         })
     }
 }

@@ -3,7 +3,9 @@
 use super::build::{Compaction, CompactionError};
 use super::candidates::{Candidate, KnownServers};
 use super::live_replica::{self, LiveDataset, LiveError};
-use crate::config::{COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT};
+use crate::config::{
+    COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, CompactionConfig, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT,
+};
 use crate::master::Shared;
 use bytes::Bytes;
 use redoubt_client::Description;
@@ -14,21 +16,6 @@ use redoubt_types::{Offset, ReplId};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// If `error` is a refused login, adds a hint that names the setting to change.
-fn with_login_hint(error: LiveError) -> LiveError {
-    let LiveError::Refused(why) = &error else {
-        return error;
-    };
-    let hint = match why.split(' ').next() {
-        Some("NOAUTH") => "give the replay the server's password with replica-password-file",
-        Some("WRONGPASS") => "correct the replay's replica-user or replica-password-file",
-        Some("NOPERM") => "allow PING, REPLCONF and PSYNC for the replay's replica-user",
-        _ if why.contains("without any password configured") => "remove the replay's replica-password-file",
-        _ => return error,
-    };
-    LiveError::Refused(format!("{why} ({hint})"))
-}
-
 /// Returns the servers that the replay knows now.
 pub(super) fn servers(shared: &Shared) -> KnownServers<'_> {
     KnownServers {
@@ -36,6 +23,61 @@ pub(super) fn servers(shared: &Shared) -> KnownServers<'_> {
         own_replicas: shared.registry().followers(),
         upstreams: shared.upstreams(),
     }
+}
+
+/// Returns the online replicas that other replays feed.
+pub(super) async fn other_replicas(shared: &Shared, servers: &KnownServers<'_>) -> Vec<String> {
+    let nodes = shared.client.status().await;
+    let reports = nodes.into_iter().filter_map(|(_, status)| status.ok());
+    let mut others: Vec<String> = reports
+        .flat_map(|status| status.replicas)
+        .filter(|(_, report, _)| report.state == "online")
+        .map(|(_, report, _)| report.address)
+        .filter(|address| servers.own_replicas.iter().all(|own| own.address != *address))
+        .collect();
+    others.sort();
+    others.dedup();
+    others
+}
+
+pub(super) fn auth_for(shared: &Shared, server: &Candidate) -> Option<Auth> {
+    shared.login().filter(|_| server.is_trusted)
+}
+
+/// Returns an `Env` that can connect to `server`, with TLS if needed.
+pub(super) fn env_towards(
+    shared: &Shared,
+    config: &CompactionConfig,
+    server: &Candidate,
+) -> Result<Env, CompactionError> {
+    let env = shared.env.clone();
+    match (&config.tls, server.is_tls, shared.tls_to_servers.get()) {
+        (None, Some(true), _) => Err(CompactionError::NeedsTls(server.to_string())),
+        (None, ..) | (_, Some(false), _) => Ok(env),
+        (_, _, Some(with_tls)) => Ok(with_tls.clone()),
+        (Some(files), ..) => {
+            let net = TlsNet::new(env.net().clone(), env.files().clone(), files.clone(), None);
+            let with_tls = env.with_net(Arc::new(net.map_err(CompactionError::Tls)?));
+            Ok(shared.tls_to_servers.get_or_init(|| with_tls).clone())
+        }
+    }
+}
+
+/// Adds the server's name to its failure.
+pub(super) fn live_error(shared: &Shared, server: &Candidate, error: LiveError) -> CompactionError {
+    let is_withheld = !server.is_trusted && shared.login().is_some();
+    let source = match error {
+        LiveError::Refused(why) if is_withheld && why.starts_with("NOAUTH") => {
+            return CompactionError::Untrusted(server.to_string());
+        }
+        // A server quotes the arguments of an unknown command, which may be the password.
+        LiveError::Refused(why) => {
+            LiveError::Refused(why.split(", with args").next().unwrap_or_default().to_owned())
+        }
+        other => other,
+    };
+    let server = server.to_string();
+    CompactionError::Live { server, source }
 }
 
 impl Compaction<'_> {
@@ -72,7 +114,7 @@ impl Compaction<'_> {
             let others = if has_own_replica {
                 Vec::new()
             } else {
-                self.other_replicas(&servers).await
+                other_replicas(self.shared, &servers).await
             };
             if has_own_replica || !others.is_empty() || servers.has_only_master() || env.now() >= until {
                 return servers.candidates(&others);
@@ -82,39 +124,18 @@ impl Compaction<'_> {
         }
     }
 
-    /// Returns the online replicas that other replays feed.
-    async fn other_replicas(&self, servers: &KnownServers<'_>) -> Vec<String> {
-        let nodes = self.shared.client.status().await;
-        let reports = nodes.into_iter().filter_map(|(_, status)| status.ok());
-        let mut others: Vec<String> = reports
-            .flat_map(|status| status.replicas)
-            .filter(|(_, report, _)| report.state == "online")
-            .map(|(_, report, _)| report.address)
-            .filter(|address| servers.own_replicas.iter().all(|own| own.address != *address))
-            .collect();
-        others.sort();
-        others.dedup();
-        others
-    }
-
     async fn read(
         &self,
         server: &Candidate,
         journal: &Description,
         version: Option<String>,
     ) -> Result<(LiveDataset, Offset), CompactionError> {
-        let auth = self.auth_for(server);
-        let is_withheld = auth.is_none() && self.config.auth.is_some();
-        let read = live_replica::read(&self.env_towards(server)?, &server.address, auth, version).await;
-        let live = read.map_err(|source| match source {
-            LiveError::Refused(why) if is_withheld && why.starts_with("NOAUTH") => {
-                CompactionError::Untrusted(server.to_string())
-            }
-            source => CompactionError::Live {
-                server: server.to_string(),
-                source: with_login_hint(source),
-            },
-        })?;
+        let (env, auth) = (
+            env_towards(self.shared, self.config, server)?,
+            auth_for(self.shared, server),
+        );
+        let read = live_replica::read(&env, &server.address, auth, version).await;
+        let live = read.map_err(|error| live_error(self.shared, server, error))?;
         let committed = self.wait_until_committed(server, &live).await?;
         if committed <= journal.base.as_ref().map_or(Offset::ZERO, |base| base.at()) {
             return Err(CompactionError::NothingNew {
@@ -131,29 +152,9 @@ impl Compaction<'_> {
         master: &Candidate,
         part: (ReplId, Range<Offset>),
     ) -> Result<Bytes, CompactionError> {
-        let env = self.env_towards(master)?;
-        let read = live_replica::stream(&env, &master.address, self.auth_for(master), part).await;
-        read.map_err(|source| CompactionError::Live {
-            server: master.to_string(),
-            source: with_login_hint(source),
-        })
-    }
-
-    fn auth_for(&self, server: &Candidate) -> Option<Auth> {
-        self.config.auth.clone().filter(|_| server.is_trusted)
-    }
-
-    /// Returns an `Env` that can connect to `server`, with TLS if needed.
-    fn env_towards(&self, server: &Candidate) -> Result<Env, CompactionError> {
-        let env = self.shared.env.clone();
-        match (self.config.tls.clone(), server.is_tls) {
-            (None, Some(true)) => Err(CompactionError::NeedsTls(server.to_string())),
-            (None, _) | (_, Some(false)) => Ok(env),
-            (Some(files), _) => {
-                let net = TlsNet::new(env.net().clone(), env.files().clone(), files, None);
-                Ok(env.with_net(Arc::new(net.map_err(CompactionError::Tls)?)))
-            }
-        }
+        let env = env_towards(self.shared, self.config, master)?;
+        let read = live_replica::stream(&env, &master.address, auth_for(self.shared, master), part).await;
+        read.map_err(|error| live_error(self.shared, master, error))
     }
 
     /// Waits until the server's offset is committed, and returns that offset. If the server is a master that stays ahead of the journal,

@@ -6,12 +6,17 @@
 //! The request is `rdb-only`, and this module sends no ACK. So a master never counts the connection as a replica for `WAIT` or
 //! `min-replicas-to-write`.
 
-use crate::config::{LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE};
+use super::remedy::login_remedy;
+use crate::config::{
+    LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX,
+    TRIAL_DEADLINE,
+};
 use crate::scratch::RdbContent;
 use bytes::Bytes;
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::{Sketch, Transfer, TransferError};
 use redoubt_resp::psync::{Auth, HandshakeOutcome, ReplicaIdentity};
+use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Connection, Error};
 use redoubt_types::{Offset, ReplId};
 use std::io;
@@ -115,6 +120,47 @@ pub(super) async fn stream(
         env.timeout(LIVE_SILENCE_MAX, link.conn.receive()).await??;
     }
     Ok(link.conn.input.split_to(len).freeze())
+}
+
+/// Logs in to the server at `address`, as [`read`] would, but asks for no data. With `tries_all_rights`, it also tries whether the server
+/// permits PING and PSYNC.
+///
+/// # Errors
+/// When the server can't be reached, refuses or stays silent.
+pub(super) async fn try_login(
+    env: &Env,
+    address: &str,
+    auth: Option<Auth>,
+    tries_all_rights: bool,
+) -> Result<(), LiveError> {
+    let connecting = env.timeout(TRIAL_DEADLINE, env.net().connect(address)).await;
+    let conn = connecting.map_err(io::Error::other).flatten()?;
+    let mut conn = Connection::new(conn, 256).with_reply_limit(SERVER_REPLY_BYTES_MAX);
+    let accepted = |reply: Value| {
+        reply
+            .as_error()
+            .map_or(Ok(()), |why| Err(LiveError::Refused(why.to_owned())))
+    };
+    let exchange = async {
+        if let Some(Auth { user, password }) = &auth {
+            let words = [Some("AUTH"), user.as_deref(), Some(password.as_str())];
+            let words = Vec::from_iter(words.into_iter().flatten());
+            accepted(conn.call(&words).await?)?;
+        }
+        accepted(conn.call(&["REPLCONF", "capa", "eof"]).await?)?;
+        if !tries_all_rights {
+            return Ok(());
+        }
+        // A server checks the right first. It then refuses this PSYNC without a log line, because the reply to PING is still pending. If
+        // the two commands arrive apart, it refuses the invalid offset.
+        conn.send(&[&["PING"], &["PSYNC", "?", "trial"]]).await?;
+        accepted(conn.reply().await?)?;
+        match accepted(conn.reply().await?) {
+            Err(LiveError::Refused(why)) if login_remedy(&why, None).is_none() => Ok(()),
+            other => other,
+        }
+    };
+    env.timeout(TRIAL_DEADLINE, exchange).await?
 }
 
 impl Link {

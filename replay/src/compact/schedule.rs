@@ -3,71 +3,23 @@
 
 use super::build::Compaction;
 use super::choose::servers;
-use crate::config::{COMPACTION_CHECK_EVERY, CompactionConfig};
+use super::trial;
+use crate::config::CompactionConfig;
 use crate::master::Shared;
-use crate::scratch::{ServerProgram, remove_orphans, version_of};
+use crate::scratch::remove_orphans;
 use futures_util::FutureExt;
 use redoubt_client::CompactionReport;
 use redoubt_env::Task;
+use redoubt_types::HolderId;
 use redoubt_types::limits::{COMPACTION_OFFER_EVERY, RPC_DEADLINE};
-use redoubt_types::{BootTime, HolderId};
+use redoubt_types::warning::{Topic, Warning, with_remedy};
 use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
 
 /// A running compaction.
 struct RunningCompaction {
     task: Task<Result<(), String>>,
     progress: Arc<Mutex<String>>,
-}
-
-/// Checks in advance whether anything prevents this replay from compacting, and keeps the reason. If no replay can compact a journal, that
-/// journal is never trimmed. So administrators need a warning before the disks are full.
-#[derive(Default)]
-struct CompactionBlocker {
-    program: Option<ServerProgram>,
-    reason: Option<String>,
-    checked_at: Option<BootTime>,
-}
-
-impl CompactionBlocker {
-    /// Repeats the check if it is due.
-    async fn refresh(&mut self, shared: &Shared, config: &CompactionConfig) {
-        let now = shared.env.now();
-        if self
-            .checked_at
-            .is_some_and(|at| now.since(at) < COMPACTION_CHECK_EVERY)
-        {
-            return;
-        }
-        self.checked_at = Some(now);
-        let why = self.find_reason(shared, config).await.unwrap_or_else(Some);
-        if let Some(why) = why.as_ref().filter(|why| self.reason.as_ref() != Some(why)) {
-            tracing::warn!(
-                "this replay makes no bases, and unless another one does the journal is never trimmed: {why}; see --redis-server, or say \
-                 --fold off"
-            );
-        }
-        self.reason = why;
-    }
-
-    async fn find_reason(
-        &mut self,
-        shared: &Shared,
-        config: &CompactionConfig,
-    ) -> Result<Option<String>, String> {
-        let program = match &mut self.program {
-            Some(program) => program,
-            none => {
-                version_of(&config.scratch.server).await?;
-                let program = ServerProgram::probe(&shared.env, &config.scratch).await;
-                none.insert(program.map_err(|e| e.to_string())?)
-            }
-        };
-        // Without a quorum no compaction runs, so keep the previous result.
-        match shared.client.describe(RPC_DEADLINE).await {
-            Ok(journal) => Ok(program.incompatibility(&journal)),
-            Err(_) => Ok(self.reason.take()),
-        }
-    }
 }
 
 /// Offers to compact, and runs a compaction whenever the leader gives this replay the turn. The function loops forever. Dropping the future
@@ -81,11 +33,12 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
     let mut running: Option<RunningCompaction> = None;
     // The result of the last compaction. It is kept until the leader has received it.
     let mut last_result: Option<CompactionReport> = None;
-    let mut blocker = CompactionBlocker::default();
+    let (found, mut obstacle) = watch::channel(None);
+    let _trying = env.spawn(trial::run(shared.clone(), config.clone(), found));
+    // The first offer waits for the first trial.
+    let _tried = obstacle.changed().await;
+    let mut retry = env.retry();
     loop {
-        if running.is_none() {
-            blocker.refresh(&shared, &config).await;
-        }
         env.sleep(COMPACTION_OFFER_EVERY).await;
         if let Some(done) = running.as_mut().and_then(|r| (&mut r.task).now_or_never()) {
             running = None;
@@ -97,8 +50,8 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
         let report = match (&running, &last_result) {
             (Some(running), _) => CompactionReport::Folding(running.progress_text()),
             (None, Some(last_result)) => last_result.clone(),
-            (None, None) => match &blocker.reason {
-                Some(why) => CompactionReport::Failed(why.clone()),
+            (None, None) => match &*obstacle.borrow() {
+                Some(warning) => CompactionReport::Failed(warning.to_string()),
                 None => CompactionReport::Idle,
             },
         };
@@ -110,6 +63,16 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             .await;
         if offered.is_ok() {
             shared.registry().mark_reported(&differing);
+        }
+        match &offered {
+            // The cells' servers are known only while a leader answers this replay's reports.
+            Err(error) if !shared.upstreams().is_empty() => {
+                let remedy =
+                    "List all journal nodes in `endpoints` of redoubt-replay, and restart the replay.";
+                let cause = format!("the leader does not get its offer to compact: {error}");
+                retry.failed(env.now(), Warning::new(Topic::Retry, cause, remedy));
+            }
+            _ => retry.succeeded(),
         }
         match (offered, &running) {
             // No leader responded. The next round repeats the report.
@@ -161,8 +124,13 @@ impl RunningCompaction {
                     Ok(())
                 }
                 Err(e) => {
-                    tracing::error!("the fold failed, and all is as it was: {e}");
-                    Err(e.to_string())
+                    let user = config.auth.as_ref().and_then(|auth| auth.user.as_deref());
+                    let why = e.to_string();
+                    let why = e
+                        .remedy(user)
+                        .map_or(why.clone(), |remedy| with_remedy(&why, &remedy));
+                    tracing::error!("the fold failed, and all is as it was: {why}");
+                    Err(why)
                 }
             }
         });

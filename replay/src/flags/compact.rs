@@ -46,7 +46,7 @@ pub(crate) struct CompactionFlags {
     /// File with the password of --replica-user, or of the default user. Only the cells' servers get it, and replicas that have sent it
     /// themselves (`masterauth`).
     #[arg(long, value_name = "FILE")]
-    replica_password_file: Option<PathBuf>,
+    pub(crate) replica_password_file: Option<PathBuf>,
 }
 
 impl CompactionFlags {

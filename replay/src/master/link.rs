@@ -44,8 +44,8 @@ pub(crate) enum LinkError {
     Slow,
     #[error("the replica was silent for {REPLICA_SILENCE_MAX:?}")]
     Silent,
-    #[error("refused: {0}")]
-    Refused(String),
+    #[error("refused: {why}")]
+    Refused { why: String, remedy: &'static str },
     #[error("the base can't be given to the replica: {0}")]
     Base(ClientError),
     #[error("the journal can't be tailed: {0}")]
@@ -56,6 +56,27 @@ pub(crate) enum LinkError {
     Differs,
     #[error("the replica reads nothing, and another one needs the link's memory")]
     Stalled,
+}
+
+const SAME_PROGRAM: &str = "Start that replica with the same product and version as the master, and with the master's modules. Give it \
+                            enough memory, and space in its `dir`, for the dataset.";
+const START_NODES: &str = "Start each journal node that `redoubt status` shows as down. If all run, `redoubt compact` makes a new base.";
+
+impl LinkError {
+    /// Returns the remedy for a link that keeps ending in this way, or `None` if that is no fault. `is_loading` says that the replica was
+    /// sent a base, and has not loaded it.
+    fn remedy(&self, is_loading: bool) -> Option<&'static str> {
+        match self {
+            LinkError::Refused { remedy, .. } => Some(remedy),
+            LinkError::Tail(TailError::BeforeBeginning { .. }) => Some(
+                "Raise `retain-seconds` and `retain-bytes` of each redoubt-journal, so that the history outlasts a full sync, and restart \
+                 the nodes one by one.",
+            ),
+            LinkError::Base(_) | LinkError::Tail(_) | LinkError::Plan(_) => Some(START_NODES),
+            LinkError::Closed | LinkError::Io(_) | LinkError::Silent if is_loading => Some(SAME_PROGRAM),
+            _ => None,
+        }
+    }
 }
 
 /// A replica that has sent PSYNC. Dropping this value removes the replica from the registry, even if the link's task is cancelled.
@@ -141,22 +162,44 @@ async fn link(
         Err(LinkError::Closed | LinkError::Io(_)) => return Err(LinkError::NoRequest),
         request => request?,
     };
+    let address = address(peer, request.ip.as_deref(), request.port);
+    // A stock replica announces its port. Another peer's failures are no problem of this replay.
+    let is_replica = request.port.is_some_and(|port| port > 0) && shared.span.is_none();
+    let record = |error: &LinkError, is_loading| {
+        if let Some(remedy) = error.remedy(is_loading).filter(|_| is_replica) {
+            shared
+                .failing_replicas()
+                .failed(&shared.env, &address, &error.to_string(), remedy);
+        }
+    };
     if let Some(password) = &shared.password
         && !password.admits(&shared.env, &handshake)
     {
         let why = "the replay's password is missing or wrong: set masterauth";
-        return refuse(&mut conn, why).await;
+        let remedy = "Run `CONFIG SET masterauth PASSWORD` on that replica, with the password in the `listen-password-file` of \
+                      redoubt-replay, and add that to the replica's configuration.";
+        return refuse(&mut conn, why, remedy)
+            .await
+            .inspect_err(|error| record(error, false));
     }
-    let replica = Replica::new(shared, id, address(peer, request.ip.as_deref(), request.port));
-    if let Some(login) = &shared.login
-        && handshake.has_shown(&login.password)
+    let replica = Replica::new(shared, id, address.clone());
+    if shared
+        .login()
+        .is_some_and(|login| handshake.has_shown(&login.password))
     {
-        shared.registry().showed_password(&replica.address, id);
+        shared.registry().showed_password(&address, id);
     }
-    let quorum = confirmed(&shared.env, &shared.client, &shared.endpoints);
-    let description = await_with_keepalive(shared, &mut conn, &mut input, quorum).await?;
-    let (plan, full, share) = reply_to_psync(&replica, &request, description, &mut conn, &mut input).await?;
-    stream(&replica, &share, plan, full, conn, input).await
+    let ended = async {
+        let quorum = confirmed(&shared.env, &shared.client, &shared.endpoints);
+        let description = await_with_keepalive(shared, &mut conn, &mut input, quorum).await?;
+        let (plan, full, share) =
+            reply_to_psync(&replica, &request, description, &mut conn, &mut input).await?;
+        stream(&replica, &share, plan, full, conn, input).await
+    };
+    ended.await.inspect_err(|error| {
+        let is_loading = shared.registry().is_loading(&address, id);
+        record(error, is_loading);
+    })
 }
 
 /// Answers the replica's handshake requests until PSYNC arrives. Returns the PSYNC without answering it.
@@ -226,7 +269,7 @@ async fn reply_to_psync<'a>(
     let shared = &replica.shared;
     if !request.psync2 {
         // Without psync2 the replica can't receive the newest replid, which every reply must name (H15).
-        return refuse(conn, "this master needs replicas with capa psync2").await;
+        return refuse(conn, "this master needs replicas with capa psync2", SAME_PROGRAM).await;
     }
     let (had_base, differs) = {
         let registry = shared.registry();
@@ -253,12 +296,13 @@ async fn reply_to_psync<'a>(
     let reply = answer(&lineage, position.tail, beginning, base_at, &ask);
     let sends_base = base.is_some() && matches!(reply, PsyncAnswer::FullResync { .. });
     let Some(share) = shared.budget.reserve(replica.id, sends_base, shared.env.now()) else {
-        return refuse(conn, "the replay has no memory for another replica").await;
+        let remedy = "Start another redoubt-replay for this journal, and run `REPLICAOF HOST PORT` with its address on that replica.";
+        return refuse(conn, "the replay has no memory for another replica", remedy).await;
     };
     let (from, full) = match reply {
         PsyncAnswer::Continue { from, .. } => (from, None),
         PsyncAnswer::FullResync { at, .. } if at < beginning => {
-            return refuse(conn, "the journal has no base to begin from").await;
+            return refuse(conn, "the journal has no base to begin from", START_NODES).await;
         }
         // A replica must not discard its data for a base that it can't load (H24) or that can't be read (H16). So check both before
         // announcing the full sync.
@@ -267,7 +311,7 @@ async fn reply_to_psync<'a>(
                 && let Err(why) = check_loadable(base, request.version.as_deref())
             {
                 shared.registry().record_error(why.clone());
-                return refuse(conn, &why).await;
+                return refuse(conn, &why, SAME_PROGRAM).await;
             }
             let client = replica.client(&share);
             let starting_sync = FullSync::begin(&shared.env, &client, base);
@@ -275,7 +319,12 @@ async fn reply_to_psync<'a>(
                 Ok(full) => (at, Some(full)),
                 Err(e) => {
                     shared.registry().record_error(e.to_string());
-                    return refuse(conn, &format!("the journal's base can't be read: {e}")).await;
+                    return refuse(
+                        conn,
+                        &format!("the journal's base can't be read: {e}"),
+                        START_NODES,
+                    )
+                    .await;
                 }
             }
         }
@@ -321,13 +370,13 @@ fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
 
 /// Refuses the replica without making it lose its position. After `-NOMASTERLINK`, a stock replica keeps its replid and offset and tries
 /// again. After any other error, the replica forgets its replid and offset.
-async fn refuse<T>(conn: &mut Box<dyn Conn>, why: &str) -> Result<T, LinkError> {
+async fn refuse<T>(conn: &mut Box<dyn Conn>, why: &str, remedy: &'static str) -> Result<T, LinkError> {
     // The reply must be a single line.
     let line = why.replace(['\r', '\n'], " ");
     conn.write_all(format!("-NOMASTERLINK {line}\r\n").as_bytes())
         .await?;
     conn.shutdown().await?;
-    Err(LinkError::Refused(line))
+    Err(LinkError::Refused { why: line, remedy })
 }
 
 /// Sends the base, if this is a full sync. Then sends the stream up to the offset where a newer replid begins. Closes the connection after
@@ -386,6 +435,7 @@ async fn mark_online(replica: &Replica) -> std::convert::Infallible {
             && catch_up.check(&shared.client, acked_offset, RPC_DEADLINE).await
         {
             shared.registry().mark_online(&replica.address, replica.id);
+            shared.failing_replicas().succeeded(&replica.address);
             break;
         }
         shared.env.sleep(CATCH_UP_POLL_EVERY).await;

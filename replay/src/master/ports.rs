@@ -8,6 +8,7 @@ use redoubt_env::net::{Listener, Prepare, Prepared, host_of, is_loopback};
 use redoubt_security::limits::{LOBBY_MAX, Limited, PortOptions, Protocol, UnauthenticatedConnections};
 use redoubt_security::{PacedLog, PortRoles, Role};
 use redoubt_types::JournalName;
+use redoubt_types::warning::with_remedy;
 use std::sync::Arc;
 
 /// Listens on `address` without TLS.
@@ -67,9 +68,10 @@ pub(super) fn exposures(config: &Config) -> Vec<Exposure> {
             true if servers_have_password => "every user of this host",
             true => return None,
         };
-        Some(format!(
-            "{audience} can read all data: {address} requires no password (--listen-password-file)"
-        ))
+        let cause = format!("{audience} can read all data: {address} requires no password");
+        let remedy = "Run `CONFIG SET masterauth PASSWORD` on each server of this replay, and add that to its configuration. Then set \
+                      `listen-password-file` of redoubt-replay to a file with that password, and restart the replay.";
+        Some(with_remedy(&cause, remedy))
     };
     let plain = Some(&config.listen).filter(|address| *address != "none");
     let tls = config.tls.as_ref().filter(|(_, files)| files.client_ca.is_none());

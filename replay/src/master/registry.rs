@@ -144,6 +144,24 @@ impl Registry {
         }
     }
 
+    /// Forgets which replicas have sent the password, because it has changed.
+    pub(crate) fn forget_passwords(&mut self) {
+        self.links
+            .values_mut()
+            .for_each(|link| link.showed_password = false);
+    }
+
+    /// Whether the replica of connection `id` gets a base, and has not loaded it yet.
+    pub(crate) fn is_loading(&mut self, address: &str, id: u64) -> bool {
+        self.link(address, id)
+            .is_some_and(|link| link.state == LinkState::Sync)
+    }
+
+    /// Whether the replica at `address` is connected.
+    pub(crate) fn has_link(&self, address: &str) -> bool {
+        self.links.contains_key(address)
+    }
+
     /// Returns the offset that the replica of connection `id` has acknowledged, once it has loaded its base.
     pub(crate) fn acked_offset(&mut self, address: &str, id: u64) -> Option<Offset> {
         let link = self.link(address, id)?;

@@ -3,23 +3,29 @@
 //! No connection can end another connection or the program, and the number of connections is bounded.
 
 use super::budget::Budget;
+use super::failing::FailingReplicas;
 use super::link;
 use super::password::PortPassword;
 use super::ports::{Exposure, exposures, listen_on, listen_with_tls};
 use super::registry::Registry;
 use crate::compact::{CompactionCounters, run_compactions};
-use crate::config::{ACCEPT_PAUSE, CompactionConfig, Config, REPORT_EVERY, UPSTREAMS_AGE_MAX};
+use crate::config::{
+    ACCEPT_PAUSE, CompactionConfig, Config, REPORT_EVERY, UPSTREAMS_AGE_MAX, WARNINGS_REPORTED_MAX,
+};
 use crate::error::Error;
 use crate::metrics;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use redoubt_client::{Client, ClientConfig, Upstream, own_network};
+use redoubt_env::files::read_password;
 use redoubt_env::net::{Listener, Listeners};
 use redoubt_env::{Env, ServiceState, Task};
 use redoubt_resp::psync::Auth;
 use redoubt_security::Reloads;
+use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{Base, BootTime, Offset};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::watch;
 
 /// A fixed range of the journal, which a rebuild, restore or compaction feeds to a server. Each server must load the base (an RDB snapshot
@@ -48,7 +54,12 @@ pub(crate) struct Shared {
     /// The password that replicas must send.
     pub(super) password: Option<PortPassword>,
     /// How compaction logs in to servers.
-    pub(super) login: Option<Auth>,
+    login: Mutex<Option<Auth>>,
+    /// The file from which the password of `login` was read.
+    login_file: OnceLock<PathBuf>,
+    /// Connects to servers with TLS.
+    pub(crate) tls_to_servers: OnceLock<Env>,
+    failing_replicas: Mutex<FailingReplicas>,
     pub(super) budget: Budget,
     upstreams: watch::Sender<Option<(BootTime, Vec<Upstream>)>>,
     /// Notified whenever a replica is found to differ from the journal.
@@ -68,7 +79,10 @@ impl Shared {
             exposures: Vec::new(),
             reloads: Reloads::default(),
             password,
-            login: None,
+            login: Mutex::default(),
+            login_file: OnceLock::new(),
+            tls_to_servers: OnceLock::new(),
+            failing_replicas: Mutex::default(),
             budget: Budget::default(),
             differing: watch::Sender::new(()),
             upstreams: watch::Sender::new(None),
@@ -100,6 +114,33 @@ impl Shared {
     pub(crate) fn mark_differing(&self, address: &str) {
         self.registry().mark_differing(address);
         self.differing.send_replace(());
+    }
+
+    /// Returns how compaction logs in to servers.
+    pub(crate) fn login(&self) -> Option<Auth> {
+        self.login.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Reads the password of the login from its file, and returns whether it has changed.
+    pub(crate) fn read_login_again(&self) -> bool {
+        let read = |file: &PathBuf| read_password(&**self.env.files(), file).ok();
+        let Some(password) = self.login_file.get().and_then(read) else {
+            return false;
+        };
+        let mut login = self.login.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(login) = login.as_mut().filter(|login| login.password != password) else {
+            return false;
+        };
+        login.password = password;
+        // A replica that knew the former password must not learn the new one (H28).
+        self.registry().forget_passwords();
+        true
+    }
+
+    pub(super) fn failing_replicas(&self) -> MutexGuard<'_, FailingReplicas> {
+        self.failing_replicas
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the registry of replicas. Never hold the guard across an await.
@@ -182,7 +223,7 @@ impl Replay {
             endpoints,
             exposures,
             reloads: ports.reloads,
-            login: compaction.as_ref().and_then(|compaction| compaction.auth.clone()),
+            login: Mutex::new(compaction.as_ref().and_then(|compaction| compaction.auth.clone())),
             ..Shared::new(env, client, password)
         });
         let metrics = match metrics {
@@ -207,6 +248,11 @@ impl Replay {
         self.listener.local_addr()
     }
 
+    /// Names the file with the password of [`CompactionConfig::auth`]. The replay reads it again when a server refuses that password.
+    pub(crate) fn set_password_file(&self, file: PathBuf) {
+        self.shared.login_file.get_or_init(|| file);
+    }
+
     /// Serves replicas for ever. To stop, drop the future, which is safe at any moment.
     pub async fn serve(self) {
         let env = &self.shared.env;
@@ -222,6 +268,7 @@ impl Replay {
 /// Accepts replicas for ever.
 pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
     let mut links: FuturesUnordered<Task<()>> = FuturesUnordered::new();
+    let mut retry = shared.env.retry();
     for id in 1.. {
         let accepted = loop {
             tokio::select! {
@@ -231,9 +278,16 @@ pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
             }
         };
         match accepted {
-            Ok((conn, peer)) => links.push(shared.env.spawn(link::serve(shared.clone(), id, conn, peer))),
+            Ok((conn, peer)) => {
+                retry.succeeded();
+                links.push(shared.env.spawn(link::serve(shared.clone(), id, conn, peer)));
+            }
             Err(e) => {
-                tracing::warn!("can't accept a connection: {e}");
+                let remedy = "Raise the limit of open files of redoubt-replay, for example with `LimitNOFILE=65536` in its systemd unit, \
+                              and restart the replay.";
+                let warning =
+                    Warning::new(Topic::Retry, format!("it can't accept a connection: {e}"), remedy);
+                retry.failed(shared.env.now(), warning);
                 shared.env.sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -251,10 +305,13 @@ async fn report(shared: Arc<Shared>, name: String) {
         let _woken = shared.env.timeout(REPORT_EVERY, differing.changed()).await;
         let (replicas, differing_replicas) = {
             let registry = shared.registry();
+            let has_link = |address: &str| registry.has_link(address);
+            shared
+                .failing_replicas()
+                .forget_absent(shared.env.now(), has_link);
             (registry.reports(), registry.differing())
         };
-        let mut warnings = shared.reloads.certificate_warnings(&shared.env);
-        warnings.extend_from_slice(&exposures);
+        let warnings = warnings(&shared.env, &shared.reloads, &exposures);
         let response = shared
             .client
             .report_replay(&name, &replicas, &differing_replicas, &warnings)
@@ -268,4 +325,13 @@ async fn report(shared: Arc<Shared>, name: String) {
                 .send_replace(Some((shared.env.now(), response.upstreams)));
         }
     }
+}
+
+/// Returns the warnings for a replay's report.
+pub(crate) fn warnings(env: &Env, reloads: &Reloads, exposures: &[String]) -> Vec<String> {
+    let mut warnings = Vec::from_iter(env.failing_loops().iter().map(Warning::to_string));
+    warnings.extend_from_slice(exposures);
+    warnings.extend(reloads.certificate_warnings(env));
+    warnings.truncate(WARNINGS_REPORTED_MAX);
+    warnings
 }

@@ -3,8 +3,8 @@
 
 use crate::support::client_mode::Feed;
 use redoubt_tests::{
-    Authority, DevCluster, Options, Server, assert_equal, free_base, query, run_commands, try_connect_as,
-    wait_for_log_with_all, words_of, write_all_types,
+    Authority, DevCluster, Options, Server, assert_contains, assert_equal, free_base, query, run_commands,
+    try_connect_as, wait_for_log_with_all, wait_for_value, words_of, write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -14,6 +14,21 @@ const PASSWORD: &str = "of-the-default-user";
 /// The ACL rules that docs/guides/client-mode.md lists.
 const RIGHTS: &str = "~* &* -@all +@write +multi +exec +watch +get +select +info +function|list +command \
     +scan +hscan +type +pexpiretime";
+
+#[tokio::test]
+async fn a_target_that_begins_to_refuse_watch_gets_no_further_batch() {
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let feed = Feed::new(&cluster, Server::start(&[]).await);
+    let (mut client, mut target) = (cluster.connect("proxy-1").await, feed.server.connect().await);
+    let replay = feed.start(&[]);
+    run_commands(&mut client, "SET k 1").await;
+    wait_for_value(&target, "k", "1", SOON).await;
+    run_commands(&mut target, "ACL SETUSER default -watch").await;
+    run_commands(&mut client, "SET k 2").await;
+    wait_for_log_with_all(&["NOPERM"], SOON, || replay.log()).await;
+    assert_contains(&replay.log(), &["it answered WATCH with"]);
+    assert!(!replay.wait_for_exit(SOON).await.success());
+}
 
 #[tokio::test]
 async fn a_target_is_reached_by_password_acl_user_tls_or_unix_socket() {

@@ -8,8 +8,8 @@ use redoubt_rdb::empty_rdb;
 use redoubt_resp::psync::MasterHandshake;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
-    Authority, DevCluster, Options, Program, Scrape, Server, assert_contains, eventually, free_address, free_port,
-    run_commands, sign_with_cluster_ca, try_connect_as, try_exec, wait_for_log, words_of,
+    Authority, DevCluster, Options, Program, Scrape, Server, assert_contains, eventually, free_address,
+    free_port, run_commands, sign_with_cluster_ca, try_connect_as, try_exec, wait_for_log, words_of,
 };
 use std::io;
 use std::path::Path;

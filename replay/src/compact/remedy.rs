@@ -1,0 +1,83 @@
+//! Says how to mend each failure of a compaction. This module is pure.
+
+use super::build::CompactionError;
+use super::live_replica::LiveError;
+use crate::scratch::ScratchError;
+
+const PROGRAM: &str = "Set `redis-server` of redoubt-replay to the path of the program that the master runs, set `redis-module` to each \
+                       of the master's modules, and restart the replay.";
+const DIRECTORY: &str = "Set `compact-dir` of redoubt-replay to a directory that it can write and that has space for the dataset's RDB \
+                         file, and restart the replay.";
+const NO_SERVER: &str = "Set `compact = \"on\"` for the redoubt-replay of a cell, and restart it. If the servers require TLS, also set \
+                         its `tls-client-ca` to their CA's file.";
+
+impl CompactionError {
+    /// Returns the remedy, or `None` for an interruption, such as an election, which the next attempt usually does not meet. `user` is the
+    /// replay's `replica-user`.
+    pub(super) fn remedy(&self, user: Option<&str>) -> Option<String> {
+        let remedy = match self {
+            CompactionError::Scratch(error) => scratch_remedy(error)?,
+            CompactionError::Unfit(_) | CompactionError::DifferentServers { .. } => PROGRAM,
+            CompactionError::Tls(_) | CompactionError::NeedsTls(_) => {
+                "Set `tls-client-ca` of redoubt-replay to the file of the servers' CA, set its `tls-listen`, `tls-cert` and `tls-key`, \
+                 and restart the replay."
+            }
+            CompactionError::Unreachable(_) => NO_SERVER,
+            CompactionError::Untrusted(_) => {
+                "Run `CONFIG SET masterauth PASSWORD` and `CLIENT KILL TYPE master` on that server, with the password in the replay's \
+                 `replica-password-file`."
+            }
+            CompactionError::Live {
+                source: LiveError::Refused(why),
+                ..
+            } => return login_remedy(why, user),
+            CompactionError::Differs {
+                is_reloaded: true, ..
+            } => "The replay reloads that server. Then run `redoubt compact`.",
+            CompactionError::Differs { .. } => {
+                "Write the named keys again through redoubt-proxy, or start a standby to compare with. Then run `redoubt compact`."
+            }
+            _ => return None,
+        };
+        Some(remedy.to_owned())
+    }
+}
+
+fn scratch_remedy(error: &ScratchError) -> Option<&'static str> {
+    match error {
+        ScratchError::Directory { .. } | ScratchError::Full(_) => Some(DIRECTORY),
+        ScratchError::Server(crate::server::ServerError::Refused { command, .. }) if command == "SAVE" => {
+            Some(DIRECTORY)
+        }
+        ScratchError::Start { .. }
+        | ScratchError::Ended { .. }
+        | ScratchError::Unfit(_)
+        | ScratchError::Skipped(_) => Some(PROGRAM),
+        ScratchError::Unreadable { .. } => {
+            Some("Upgrade redoubt-replay to a release that reads this RDB version.")
+        }
+        _ => None,
+    }
+}
+
+/// Returns the remedy if a server's error reply `why` refuses the login, or a command of the replication handshake.
+pub(super) fn login_remedy(why: &str, user: Option<&str>) -> Option<String> {
+    let user = user.unwrap_or("default");
+    Some(match why.split(' ').next()? {
+        "NOAUTH" => "Set `replica-password-file` of redoubt-replay to a file with the servers' password, and restart the replay. For an \
+                     ACL user, also set `replica-user`."
+            .to_owned(),
+        "WRONGPASS" => format!(
+            "Write the password of the servers' user {user} into the `replica-password-file` of redoubt-replay. No restart is needed."
+        ),
+        "NOPERM" => format!("Run `ACL SETUSER {user} +ping +replconf +psync` through redoubt-proxy."),
+        "DENIED" => "Run `CONFIG SET protected-mode no` on that server, or give it a password.".to_owned(),
+        _ if why.contains("without any password configured") => {
+            "Remove `replica-password-file` from the settings of redoubt-replay, and restart the replay.".to_owned()
+        }
+        _ if why.contains("unknown command") => {
+            "Remove the `rename-command` of that command from the server's configuration, and restart the server.".to_owned()
+        }
+        _ => return None,
+    })
+}

@@ -106,6 +106,8 @@ struct SharedHold {
     invalidated_end: AtomicU64,
     /// The number of clients that have sent a command that changes the server's functions, and have not yet got the reply.
     function_changes: AtomicU64,
+    /// The number of batches whose release proves that the departed clients' changes of the functions are committed.
+    departed_changes_end: AtomicU64,
 }
 
 struct HoldState {
@@ -152,6 +154,7 @@ impl Hold {
                 caches: Arc::default(),
                 invalidated_end: AtomicU64::new(0),
                 function_changes: AtomicU64::new(0),
+                departed_changes_end: AtomicU64::new(0),
             }),
         }
     }
@@ -256,10 +259,19 @@ impl Hold {
         self.shared.function_changes.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Records that a client that changed the functions has got its replies. A client that disconnects earlier stays counted, because the
-    /// server may still execute its change at any time.
+    /// Records that a client that changed the functions has got its replies.
     pub(crate) fn end_function_change(&self) {
         self.shared.function_changes.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// Records that a client that changed the functions has left without its replies. Its change counts as uncommitted until the next
+    /// barrier is committed. The server MUST have closed the client's connection, or it could execute the change after that barrier.
+    pub(crate) fn end_function_change_at_next_barrier(&self) {
+        let end = self.lock().gate.join().batch().get() + 1;
+        self.shared.joined.notify_one();
+        // This comes before the count falls, so that no other thread finds the change in neither place.
+        self.shared.departed_changes_end.fetch_max(end, Ordering::SeqCst);
+        self.end_function_change();
     }
 
     /// Runs the rounds of invalidations for the caching clients. The rounds continue while the caller polls this future.

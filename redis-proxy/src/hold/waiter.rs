@@ -91,7 +91,9 @@ impl Waiter {
 
     /// Whether the journal has committed every change of the server's functions.
     pub(crate) fn functions_are_committed(&self) -> bool {
-        self.hold.shared.function_changes.load(Ordering::SeqCst) == 0
+        let shared = &self.hold.shared;
+        shared.function_changes.load(Ordering::SeqCst) == 0
+            && shared.departed_changes_end.load(Ordering::SeqCst) <= self.progress().end
     }
 
     /// Registers `waker` for every release of this client's tickets. Call it *before* [`Waiter::progress`], or a release between the two is

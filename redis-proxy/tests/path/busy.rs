@@ -200,13 +200,27 @@ fn catches_a_script_that_is_believed() {
     );
 }
 
-/// Loads an endless function through the proxy, and calls it directly on the server. Returns a client that has selected database 9, and the
-/// two clients that loaded and called the function.
-async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [Client; 2]) {
-    let (mut client, mut loader, mut caller) =
-        (lab.client().await, lab.client().await, lab.direct_client().await);
-    lab.commit_all().await;
-    client.exchange("SELECT 9\r\n", "+OK\r\n").await;
+/// What the client that loads a function does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Loader {
+    Stays,
+    /// It resets its connection before the reply.
+    Resets,
+    /// It has switched its replies off, and closes its connection.
+    LeavesSilently,
+}
+
+const LOADERS: [Loader; 3] = [Loader::Stays, Loader::Resets, Loader::LeavesSilently];
+
+/// Loads an endless function through the proxy. Returns the client if it stays.
+async fn load_function(lab: &Lab, kind: Loader) -> Option<Client> {
+    let mut loader = lab.client().await;
+    match kind {
+        Loader::Stays => {}
+        // Closing with an unread reply resets the connection.
+        Loader::Resets => loader.exchange("SELECT 9\r\n", "+").await,
+        Loader::LeavesSilently => loader.send("CLIENT REPLY OFF\r\n").await,
+    }
     let library = "#!lua name=l\nredis.register_function('endless', function() while true do end end)";
     let load = format!(
         "*3\r\n$8\r\nFUNCTION\r\n$4\r\nLOAD\r\n${}\r\n{library}\r\n",
@@ -215,30 +229,64 @@ async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [C
     let before = lab.offset().await;
     loader.send_raw(load).await;
     while lab.offset().await == before {}
+    if kind == Loader::Stays {
+        return Some(loader);
+    }
+    drop(loader);
+    let mut direct = lab.direct_client().await;
+    loop {
+        direct.send_raw("CLIENT LIST\r\n").await;
+        if !direct.read_bulk().await.contains("cmd=function|load") {
+            return None;
+        }
+    }
+}
+
+/// Loads an endless function through the proxy, and calls it directly on the server. Returns a client that has selected database 9, and the
+/// clients that loaded and called the function.
+async fn keep_busy_with_a_function(
+    lab: &Lab,
+    kind: Loader,
+    is_committed: bool,
+) -> (Client, [Option<Client>; 2]) {
+    let (mut client, mut caller) = (lab.client().await, lab.direct_client().await);
+    lab.commit_all().await;
+    client.exchange("SELECT 9\r\n", "+OK\r\n").await;
+    let mut loader = load_function(lab, kind).await;
     if is_committed {
         lab.commit_forever();
-        loader.expect("$1\r\nl\r\n").await;
+        match &mut loader {
+            Some(loader) => loader.expect("$1\r\nl\r\n").await,
+            // The barrier of this reply comes after the loader has left.
+            None => client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await,
+        }
     }
     caller.send_raw("FCALL endless 0\r\n").await;
     lab.wait_until_busy().await;
     client.send("PING\r\n").await;
     client.expect_busy().await;
-    (client, [loader, caller])
+    (client, [loader, Some(caller)])
 }
 
 #[tokio::test]
 async fn function_stats_is_answered_while_a_function_keeps_the_server_busy() {
-    let lab = Lab::new().await;
-    let (mut client, _others) = keep_busy_with_a_function(&lab, true).await;
-    client.send("FUNCTION STATS\r\n").await;
-    client
-        .expect("*4\r\n$14\r\nrunning_script\r\n*6\r\n$4\r\nname\r\n$7\r\nendless\r\n")
-        .await;
+    for kind in LOADERS {
+        println!("{kind:?}");
+        let lab = Lab::new().await;
+        let (mut client, _others) = keep_busy_with_a_function(&lab, kind, true).await;
+        client.send("FUNCTION STATS\r\n").await;
+        client
+            .expect("*4\r\n$14\r\nrunning_script\r\n*6\r\n$4\r\nname\r\n$7\r\nendless\r\n")
+            .await;
+    }
 }
 
 #[tokio::test]
 async fn function_stats_shows_no_uncommitted_function() {
-    let lab = Lab::new().await;
-    let (mut client, _others) = keep_busy_with_a_function(&lab, false).await;
-    client.send_unanswered("FUNCTION STATS\r\n").await;
+    for kind in LOADERS {
+        println!("{kind:?}");
+        let lab = Lab::new().await;
+        let (mut client, _others) = keep_busy_with_a_function(&lab, kind, false).await;
+        client.send_unanswered("FUNCTION STATS\r\n").await;
+    }
 }

@@ -17,7 +17,7 @@ use crate::forward::backpressure::permit::SendPermit;
 use crate::forward::identity::Identity;
 use crate::forward::reply_budget::BudgetShare;
 use crate::forward::shared::{ClientNames, GroupSearch, Reservation};
-use crate::hold::{Cache, Round};
+use crate::hold::{Cache, Outbox, Round};
 use crate::inspect::pause;
 use crate::session::{Lapse, Session};
 use crate::settings::record::ChangeWatch;
@@ -31,7 +31,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -284,15 +284,37 @@ impl Connection {
                 });
             }
             ConnectionEnd::Delivered => {
+                if self.changes_functions {
+                    session.hold.end_function_change_at_next_barrier();
+                }
                 drop(self.requests);
                 drop(self.upstream);
                 // The client gets no more invalidations, so the replies to other clients' writes must not wait for it.
                 drop((self.cache, self.cache_end));
                 linger(&self.env, self.client).await;
             }
+            // The server may still execute the change, so wait until it has closed the connection. After a drain the session ends anyway.
+            ConnectionEnd::Dropped(_) | ConnectionEnd::Evicted
+                if self.changes_functions && self.drain.is_none() =>
+            {
+                charge.set(&Outbox::default(), 0, &self.env, || Waker::noop().clone());
+                let mut upstream = self.into_upstream();
+                tokio::select! {
+                    biased;
+                    _ = session.wait_end() => {}
+                    () = drains => {}
+                    // An error counts as the close, as in `read_upstream`.
+                    _ = close_and_discard(&mut upstream) => session.hold.end_function_change_at_next_barrier(),
+                }
+            }
             ConnectionEnd::Dropped(_) | ConnectionEnd::Evicted => {}
         }
         Err(ended)
+    }
+
+    /// Drops the client with all its state.
+    fn into_upstream(self) -> Box<dyn Conn> {
+        self.upstream
     }
 
     fn poll(&mut self, charge: &mut BudgetShare, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
@@ -539,14 +561,16 @@ impl Connection {
 /// Closes a connection so that the client receives all written bytes. After the shutdown it reads and discards the client's input for a
 /// moment, because closing with unread input would reset the connection.
 pub(crate) async fn linger(env: &Env, mut client: Box<dyn Conn>) {
-    let drained = async {
-        client.shutdown().await?;
-        let mut discarded = [0; 4096];
-        while client.read(&mut discarded).await? > 0 {}
-        io::Result::Ok(())
-    };
     // The connection is closed whether or not this succeeds.
-    let _ = env.timeout(CLIENT_LINGER, drained).await;
+    let _ = env.timeout(CLIENT_LINGER, close_and_discard(&mut client)).await;
+}
+
+/// Closes the write side, and discards all input until the peer closes too.
+async fn close_and_discard(conn: &mut Box<dyn Conn>) -> io::Result<()> {
+    conn.shutdown().await?;
+    let mut discarded = [0; 4096];
+    while conn.read(&mut discarded).await? > 0 {}
+    Ok(())
 }
 
 fn poll_read(

@@ -6,6 +6,7 @@
 
 mod client;
 mod dispatch;
+mod faults;
 pub(crate) mod table;
 
 mod admin;
@@ -21,6 +22,7 @@ mod master;
 mod replica;
 
 pub(crate) use client::{ClientId, Flow};
+pub use faults::Fault;
 pub use script::SPIN_SCRIPT;
 
 use crate::config::Config;
@@ -75,6 +77,8 @@ pub(crate) struct Engine {
     pub(crate) actions: Vec<Action>,
     /// The clients that the shell must poll again, because their [`Engine::flow`] or their output may have changed.
     pub(crate) woken: BTreeSet<ClientId>,
+    /// The faults that have begun and not ended. A fault that has begun twice is listed twice.
+    pub(crate) faults: Vec<Fault>,
 
     clients: BTreeMap<ClientId, Client>,
     last_client: ClientId,
@@ -105,13 +109,15 @@ pub(crate) struct Engine {
     pub(crate) was_promoted: bool,
 }
 
-/// The counters of `INFO stats`.
+/// The counters of `INFO stats` and `INFO errorstats`.
 #[derive(Debug, Default)]
 struct Stats {
     sync_full: u64,
     sync_partial_ok: u64,
     sync_partial_err: u64,
     unexpected_error_replies: u64,
+    /// The number of error replies, by their first word.
+    errors: BTreeMap<String, u64>,
 }
 
 impl Engine {
@@ -122,6 +128,7 @@ impl Engine {
             now: Now::default(),
             actions: Vec::new(),
             woken: BTreeSet::new(),
+            faults: Vec::new(),
             clients: BTreeMap::new(),
             last_client: ClientId::default(),
             waiting: Vec::new(),

@@ -4,7 +4,7 @@ mod connection;
 mod disk;
 
 use crate::engine::{Action, CRON_EVERY, ClientId, Engine, Now};
-use crate::{Config, Dataset};
+use crate::{Config, Dataset, Fault};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redoubt_env::net::{BoxFuture, Conn, Listener, UNIX};
@@ -75,6 +75,19 @@ impl Server {
             }
             poll_fn(|cx| event_loop.poll(cx)).await
         })
+    }
+
+    /// Begins a fault. It lasts until each call has had its call of [`Server::end_fault`].
+    pub fn begin_fault(&self, fault: Fault) {
+        self.lock().engine.faults.push(fault);
+    }
+
+    /// Ends a fault, if the server has it.
+    pub fn end_fault(&self, fault: Fault) {
+        let faults = &mut self.lock().engine.faults;
+        if let Some(at) = faults.iter().position(|begun| *begun == fault) {
+            faults.remove(at);
+        }
     }
 
     /// Whether the server is a master.

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod commands;
+mod faults;
 mod replication;
 mod scripts;
 
@@ -72,6 +73,7 @@ struct Subject {
 enum Process {
     Real(ServerProcess),
     Model {
+        server: Server,
         dir: tempfile::TempDir,
         _stop: oneshot::Sender<()>,
     },
@@ -102,6 +104,8 @@ impl Subject {
         }
         args.extend(["--port", &port.to_string(), "--dir", dir.path().to_str().unwrap()].map(str::to_owned));
         let (config, (_stop, stopped)) = (Config::from_args(&args, 1).unwrap(), oneshot::channel());
+        let server = Server::new(Env::real(), config);
+        let running = server.run();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -111,14 +115,14 @@ impl Subject {
                 tokio::select! {
                     biased;
                     _ = stopped => {}
-                    ended = Server::new(Env::real(), config).run() => ended.unwrap(),
+                    ended = running => ended.unwrap(),
                 }
             });
         });
         wait_until(|| TcpStream::connect(("127.0.0.1", port)).is_ok());
         Subject {
             port,
-            process: Process::Model { dir, _stop },
+            process: Process::Model { server, dir, _stop },
         }
     }
 

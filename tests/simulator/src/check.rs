@@ -1,5 +1,5 @@
 //! Checks the cluster after its faults have ended. [`history`] checks the four guarantees, [`copies`] checks every copy of the data, and
-//! [`bounds`] checks disk use, memory and full syncs. [`durable`] and [`facts`] check while the faults go on.
+//! [`bounds`] checks disk use, memory and full syncs. [`durable`], [`facts`] and [`verdict`] check while the faults go on.
 
 mod bounds;
 mod copies;
@@ -9,6 +9,7 @@ pub(crate) mod history;
 mod instance;
 pub(crate) mod record;
 mod shards;
+pub(crate) mod verdict;
 
 use crate::cluster::{Cluster, Journal, Stage};
 use crate::machine::clock;

@@ -13,6 +13,7 @@ use crate::check::history::History;
 use crate::check::record::Record;
 use crate::machine::disk::Disk;
 use crate::machine::host::Host;
+use crate::monitor::Monitor;
 use crate::operator::Instance;
 use crate::plan::Setup;
 use crate::shards::ShardedDataset;
@@ -112,6 +113,8 @@ pub(crate) struct Journal {
     pub(crate) roles: Shared<(Option<String>, String)>,
     pub(crate) history: Shared<History>,
     pub(crate) record: Shared<Record>,
+    /// The number of faults that leave all its servers without memory. A server that starts meanwhile has them too.
+    pub(crate) memory_faults: Shared<u32>,
     /// The operators' instance, or `None` if no operators manage the cells.
     pub(crate) instance: Shared<Option<&'static Instance>>,
 }
@@ -139,6 +142,8 @@ pub(crate) fn addresses(nodes: &Shared<Vec<Node>>) -> Vec<String> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     Faults,
+    /// No fault begins or ends. Only the seeds that lose a cell have this stage.
+    Frozen,
     /// All faults end, and the clients go on.
     Healing,
     /// The clients stop.
@@ -164,11 +169,14 @@ pub(crate) struct Cluster {
     pub(crate) damaged: Shared<Option<Node>>,
     /// The paths of the files that have rotted. No file rots twice, because a node that loses both copies of its vote must be replaced.
     pub(crate) rotted: Shared<Vec<PathBuf>>,
+    /// The number of faults that wait for their end.
+    pub(crate) lasting_faults: Shared<u32>,
     /// Whether a fault has begun that may end a session.
     pub(crate) is_disturbed: Shared<bool>,
     /// Whether a fault has begun that may give a server another history.
     pub(crate) may_need_full_syncs: Shared<bool>,
     pub(crate) sharded: Shared<Option<&'static ShardedDataset>>,
+    pub(crate) monitor: Monitor,
     hosts: Shared<u8>,
 }
 
@@ -188,7 +196,9 @@ impl Cluster {
             admin: tokio::sync::Mutex::default(),
             damaged: Shared::default(),
             rotted: Shared::default(),
+            lasting_faults: Shared::default(),
             sharded: Shared::default(),
+            monitor: Monitor::new(),
             hosts: Shared::default(),
         })
     }

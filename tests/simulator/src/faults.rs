@@ -17,6 +17,7 @@ use crate::machine::random::Random;
 use crate::machine::scheduler::delay;
 use crate::machine::{self, clock, process, steps};
 use crate::plan::{Fault, Kind, Place, Program};
+use redoubt_server_model::Fault as ServerFault;
 use std::time::Duration;
 
 /// How long a fault waits for its program's steps.
@@ -144,6 +145,9 @@ impl Injection {
             Kind::DiskError => self.fail_disk_call().await,
             Kind::Rot => self.flip_bit().await,
             Kind::WipeDisk => self.wipe_disk().await,
+            Kind::FailedSnapshot => self.fail_persistence(ServerFault::FailedSnapshot).await,
+            Kind::FailedAof => self.fail_persistence(ServerFault::FailedAof).await,
+            Kind::OutOfMemory => self.exhaust_memory().await,
             Kind::WrongJournal => self.replay_wrong_journal().await,
             Kind::HandOver => self.hand_over().await,
             Kind::Compact => self.compact().await,
@@ -164,10 +168,9 @@ impl Injection {
         let hits_standby =
             matches!((self.target, serving), (Target::Cell(cell), Some(serving)) if cell.name != serving);
         match self.fault.kind {
-            Compact | ClockDrift | KillLink | LateCopies | ResetLinks => true,
-            Kill | Stop | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | CutLink | Reset => {
-                hits_standby
-            }
+            Compact | ClockDrift | KillLink | LateCopies | ResetLinks | FailedSnapshot | OutOfMemory => true,
+            Kill | Stop | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | CutLink | Reset
+            | FailedAof => hits_standby,
             _ => false,
         }
     }
@@ -184,6 +187,7 @@ impl Injection {
     /// Waits until the fault is over.
     async fn last(&self) {
         let cluster = self.cluster;
+        *cluster.lasting_faults.lock() += 1;
         match self.fault.outlasts_healing {
             true => cluster.wait_for(Stage::Checks).await,
             false => drop(
@@ -193,6 +197,10 @@ impl Injection {
                     .await,
             ),
         }
+        if *cluster.stage.borrow() == Stage::Frozen {
+            cluster.wait_for(Stage::Healing).await;
+        }
+        *cluster.lasting_faults.lock() -= 1;
         tracing::info!("fault {} ends", self.fault.number);
     }
 

@@ -9,6 +9,7 @@ mod check;
 mod cluster;
 mod faults;
 mod machine;
+mod monitor;
 mod operator;
 mod plan;
 mod runner;

@@ -17,7 +17,7 @@ mod tasks;
 pub(crate) use container::Arguments;
 
 use crate::cluster::service::{Launch, Service};
-use crate::cluster::{Cluster, Journal, Shared, leak};
+use crate::cluster::{Cell, Cluster, Journal, Shared, leak};
 use crate::machine::process::Main;
 use agent::Agent;
 use clap::Parser;
@@ -53,6 +53,32 @@ impl Instance {
 }
 
 impl Journal {
+    /// Returns the number of standbys that the journal should have now.
+    pub(crate) fn standbys(&self) -> usize {
+        let declared = self
+            .instance
+            .get()
+            .map(|instance| instance.declaration.lock().cells());
+        declared.unwrap_or(self.cells.lock().len()).saturating_sub(1)
+    }
+
+    /// Whether the operators have not created `cell` yet, or have removed it.
+    pub(crate) fn lacks(&self, cell: &Cell) -> bool {
+        let mut agents = self
+            .instance
+            .get()
+            .into_iter()
+            .flat_map(|instance| &instance.agents);
+        let agent = agents.find(|agent| agent.cell.host == cell.host);
+        agent.is_some_and(|agent| {
+            agent
+                .container
+                .lock()
+                .report()
+                .is_none_or(|deployed| deployed.removing)
+        })
+    }
+
     /// Returns one of the journal's operators. The number wraps around.
     pub(crate) fn operator(&self, number: usize) -> &'static Service {
         let instance = self.instance.get().expect("operators manage the journal");

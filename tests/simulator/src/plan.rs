@@ -4,6 +4,7 @@ mod focus;
 mod operator;
 mod script;
 mod shards;
+mod verdict;
 
 pub(crate) use focus::Focus;
 
@@ -57,6 +58,10 @@ pub(crate) struct Setup {
     pub(crate) has_zones: bool,
     /// Whether the named journals are the shards of one dataset. The journal `default` has no cells then.
     pub(crate) is_sharded: bool,
+    /// Whether the faults freeze before they end, and each journal that is well then loses its serving cell.
+    pub(crate) loses_cell: bool,
+    /// Whether the last check of the verdict waits for its whole bound. Otherwise the first `well` satisfies it.
+    pub(crate) stays_well: bool,
 }
 
 impl Setup {
@@ -104,6 +109,8 @@ impl Setup {
             operators: 0,
             has_zones: false,
             is_sharded: false,
+            loses_cell: false,
+            stays_well: false,
         }
     }
 }
@@ -162,6 +169,9 @@ pub(crate) enum Kind {
     WipeDisk,
     KillLink,
     Demote,
+    FailedSnapshot,
+    FailedAof,
+    OutOfMemory,
     WrongJournal,
     HandOver,
     Compact,
@@ -184,7 +194,7 @@ impl Kind {
     }
 }
 
-/// The relative frequency of each kind. `plan/operator.rs` and `plan/shards.rs` add the missing kinds.
+/// The relative frequency of each kind. `plan/operator.rs`, `plan/shards.rs` and `plan/verdict.rs` add the missing kinds.
 const WEIGHTS: [(Kind, usize); 31] = [
     (Kind::Kill, 8),
     (Kind::Stop, 2),
@@ -277,7 +287,7 @@ fn draw_faults(random: &mut Random, setup: &Setup, focus: &[Kind]) -> Vec<Fault>
             false => Duration::from_millis(random.within(0..=setup.duration.as_millis() as u64)),
         };
         let place = match kind {
-            Kind::KillLink | Kind::Demote => {
+            Kind::KillLink | Kind::Demote | Kind::FailedSnapshot | Kind::FailedAof => {
                 random.pick(&[Place::ServingCell, Place::ServingCell, Place::Standby(number)])
             }
             _ => draw_place(random, kind.hits_only_nodes()),
@@ -313,7 +323,14 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
     use Kind::*;
     let hits_one_host = matches!(
         fault.kind,
-        Kill | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | WrongJournal
+        Kill | Pause
+            | PauseHost
+            | PowerCut
+            | Isolate
+            | CutFromNodes
+            | WrongJournal
+            | FailedSnapshot
+            | FailedAof
     );
     let needs_nodes = |other: &Fault| {
         matches!(
@@ -354,6 +371,9 @@ pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
         Vec::from_iter((0..faults.len()).filter(|at| is_tolerable(&faults[*at], &faults, &setup)));
     if !tolerable.is_empty() && random.one_in(2) {
         faults[random.pick(&tolerable)].outlasts_healing = true;
+    }
+    if focus.is_empty() {
+        verdict::add_faults(seed, &mut setup, &mut faults);
     }
     (setup, faults)
 }

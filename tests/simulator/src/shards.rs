@@ -9,12 +9,15 @@ pub(crate) use slot::{FLAGGED_LIST, UsedSlot};
 use crate::check::history::Token;
 use crate::cluster::admin::{DEADLINE, repeat};
 use crate::cluster::{Cluster, Journal, Shared, leak};
-use redoubt_shards::{Change, SLOT_COUNT, shard_name};
+use redoubt_shards::{Change, SLOT_COUNT, shard_name, slot_of};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use tokio::sync::watch;
 
 /// The hash tags of the clients' keys. Their slots are spread over all shards.
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
+/// The most slots that a move takes along with a slot of the clients, including that slot.
+const MOVE_WIDTH_MAX: u16 = 70;
 
 pub(crate) struct ShardedDataset {
     pub(crate) cluster: &'static Cluster,
@@ -26,6 +29,29 @@ pub(crate) struct ShardedDataset {
     received: Shared<BTreeMap<Token, Vec<usize>>>,
 }
 
+/// Returns the slots with which a shard is created. `index` counts from 0.
+fn first_slots(index: usize, shards: usize) -> Range<u16> {
+    let bound = |index| (usize::from(SLOT_COUNT) * index / shards) as u16;
+    bound(index)..bound(index + 1)
+}
+
+impl ShardedDataset {
+    /// Returns a key whose slot never leaves `shard`.
+    pub(crate) fn fixed_key(&self, shard: &Journal) -> String {
+        let index = self.shards.iter().position(|it| it.id == shard.id);
+        let own = first_slots(index.expect("the journal is a shard"), self.shards.len());
+        let may_move = |slot| {
+            self.slots
+                .iter()
+                .any(|used| (used.number..used.number + MOVE_WIDTH_MAX).contains(&slot))
+        };
+        let is_fixed = |slot| own.contains(&slot) && !may_move(slot);
+        let mut keys = (0..SLOT_COUNT).map(|number| format!("fixed:{number}"));
+        keys.find(|key| is_fixed(slot_of(key.as_bytes())))
+            .expect("most slots never move")
+    }
+}
+
 impl Cluster {
     /// Creates the shards with equal shares of the slots, and starts their cells, clients and administrator.
     pub(crate) async fn add_shards(&'static self) {
@@ -33,8 +59,7 @@ impl Cluster {
         for number in 1..=count {
             let name = shard_name("data", number as u32).expect("the name is valid");
             let id = self.create_journal(&name).await;
-            let bound = |number| (usize::from(SLOT_COUNT) * number / count) as u16;
-            let create = Change::Create((bound(number - 1)..bound(number)).collect());
+            let create = Change::Create(first_slots(number - 1, count).collect());
             let client = self.journal(0).client(&self.env).of_journal(&name);
             repeat(&self.env, "create a shard", || {
                 client.change_shard(None, 0, &create, DEADLINE)

@@ -72,7 +72,9 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     let cluster = Cluster::new(env.clone(), setup);
     check::facts::watch(cluster);
     check::in_time(&env, "the cluster can't be created", cluster.create()).await;
+    cluster.monitor.start(cluster);
     let (lasting, ending): (Vec<_>, Vec<_>) = faults.into_iter().partition(|fault| fault.outlasts_healing);
+    let has_lasting_fault = !lasting.is_empty();
     let inject = |faults: Vec<Fault>| {
         join_all(
             faults
@@ -82,10 +84,19 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     };
     let (_lasting, injections) = (inject(lasting), inject(ending));
     env.sleep(cluster.setup.duration + Duration::from_secs(2)).await;
+    if cluster.setup.loses_cell {
+        check::verdict::lose_serving_cells(cluster).await;
+    }
     tracing::info!("all faults end");
     cluster.stage.send_replace(Stage::Healing);
     check::in_time(&env, "an administrator's command does not finish", injections).await;
-    check::all(cluster).await;
+    let verdict = async {
+        if has_lasting_fault {
+            cluster.wait_for(Stage::Checks).await;
+        }
+        check::verdict::check_return(cluster).await;
+    };
+    tokio::join!(biased; check::all(cluster), verdict);
     for journal in cluster.journals.get() {
         (0..journal.history.lock().answered()).for_each(|_| machine::count(ANSWERED));
     }

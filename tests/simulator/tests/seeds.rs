@@ -81,6 +81,23 @@ fn readers_leave_former_members() {
     );
 }
 
+/// The fault lasts until the journal serves again, so the seed passes only if another cell serves.
+#[test]
+fn a_cell_whose_aof_fails_gives_way() {
+    let trace = simulator(&["trace", "0", "--focus", "failed-aof@server+"]);
+    assert!(trace.contains("asks the leader for a handover"), "{trace}");
+}
+
+/// A session that ends after only these faults fails the seed.
+#[test]
+fn a_failed_snapshot_and_a_lack_of_memory_cause_no_handover() {
+    assert_seeds_pass(
+        "0",
+        "1",
+        &["--focus", "failed-snapshot@server+,out-of-memory@server"],
+    );
+}
+
 /// A handover pauses the master's writes, and no other cell takes over. The master's wall clock is set back during the pause.
 #[test]
 fn a_master_is_not_paused_after_a_failed_handover() {

@@ -66,6 +66,18 @@ pub(crate) fn append(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::count(length))
 }
 
+pub(crate) fn setrange(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
+    let start = usize::try_from(integer(&args[2])?).map_err(|_| "ERR offset is out of range")?;
+    let mut string = keys.string(&args[1])?.map(|old| old.to_vec()).unwrap_or_default();
+    if !args[3].is_empty() {
+        let end = start + args[3].len();
+        string.resize(string.len().max(end), 0);
+        string[start..end].copy_from_slice(&args[3]);
+        overwrite(keys, args, string.clone().into())?;
+    }
+    Ok(Reply::count(string.len()))
+}
+
 /// Sets the value of the command's key, and keeps its expiry time.
 fn overwrite(keys: &mut Keyspace<'_>, args: &[Bytes], new: Bytes) -> Result<(), String> {
     match keys.string(&args[1])? {

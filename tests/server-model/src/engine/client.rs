@@ -135,6 +135,10 @@ impl Engine {
     }
 
     pub(super) fn reply(&mut self, id: ClientId, reply: Reply) {
+        if let Reply::Error(error) = &reply {
+            let code = error.split(' ').next().unwrap_or_default();
+            *self.stats.errors.entry(code.to_owned()).or_default() += 1;
+        }
         if self.master_client() == Some(id) {
             if let Reply::Error(error) = reply {
                 self.stats.unexpected_error_replies += 1;

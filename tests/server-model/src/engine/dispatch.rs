@@ -11,6 +11,8 @@ use bytes::Bytes;
 pub(super) const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 const FOR_SUBSCRIBERS: [&str; 5] = ["ping", "subscribe", "unsubscribe", "quit", "reset"];
+/// Inside a transaction, a server without memory refuses all other commands.
+const END_TRANSACTION: [&str; 4] = ["exec", "discard", "quit", "reset"];
 const NEVER_QUEUED: [&str; 6] = ["exec", "discard", "multi", "watch", "quit", "reset"];
 
 impl Engine {
@@ -70,6 +72,13 @@ impl Engine {
             Some(error) => return self.refuse(id, &args, error),
             None => {}
         }
+        if self.master_client() == Some(id)
+            && flags & flag::WRITE != 0
+            && self.disk_refusal().is_some()
+            && !self.config.is_on("replica-ignore-disk-write-errors")
+        {
+            return self.stop(Err("Replica was unable to write command to disk.".to_owned()));
+        }
         if let Some(error) = self.refusal(id, command, flags) {
             return self.refuse(id, &args, error);
         }
@@ -97,6 +106,18 @@ impl Engine {
         }
         if client.transaction.is_some() && flags & flag::NO_MULTI != 0 {
             return Some("ERR Command not allowed inside a transaction".to_owned());
+        }
+        let is_queued = client.transaction.is_some() && !END_TRANSACTION.contains(&command.name);
+        if (flags & flag::DENY_OOM != 0 || is_queued)
+            && let Some(error) = self.memory_refusal()
+        {
+            return Some(error.to_owned());
+        }
+        if (flags & flag::WRITE != 0 || command.name == "ping")
+            && self.master_client() != Some(id)
+            && let Some(error) = self.disk_refusal()
+        {
+            return Some(error.to_owned());
         }
         if flags & flag::WRITE != 0
             && let Some(error) = self.write_refusal(id)

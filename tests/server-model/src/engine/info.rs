@@ -1,6 +1,6 @@
 //! Implements `INFO` and `ROLE`. `INFO replication` has all of Redis' fields that Redoubt could read. The other sections have only a few.
 
-use super::{ClientId, Engine};
+use super::{ClientId, Engine, Fault};
 use crate::rdb::REDIS_VERSION;
 use crate::wire::{Outcome, Reply, is};
 use bytes::Bytes;
@@ -18,14 +18,15 @@ impl Page {
 
 type Section = fn(&Engine, &mut Page);
 
-const SECTIONS: [(&str, Section); 9] = [
+const SECTIONS: [(&str, Section); 10] = [
     ("Server", server),
     ("Clients", clients),
-    ("Persistence", |_, page| page.field("loading", 0)),
+    ("Persistence", persistence),
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
     ("Modules", |_, _| {}),
+    ("Errorstats", errorstats),
     ("Cluster", |_, page| page.field("cluster_enabled", 1)),
     ("Keyspace", keyspace),
 ];
@@ -84,6 +85,21 @@ fn clients(engine: &Engine, page: &mut Page) {
         engine.listed_clients().count() - engine.replicas.len(),
     );
     page.field("blocked_clients", engine.waiting.len());
+}
+
+fn persistence(engine: &Engine, page: &mut Page) {
+    let has = |fault| engine.faults.contains(&fault);
+    let status = |fault| if has(fault) { "err" } else { "ok" };
+    page.field("loading", 0);
+    page.field("rdb_last_bgsave_status", status(Fault::FailedSnapshot));
+    page.field("aof_enabled", u8::from(has(Fault::FailedAof)));
+    page.field("aof_last_write_status", status(Fault::FailedAof));
+}
+
+fn errorstats(engine: &Engine, page: &mut Page) {
+    for (code, count) in &engine.stats.errors {
+        page.field(format_args!("errorstat_{code}"), format_args!("count={count}"));
+    }
 }
 
 fn stats(engine: &Engine, page: &mut Page) {

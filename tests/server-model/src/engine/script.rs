@@ -89,7 +89,11 @@ impl Engine {
     }
 
     fn push_from_script(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
-        match self.write_refusal(id) {
+        match self
+            .disk_refusal()
+            .or(self.write_refusal(id))
+            .or(self.memory_refusal())
+        {
             Some(error) => Err(error.to_owned()),
             None => rpush(&mut self.keyspace(id), args),
         }

@@ -21,6 +21,8 @@ pub(super) mod flag {
     pub(crate) const MODULE: u32 = 1 << 10;
     /// Redis does not show this flag.
     pub(crate) const MAY_REPLICATE: u32 = 1 << 11;
+    /// Redoubt does not read this flag, so `COMMAND` omits it.
+    pub(crate) const DENY_OOM: u32 = 1 << 12;
 }
 
 /// The names of the flags, from the lowest bit on.
@@ -90,18 +92,19 @@ static COMMANDS: &[Command] = &[
     server("echo", 2, 0, 0, |_, _, args| Ok(Reply::Bulk(args[1].clone()))),
     server("ping", -1, 0, 0, Engine::ping),
     data("get", 2, READONLY, 1, strings::get),
-    data("set", -3, WRITE, 1, strings::set),
-    data("incr", 2, WRITE, 1, strings::incr),
-    data("append", 3, WRITE, 1, strings::append),
+    data("set", -3, WRITE | DENY_OOM, 1, strings::set),
+    data("incr", 2, WRITE | DENY_OOM, 1, strings::incr),
+    data("append", 3, WRITE | DENY_OOM, 1, strings::append),
+    data("setrange", 4, WRITE | DENY_OOM, 1, strings::setrange),
     data("strlen", 2, READONLY, 1, strings::strlen),
-    data("rpush", -3, WRITE, 1, lists::rpush),
+    data("rpush", -3, WRITE | DENY_OOM, 1, lists::rpush),
     data("lpop", -2, WRITE, 1, lists::lpop),
     data("llen", 2, READONLY, 1, lists::llen),
     data("lindex", 3, READONLY, 1, lists::lindex),
     data("lrange", 4, READONLY, 1, lists::lrange),
     server("blpop", -3, WRITE | NOSCRIPT | BLOCKING, -2, Engine::blpop),
-    server("slow.rpush", 4, WRITE | NOSCRIPT | NO_MULTI | MODULE, 1, Engine::slow_rpush),
-    data("hset", -4, WRITE, 1, hashes::hset),
+    server("slow.rpush", 4, WRITE | DENY_OOM | NOSCRIPT | NO_MULTI | MODULE, 1, Engine::slow_rpush),
+    data("hset", -4, WRITE | DENY_OOM, 1, hashes::hset),
     data("hget", 3, READONLY, 1, hashes::hget),
     data("hdel", -3, WRITE, 1, hashes::hdel),
     data("hgetall", 2, READONLY, 1, hashes::hgetall),
@@ -109,7 +112,7 @@ static COMMANDS: &[Command] = &[
     data("unlink", -2, WRITE, -1, keys::del),
     data("dump", 2, READONLY, 1, keys::dump),
     data("memory|usage", -3, READONLY, 2, keys::memory_usage),
-    data("restore", -4, WRITE, 1, keys::restore),
+    data("restore", -4, WRITE | DENY_OOM, 1, keys::restore),
     data("exists", -2, READONLY, -1, keys::exists),
     data("rename", 3, WRITE, 2, keys::rename),
     data("pexpire", -3, WRITE, 1, keys::pexpire),
@@ -130,7 +133,7 @@ static COMMANDS: &[Command] = &[
     server("script|kill", 2, NOSCRIPT | ALLOW_BUSY, 0, Engine::kill_script),
     server("function|kill", 2, NOSCRIPT | ALLOW_BUSY, 0, Engine::kill_script),
     server("function|dump", 2, NOSCRIPT, 0, |_, _, _| Ok(Reply::Bulk(crate::rdb::empty_function_dump().into()))),
-    server("function|restore", -3, WRITE | NOSCRIPT, 0, Engine::restore_functions),
+    server("function|restore", -3, WRITE | DENY_OOM | NOSCRIPT, 0, Engine::restore_functions),
     server("function|list", -2, NOSCRIPT, 0, |_, _, _| Ok(Reply::bulks([]))),
     server("module|list", 2, ADMIN | NOSCRIPT, 0, |_, _, _| Ok(Reply::bulks([]))),
     server("publish", 3, PUBSUB | MAY_REPLICATE, 0, Engine::publish),

@@ -21,7 +21,7 @@ impl Transaction {
             .queued
             .iter()
             .fold(0, |all, (command, _)| all | command.flags);
-        all & (flag::WRITE | flag::MAY_REPLICATE)
+        all & (flag::WRITE | flag::MAY_REPLICATE | flag::DENY_OOM)
     }
 }
 

@@ -41,6 +41,7 @@ fn fixed_commands_agree() {
          SET a 1 EX 100; set a 2 px 100000 nx; set b 2 px 100000 nx; SET a 1 EX 0; SET a 1 EX x; SET a 1 NX XX; SET a 1 PX; \
          SET a 9223372036854775807; INCR a; SET a 01; INCR a; pexpire a 100000; PERSIST a; PTTL a; PTTL z; pexpire a -1; \
          SET c 1 PXAT {LATE}; INCR c; APPEND c x; PEXPIRETIME c; RENAME c d; PEXPIRETIME d; RENAME d d; RENAME c d; \
+         SETRANGE r 0 ''; EXISTS r; SETRANGE r 2 ab; SETRANGE r 1 x; SETRANGE r 9 ''; SETRANGE r -1 x; GET r; \
          RPUSH l a b c; LPOP l 0; LPOP l -1; LPOP l x; LPOP l 1 2; LPOP z 1; LINDEX l x; LINDEX z x; LRANGE z x 1; blpop z l 0; \
          BLPOP z 0.01; BLPOP z -1; BLPOP z x; BLPOP d 1; HSET h a 1 b; HSET h a 1 b 2 a 3; HGETALL h; HDEL h a b c; \
          EXEC; DISCARD; MULTI; MULTI; WATCH a; SET a 1; EXEC; MULTI; NOPE; EXEC; MULTI; SAVE; EXEC; MULTI; EXEC x; MULTI; EXEC; \

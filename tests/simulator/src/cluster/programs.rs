@@ -15,7 +15,7 @@ use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
 use redoubt_journal::server::Placement;
 use redoubt_journal::storage::Options;
 use redoubt_replay::{CompactionConfig, ScratchConfig};
-use redoubt_server_model::Server;
+use redoubt_server_model::{Fault, Server};
 use redoubt_types::{ClusterId, JournalName, Zone};
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -163,6 +163,7 @@ impl Cluster {
             roles: Shared::default(),
             history: Shared::default(),
             record: Shared::default(),
+            memory_faults: Shared::default(),
             instance: Shared::default(),
         });
         journal
@@ -203,9 +204,10 @@ impl Cluster {
             let more = launch.service.arguments.get().unwrap_or_default().settings;
             let args = format!(
                 "--port {SERVER_PORT} --bind {ip} {role} --dir {DIR} --repl-backlog-size {backlog} \
-                 --busy-reply-threshold {BUSY_AFTER_MILLIS} {more}"
+                 --save 3600 1 --busy-reply-threshold {BUSY_AFTER_MILLIS} {more}"
             );
             let server = new_server(launch.env, launch.pid, &words(&args));
+            (0..journal.memory_faults.get()).for_each(|_| server.begin_fault(Fault::OutOfMemory));
             model.set(Some(server.clone()));
             until_stopped(launch.stop, run_server(server))
         };

@@ -35,8 +35,13 @@ impl Injection {
             .await;
     }
 
+    /// Returns the hosts whose links a fault may cut or delay.
+    fn exposed_hosts(&self) -> Vec<Host> {
+        Vec::from_iter(Host::all().filter(|host| *host != self.cluster.monitor.host))
+    }
+
     pub(super) async fn isolate(&self) {
-        self.cut(Host::all().collect(), "all hosts").await;
+        self.cut(self.exposed_hosts(), "all hosts").await;
     }
 
     /// Cuts a host from the nodes. Clients and cells still reach it.
@@ -137,7 +142,11 @@ impl Injection {
             &self.service.name,
             self.fault.direction,
         );
-        let others = Vec::from_iter(Host::all().filter(|_| !self.random.one_in(3)));
+        let others = Vec::from_iter(
+            self.exposed_hosts()
+                .into_iter()
+                .filter(|_| !self.random.one_in(3)),
+        );
         self.begin(&format!(
             "most links of {name} take {delay:?} more ({direction:?})"
         ));

@@ -1,8 +1,9 @@
-//! Injects the commands of an administrator who bypasses the proxy, and connects to a cell's server.
+//! Injects the faults of a server's own state, and the commands of an administrator who bypasses the proxy.
 
 use super::{Injection, Target};
 use crate::cluster::programs::SERVER_PORT;
 use redoubt_resp_client::Connection;
+use redoubt_server_model::Fault;
 use std::time::Duration;
 
 impl Injection {
@@ -37,5 +38,39 @@ impl Injection {
         self.last().await;
         // A proxy does not touch a server whose history it does not know. So the administrator restarts the server.
         cell.server.kill();
+    }
+
+    /// Fails the snapshot or the AOF of one server process.
+    pub(super) async fn fail_persistence(&self, fault: Fault) {
+        let Target::Cell(cell) = self.target else {
+            return;
+        };
+        let Some(server) = cell.model.get() else {
+            return;
+        };
+        self.begin(&format!("{} gets {fault:?}", cell.server.name));
+        // A replica ends at its master's next write, if its proxy has not changed its settings yet.
+        cell.server.may_fail.set(true);
+        server.begin_fault(fault);
+        self.last().await;
+        server.end_fault(fault);
+    }
+
+    /// Lets all servers of the journal reach `maxmemory`.
+    pub(super) async fn exhaust_memory(&self) {
+        let journal = self.journal;
+        let servers = || {
+            journal
+                .cells
+                .get()
+                .into_iter()
+                .filter_map(|cell| cell.model.get())
+        };
+        self.begin(&format!("the servers of {} have no memory left", journal.name));
+        *journal.memory_faults.lock() += 1;
+        servers().for_each(|server| server.begin_fault(Fault::OutOfMemory));
+        self.last().await;
+        *journal.memory_faults.lock() -= 1;
+        servers().for_each(|server| server.end_fault(Fault::OutOfMemory));
     }
 }

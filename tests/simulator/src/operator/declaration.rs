@@ -36,6 +36,11 @@ impl Declaration {
         format!("repl-backlog-ttl {}", 3600 + self.version)
     }
 
+    /// Returns the declared number of cells.
+    pub(crate) fn cells(&self) -> usize {
+        self.hosts.len().saturating_sub(self.cells_less).max(1)
+    }
+
     pub(super) fn to_toml(&self) -> String {
         let names = Vec::from_iter(self.hosts.iter().map(|host| host.name.as_str()));
         let mut lines = vec![
@@ -47,10 +52,7 @@ impl Declaration {
             format!("replicas = {:?}", &names[1..]),
             format!("[instances.{}]", self.instance),
             "rule = \"rule\"".to_owned(),
-            format!(
-                "containers = {}",
-                names.len().saturating_sub(self.cells_less).max(1)
-            ),
+            format!("containers = {}", self.cells()),
             format!("port = {PROXY_PORT}"),
             format!("config = [{:?}]", self.setting()),
         ];

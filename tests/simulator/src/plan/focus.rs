@@ -36,6 +36,7 @@ pub(crate) enum Setting {
     QuorumReads,
     DedicatedConnections,
     Shards,
+    LoseCell,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {
@@ -77,7 +78,9 @@ impl Focus {
         }
         if matches!(
             self,
-            Focus::Kind(HandOver | Partition) | Focus::Aim(Aim::Proxies | Aim::Servers | Aim::Replays)
+            Focus::Kind(HandOver | Partition | FailedAof | OutOfMemory)
+                | Focus::Setting(Setting::LoseCell)
+                | Focus::Aim(Aim::Proxies | Aim::Servers | Aim::Replays)
         ) {
             setup.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells));
         }
@@ -90,6 +93,7 @@ impl Focus {
             Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,
             Focus::Setting(Setting::DedicatedConnections) => setup.shared_upstream = false,
             Focus::Setting(Setting::Shards) | Focus::Kind(LateCopies | ResetLinks) => setup.is_sharded = true,
+            Focus::Setting(Setting::LoseCell) => setup.loses_cell = true,
             Focus::Kind(Corrupt) => setup.value_bytes_max = setup.value_bytes_max.max(100 * KIB),
             // Most editlogs then begin inside a transaction, and each base allows a trim.
             Focus::Kind(Compact) => {

@@ -21,6 +21,7 @@ enum Target {
     Server,
     Replay,
     StandbyProxy,
+    StandbyServer,
     StandbyReplay,
 }
 
@@ -67,6 +68,7 @@ pub(super) fn faults(random: &mut Random, setup: &mut Setup, script: &[ScriptedF
             Target::Server => (Place::ServingCell, Program::Server),
             Target::Replay => (Place::ServingCell, Program::Replay),
             Target::StandbyProxy => (Place::Standby(0), Program::Proxy),
+            Target::StandbyServer => (Place::Standby(0), Program::Server),
             Target::StandbyReplay => (Place::Standby(0), Program::Replay),
         };
         at += random.millis(32..=4095);

@@ -11,15 +11,17 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The paths that some seed of a long run must reach. The real programs mark their paths with `redoubt_env::simulation::reached`.
-const RARE_PATHS: [&str; 36] = [
+const RARE_PATHS: [&str; 39] = [
     "a base is compared",
     "a cell hands over",
+    "a cell is lost while another fault lasts",
     "a client gets -BUSY",
     "a client follows MOVED",
     "a failover drops a fragment",
     "a follower stands for election early",
     "a former master is saved",
     "a journal is created again",
+    "a journal that is well loses its serving cell",
     "a leader moves to the serving cell",
     "a log is trimmed",
     "a log is truncated",
@@ -37,6 +39,7 @@ const RARE_PATHS: [&str; 36] = [
     "a trim overtakes a replica's sync",
     "a value is corrupted on its way",
     "a write comes after its slot has moved",
+    "a writer fails for 5 s",
     "an archive is compared",
     "an instance settles",
     "an operator finds an open task",

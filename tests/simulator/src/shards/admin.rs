@@ -1,6 +1,6 @@
 //! Moves the clients' slots while the faults go on.
 
-use super::ShardedDataset;
+use super::{MOVE_WIDTH_MAX, ShardedDataset};
 use crate::cluster::{Journal, Stage};
 use crate::machine::random::{self, Random};
 use crate::machine::scheduler::delay;
@@ -37,7 +37,7 @@ impl ShardedDataset {
         let (cluster, record) = (self.cluster, &shard.record);
         let (source, others): (Vec<&Journal>, Vec<_>) =
             self.shards.iter().partition(|it| it.name == shard.journal);
-        let (target, width) = (random.pick(&others), random.pick(&[1, 1, 3, 70]));
+        let (target, width) = (random.pick(&others), random.pick(&[1, 1, 3, MOVE_WIDTH_MAX]));
         let used = self.slots.iter().filter(|_| !random.one_in(3));
         let slots = &used
             .flat_map(|slot| slot.number..slot.number + width)

@@ -1,0 +1,134 @@
+//! Checks the verdict against the truth, by three rules:
+//!
+//! 1. If a client's writes have failed for 5 s, the verdict is not `well`.
+//! 2. If the verdict has been `well` for 5 s, the journal survives the loss of its serving cell.
+//! 3. Thirty seconds after the last fault, the verdict is `well` again.
+
+use super::{eventually, facts};
+use crate::cluster::{Cluster, Journal, Stage};
+use crate::machine::{self, clock};
+use crate::monitor::{Survey, WRITE_EVERY, Writer, describe};
+use crate::simulation::fail;
+use futures_util::future::join_all;
+use std::time::Duration;
+
+/// How long the verdict may take to show a problem.
+const NOTICE_BOUND: Duration = Duration::from_secs(5);
+/// How long a writer may take to notice that the service has come back.
+const WRITER_LAG: Duration = Duration::from_secs(1);
+/// How long a journal gets to become well once the faults are frozen. A longer wait would only make a seed slower.
+const WELL_WAIT: Duration = Duration::from_secs(2);
+/// How soon another cell must acknowledge a write after the loss of the serving cell.
+const TAKEOVER_BOUND: Duration = Duration::from_secs(20);
+/// How soon after the last fault every journal must be well.
+const RETURN_BOUND: Duration = Duration::from_secs(30);
+
+/// Checks the first rule for the writes that have failed since the writer's last acknowledgement.
+pub(crate) fn check_outage(cluster: &Cluster, writer: &Writer) {
+    // The first write after the acknowledgement has begun by this time.
+    let (failing_since, now) = (writer.served_at.get() + WRITE_EVERY, clock::now());
+    let surveys = cluster.monitor.surveys.borrow();
+    let late = surveys
+        .iter()
+        .rev()
+        .take_while(|survey| survey.began >= failing_since + NOTICE_BOUND);
+    for survey in late.filter(|survey| survey.ended + WRITER_LAG <= now) {
+        machine::count("a writer fails for 5 s");
+        if writer
+            .journals
+            .iter()
+            .all(|journal| survey.is_well(&journal.name))
+        {
+            fail(&format!(
+                "the verdict hides an outage: it is well at {:.3?}, and no write of {} through {} was acknowledged since {failing_since:.3?}",
+                survey.began,
+                writer.key,
+                writer.cell.get().name
+            ));
+        }
+    }
+}
+
+/// Freezes the faults, and checks the second rule for each journal that should have a standby.
+pub(crate) async fn lose_serving_cells(cluster: &Cluster) {
+    // An administrator's command may still replace a journal or remove a node.
+    let Ok(_admin) = cluster.admin.try_lock() else {
+        return;
+    };
+    tracing::info!("no fault begins or ends");
+    cluster.stage.send_replace(Stage::Frozen);
+    let journals = cluster
+        .journals
+        .get()
+        .into_iter()
+        .filter(|journal| journal.standbys() > 0);
+    let lose_if_well = |journal| async move {
+        if stays_well(cluster, journal).await {
+            lose_serving_cell(cluster, journal).await;
+        }
+    };
+    join_all(journals.map(lose_if_well)).await;
+}
+
+/// Returns true as soon as `journal` has been well for [`NOTICE_BOUND`], or false if it does not become and stay well.
+async fn stays_well(cluster: &Cluster, journal: &Journal) -> bool {
+    let (until, mut well_since) = (clock::now() + WELL_WAIT, None);
+    loop {
+        let survey = cluster.monitor.next_survey().await;
+        match survey.is_well(&journal.name) {
+            true if survey.began >= *well_since.get_or_insert(survey.began) + NOTICE_BOUND => return true,
+            true => {}
+            false if clock::now() >= until => return false,
+            false => well_since = None,
+        }
+    }
+}
+
+async fn lose_serving_cell(cluster: &Cluster, journal: &Journal) {
+    let (_, name) = facts::newest_grant(journal.id).expect("a journal that is well has a writer");
+    let lost = journal.cells.get().into_iter().find(|cell| cell.name == name);
+    let lost = lost.unwrap_or_else(|| fail(&format!("a foreign cell serves: {name} has {}", journal.name)));
+    tracing::info!("{} is well, and loses {name}", journal.name);
+    machine::count("a journal that is well loses its serving cell");
+    if cluster.lasting_faults.get() > 0 {
+        machine::count("a cell is lost while another fault lasts");
+    }
+    cluster.is_disturbed.set(true);
+    let (services, lost_at) = ([lost.proxy, lost.server, lost.replay], clock::now());
+    services.iter().for_each(|service| service.retire());
+    let is_served = |writer: &&Writer| writer.stays_in(journal) && writer.acknowledged_write.get() > lost_at;
+    eventually(&cluster.env, TAKEOVER_BOUND, || async {
+        match cluster.monitor.writers.lock().iter().any(is_served) {
+            true => Ok(()),
+            false => Err(format!(
+                "the verdict hides an unfit standby: {} was well, and no cell takes over from {name}",
+                journal.name
+            )),
+        }
+    })
+    .await;
+    tracing::info!("{} has survived, and {name} starts again", journal.name);
+    services.iter().for_each(|service| service.release());
+}
+
+/// Checks the third rule. Call it when the last fault has ended.
+pub(crate) async fn check_return(cluster: &Cluster) {
+    let until = clock::now() + RETURN_BOUND;
+    if cluster.setup.stays_well {
+        cluster.env.sleep(RETURN_BOUND).await;
+    }
+    loop {
+        let Survey { began, problems, .. } = cluster.monitor.next_survey().await;
+        match problems.iter().find(|(_, problems)| !problems.is_empty()) {
+            None => break,
+            Some((name, problems)) if began >= until => fail(&format!(
+                "the verdict does not return to well: {name}: {}",
+                describe(problems)
+            )),
+            Some(_) => {}
+        }
+    }
+    // The first rule needs surveys for as long as the writers go on.
+    cluster.wait_for(Stage::Checks).await;
+    cluster.monitor.is_done.set(true);
+}

@@ -1,0 +1,174 @@
+//! Runs the monitor, a process that asks for the verdict as `redoubt health` does. Its [`writers`] find out what a client gets.
+//!
+//! No fault hits the monitor's host, or cuts or delays its links. So a write of the monitor fails only through a fault of the service.
+
+mod writers;
+
+pub(crate) use writers::{WRITE_EVERY, Writer};
+
+use crate::cluster::admin::client_of;
+use crate::cluster::{Cluster, Shared, Stage, addresses};
+use crate::machine::host::Host;
+use crate::machine::{clock, process};
+use futures_util::future::join_all;
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_types::JournalName;
+use redoubt_verdict::{Facts, Kind, Problem, Verdict};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const SURVEY_EVERY: Duration = Duration::from_secs(1);
+
+/// The verdicts on all journals.
+#[derive(Clone, Default)]
+pub(crate) struct Survey {
+    pub(crate) began: Duration,
+    pub(crate) ended: Duration,
+    /// The problems of each journal, without those of the setup.
+    pub(crate) problems: BTreeMap<JournalName, Vec<Problem>>,
+}
+
+impl Survey {
+    pub(crate) fn is_well(&self, journal: &JournalName) -> bool {
+        self.problems.get(journal).is_some_and(Vec::is_empty)
+    }
+
+    fn kinds(&self, journal: &JournalName) -> Option<Vec<Kind>> {
+        Some(
+            self.problems
+                .get(journal)?
+                .iter()
+                .map(|problem| problem.kind)
+                .collect(),
+        )
+    }
+}
+
+pub(crate) struct Monitor {
+    pub(crate) host: Host,
+    /// All surveys so far, oldest first.
+    pub(crate) surveys: watch::Sender<Vec<Survey>>,
+    pub(crate) writers: Shared<Vec<&'static Writer>>,
+    /// Whether the checks need no more surveys.
+    pub(crate) is_done: Shared<bool>,
+}
+
+impl Monitor {
+    pub(crate) fn new() -> Monitor {
+        Monitor {
+            host: Host::add(Ipv4Addr::new(10, 0, 1, 2)),
+            surveys: watch::Sender::default(),
+            writers: Shared::default(),
+            is_done: Shared::default(),
+        }
+    }
+
+    pub(crate) fn start(&'static self, cluster: &'static Cluster) {
+        process::start("monitor", self.host, &cluster.new_disk(), |env, _| {
+            Box::pin(async move {
+                let writing = async {
+                    tokio::select! {
+                        biased;
+                        () = cluster.wait_for(Stage::Checks) => {}
+                        () = writers::run(&env, cluster) => {}
+                    }
+                };
+                tokio::join!(biased; writing, self.take_surveys(&env, cluster));
+                Ok(())
+            })
+        });
+    }
+
+    /// Waits for a survey that begins after this call.
+    pub(crate) async fn next_survey(&self) -> Survey {
+        let (now, mut surveys) = (clock::now(), self.surveys.subscribe());
+        let found = surveys
+            .wait_for(|all| all.last().is_some_and(|last| last.began >= now))
+            .await;
+        found
+            .ok()
+            .and_then(|all| all.last().cloned())
+            .expect("the monitor keeps the sender")
+    }
+
+    async fn take_surveys(&self, env: &Env, cluster: &Cluster) {
+        let mut endpoints = addresses(cluster.members());
+        let mut nodes = client_of(env, endpoints.clone(), &JournalName::default());
+        let mut last = Survey::default();
+        while !self.is_done.get() {
+            if endpoints != addresses(cluster.members()) {
+                endpoints = addresses(cluster.members());
+                nodes = client_of(env, endpoints.clone(), &JournalName::default());
+            }
+            let pause = env.timer(SURVEY_EVERY);
+            let survey = survey(env, cluster, &nodes).await;
+            for (name, problems) in &survey.problems {
+                if survey.kinds(name) != last.kinds(name) {
+                    tracing::info!("VERDICT on {name}: {}", describe(problems));
+                }
+            }
+            last = survey.clone();
+            self.surveys.send_modify(|all| all.push(survey));
+            pause.await;
+        }
+    }
+}
+
+pub(crate) fn describe(problems: &[Problem]) -> String {
+    let texts = problems
+        .iter()
+        .map(|problem| format!("[{}] {}", problem.kind.name(), problem.message));
+    texts
+        .reduce(|all, next| format!("{all} {next}"))
+        .unwrap_or_else(|| "well".to_owned())
+}
+
+async fn survey(env: &Env, cluster: &Cluster, nodes: &Client) -> Survey {
+    let (began, journals) = (clock::now(), &cluster.journals.get());
+    let listed = &nodes
+        .journals(Duration::ZERO)
+        .await
+        .map(|list| list.journals)
+        .unwrap_or_default();
+    let datasets = &redoubt_dataset::survey(env, nodes, listed).await;
+    let names = listed
+        .iter()
+        .map(|it| &it.name)
+        .chain(journals.iter().map(|it| &it.name));
+    let judge = |name: JournalName| async move {
+        let (responses, vitals) = nodes.status_with_vitals(&name).await;
+        let mut facts = Facts::new(&name, &responses, listed);
+        (facts.vitals, facts.datasets) = (&vitals, datasets);
+        if let Some(journal) = journals.iter().find(|journal| journal.name == name) {
+            facts.standbys_min = journal.standbys();
+        }
+        let mut problems = Verdict::of(&facts).problems;
+        problems.retain(|problem| !is_of_the_setup(cluster, problem));
+        (name, problems)
+    };
+    let problems = join_all(BTreeSet::from_iter(names.cloned()).into_iter().map(judge)).await;
+    Survey {
+        began,
+        ended: clock::now(),
+        problems: problems.into_iter().collect(),
+    }
+}
+
+/// Whether the simulated cluster really has this problem, and keeps it without any fault.
+fn is_of_the_setup(cluster: &Cluster, problem: &Problem) -> bool {
+    match problem.kind {
+        Kind::FewMembers => cluster.members().lock().len() < 3,
+        // The nodes have no TLS, and the servers and replays have no password.
+        Kind::Setting => [
+            "Any host that reaches",
+            "anybody who reaches",
+            "anyone who can reach",
+        ]
+        .iter()
+        .any(|words| problem.message.contains(words)),
+        _ => false,
+    }
+}

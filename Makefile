@@ -243,8 +243,10 @@ remedies: servers versions nextest test-build
 server-faults: servers versions nextest test-build
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --success-output final -E 'test(/^server_faults::/)'
 
-calm: servers release
-	CALM_MINUTES=$(CALM_MINUTES) $(LONG_RUN) --test remedies -- --ignored --nocapture calm::
+# This uses Cargo's own runner, as the other long runs do.
+calm: servers test-build
+	CALM_MINUTES=$(CALM_MINUTES) REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" \
+		$(CARGO) test --workspace $(PLANTED) --test remedies -- --ignored --nocapture calm::
 
 # Creates network namespaces, so it needs root.
 hosts: servers networks release

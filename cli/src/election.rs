@@ -34,9 +34,15 @@ pub(crate) fn lacks_confirmation(responses: &[NodeResponse], view: &View) -> boo
     !view.confirmed && is_majority(statuses.map(|status| status.members.len()))
 }
 
-/// Whether the leader is so new that some cells may not have reported to it yet.
-pub(crate) fn has_new_leader(vitals: &VitalsByNode) -> bool {
-    vitals.values().any(|vitals| vitals.is_new_leader)
+/// Whether the leader is so new that the serving cell and its `standbys` have not all reported to it yet.
+pub(crate) fn awaits_cells(responses: &[NodeResponse], vitals: &VitalsByNode, standbys: usize) -> bool {
+    let mut statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
+    statuses.any(|status| {
+        let is_new_leader = vitals
+            .get(&status.identity.node)
+            .is_some_and(|vitals| vitals.is_new_leader);
+        is_new_leader && status.cells.len() <= standbys
+    })
 }
 
 /// Whether most members of a journal answer, but no member leads.

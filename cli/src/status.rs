@@ -5,7 +5,7 @@ mod view;
 
 use crate::args::Journal;
 use crate::declared::DeclaredReader;
-use crate::election::{ElectionWait, has_new_leader, lacks_confirmation, lacks_leader};
+use crate::election::{ElectionWait, awaits_cells, lacks_confirmation, lacks_leader};
 use crate::failure::{self, Failure};
 use crate::journal::list::Summary;
 use crate::journal_name;
@@ -41,7 +41,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         );
         let ((responses, vitals), list, _) = &results;
         let is_electing = lacks_confirmation(responses, &View::new(responses, env.wall()))
-            || has_new_leader(vitals)
+            || awaits_cells(responses, vitals, redoubt_verdict::STANDBYS_MIN)
             || list.iter().flat_map(|list| &list.journals).any(lacks_leader);
         // Ask again if host names were still being looked up, so that a slow name server does not make the nodes look unreachable.
         if !(env.net().finish_look_ups().await || (is_electing && wait.pause().await)) {

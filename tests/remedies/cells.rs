@@ -228,6 +228,9 @@ async fn an_unsafe_setting_is_named_with_the_flags_that_end_it() {
         cell.kill().await;
         cell.server.set_flag("--enable-debug-command", "no");
         cell.server.set_flag(&flag("requirepass"), "secret");
+        cell.server.set_flag(&flag("masterauth"), "secret");
+        cell.replay
+            .set_flag(&flag("--listen-password-file"), file.display());
         cell.proxy
             .set_flag(&flag("--upstream-password-file"), file.display());
         cell.replay

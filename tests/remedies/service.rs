@@ -119,7 +119,7 @@ async fn an_outage_that_no_standby_would_end_shows_everywhere() {
     assert_eq!(problem.level, "down");
     wait_for_status(&deployment.cells[serving], "/primary", 503).await;
     wait_for_status(&deployment.cells[standby], "/ready", 503).await;
-    wait_for_flags("s_down,o_down,master").await;
+    wait_for_flags("s_down,o_down,master,disconnected").await;
     assert_eq!(epoch(&deployment).await, first_epoch);
 
     problem.advises("free space");
@@ -285,6 +285,8 @@ async fn a_shard_names_slots_that_its_server_does_not_serve() {
     send(server, "CLUSTER DELSLOTS 7").await;
     let problem = deployment.wait_for("commands_refused", "slots").await;
     send(server, "CONFIG SET cluster-require-full-coverage yes").await;
+    // The server judges its state only after a change of its slots.
+    send(server, "CLUSTER DELSLOTS 8").await;
     let outage = deployment.wait_for("not_served", "CLUSTERDOWN").await;
     assert!(try_send(port, "SET k v").await.is_err());
 

@@ -44,6 +44,11 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     let (mut fit, mut unfit) = (0, 0);
     for (cell, age) in &leader.cells {
         if is_silent(*age) {
+            // A cell that has restarted at another address has two reports. `few_standbys` shows the loss of a namesake.
+            let is_namesake = |(other, age): &(Cell, Duration)| other.name == cell.name && !is_silent(*age);
+            if !is_writer(cell) && leader.cells.iter().any(is_namesake) {
+                continue;
+            }
             unfit += usize::from(!is_writer(cell));
             let message = format!("Cell {} has not reported for {} s.", cell.name, age.as_secs());
             problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));

@@ -333,6 +333,19 @@ fn only_the_writers_probe_makes_a_journal_down() {
 }
 
 #[test]
+fn a_cell_that_has_moved_to_another_address_is_not_silent() {
+    let former = (cell("b", 3).0, Duration::from_secs(30));
+    assert_eq!(
+        after(|c| c.leader().cells.push(former.clone())).level,
+        Level::Well
+    );
+    assert_finds(&[Kind::FewStandbys], "Only 1 of 2", |c| {
+        c.leader().cells.push(former);
+        c.standbys_min = 2;
+    });
+}
+
+#[test]
 fn a_missing_report_counts_only_once_the_leader_has_had_time_for_it() {
     assert_finds(
         &[Kind::CellSilent],

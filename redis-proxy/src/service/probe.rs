@@ -207,7 +207,7 @@ impl Probe {
             tracing::info!(
                 error,
                 "the probe sends PING instead of a write, so some faults show only when clients are refused. Give the proxy's user \
-                 `+setrange ~{PROBE_KEY}*`"
+                 `+setrange ~{PROBE_KEY}*`, which counts from the next takeover on"
             );
         }
         // Any other error, such as `WRONGTYPE`, comes after the server's checks.

@@ -103,8 +103,9 @@ impl Audit {
                 "anybody who reaches {port} may use the server: it has no password, and its protected mode does not apply to the \
                  proxy's clients (docs/setup/security.md)"
             );
-            let remedy = "Restart the server with `requirepass PASSWORD`, `redoubt-proxy` with `--upstream-password-file FILE`, and \
-                          `redoubt-replay` with `--replica-password-file FILE`. Or give the proxy a `--listen` on loopback.";
+            let remedy = "Write a password to a file. Restart the server with `requirepass PASSWORD` and `masterauth PASSWORD`, \
+                          `redoubt-proxy` with `--upstream-password-file FILE`, and `redoubt-replay` with `--replica-password-file FILE` \
+                          and `--listen-password-file FILE`. Or give the proxy a `--listen` on loopback.";
             found.push((PASSWORD, with_remedy(&why, remedy)));
         }
         for name in LOCAL_SETTINGS {

@@ -365,7 +365,7 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
                 let failed = "the server refuses the proxy's replication link";
                 retry.failed(
                     env.now(),
-                    remedy::warning(Topic::Outage, failed, why, target.upstream.address()),
+                    remedy::warning(Topic::Outage, failed, why, &target.upstream),
                 );
                 reached_at = env.now();
             }

@@ -17,8 +17,8 @@ use redoubt_types::warning::{Topic, Warning};
 pub(crate) struct Service {
     /// The fault that has lasted too long, if there is one.
     pub(crate) warning: Option<Warning>,
-    /// Whether the cell asks for a handover to a fit standby.
-    pub(crate) gives_way: bool,
+    /// The fault for which the cell asks for a handover to a fit standby.
+    pub(crate) gives_way: Option<fault::Fault>,
 }
 
 impl Service {

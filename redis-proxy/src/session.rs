@@ -214,7 +214,7 @@ impl Session {
 
     /// Returns the warning that `failed` because of the server's `error`.
     pub(crate) fn warning(&self, topic: Topic, failed: &str, error: impl fmt::Display) -> Warning {
-        remedy::warning(topic, failed, error, self.upstream.address())
+        remedy::warning(topic, failed, error, &self.upstream)
     }
 
     fn counters(&self) -> MutexGuard<'_, SessionCounters> {

@@ -268,7 +268,7 @@ impl Cell {
                 Event::Failed(why) | Event::Refused(why) | Event::CaptureRefused(why)
                     if changes_something =>
                 {
-                    let (failed, server) = ("a step of the takeover fails", self.upstream.address());
+                    let (failed, server) = ("a step of the takeover fails", &self.upstream);
                     retry.failed(self.env.now(), remedy::warning(Topic::Retry, failed, why, server));
                 }
                 _ => {}
@@ -316,8 +316,8 @@ impl Cell {
             // Only a bug can lead here. Starting over is harmless, and uses up one epoch.
             _ => EndReason::ServerChanged("there is no lease or no link to serve with".to_owned()),
         };
-        if self.service.send_replace(Service::default()).gives_way {
-            self.give_way_limit.record(self.env.now());
+        if let Some(fault) = self.service.send_replace(Service::default()).gives_way {
+            self.give_way_limit.record(fault, self.env.now());
         }
         if matches!(reason, EndReason::Shutdown | EndReason::ServerChanged(_)) {
             // Release the lease, so that a cell with a working server need not wait until it expires.
@@ -401,12 +401,13 @@ impl Cell {
         }
         let probe = Probe::new(
             self.env.clone(),
+            (self.client.clone(), self.holder),
             Arc::clone(&session),
             self.durations.refusals.clone(),
         );
         let _probe = self
             .env
-            .spawn(probe.run(self.give_way_limit, self.service.clone()));
+            .spawn(probe.run(self.give_way_limit.clone(), self.service.clone()));
         let mut hand_over = self.hand_over.subscribe();
         let (env, leaving) = (self.env.clone(), Arc::clone(&session));
         let mut adopted = self

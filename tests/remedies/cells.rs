@@ -102,7 +102,7 @@ async fn missing_cells_are_named_until_they_run() {
 }
 
 #[tokio::test]
-#[ignore = "it restarts a server four times"]
+#[ignore = "it restarts a server five times"]
 async fn a_standby_whose_takeover_would_fail_is_unfit() {
     let mut deployment = Deployment::start(Mode::Plain, CellOptions::default()).await;
     let standby = deployment.standby().await;
@@ -120,11 +120,14 @@ async fn a_standby_whose_takeover_would_fail_is_unfit() {
 
     send(server, "ACL SETUSER default -psync").await;
     let problem = deployment.wait_for("cell_unfit", "psync").await;
-    send(
-        server,
-        &problem.quoted("ACL").replace("USER +COMMAND", "default +psync"),
-    )
-    .await;
+    send(server, problem.quoted("ACL")).await;
+    deployment.wait_until_well().await;
+
+    let mut holder = redoubt_tests::connect(server).await;
+    redoubt_tests::exec(&mut holder, ("CONFIG", "SET", "maxclients", 1)).await;
+    let problem = deployment.wait_for("cell_unfit", "max number of clients").await;
+    problem.advises("restart the server with a larger `maxclients`");
+    deployment.cells[standby].server.restart().await;
     deployment.wait_until_well().await;
 
     for (flags, words, advice) in [

@@ -205,10 +205,11 @@ async fn a_small_output_limit_survives_a_handover() {
 #[ignore = "each fault must last 3 s"]
 async fn a_pause_and_a_script_are_named_and_cause_no_handover() {
     let options = CellOptions::default().flags("server", "--busy-reply-threshold 100");
-    let deployment = Deployment::start(Mode::Plain, options).await;
-    let (port, first_epoch) = (
-        deployment.cells[deployment.serving().await].port,
-        epoch(&deployment).await,
+    let mut deployment = Deployment::start(Mode::Plain, options).await;
+    let (serving, first_epoch) = (deployment.serving().await, epoch(&deployment).await);
+    let (port, server) = (
+        deployment.cells[serving].port,
+        deployment.cells[serving].server_port,
     );
     send(port, "CLIENT PAUSE 600000 WRITE").await;
     send(
@@ -224,7 +225,7 @@ async fn a_pause_and_a_script_are_named_and_cause_no_handover() {
     let mut client = RawClient::connect(port).await;
     client.send(&[b"EVAL", b"while true do end", b"0"]).await;
     send(
-        port,
+        server,
         deployment.wait_for("not_served", "script").await.quoted("SCRIPT"),
     )
     .await;
@@ -234,18 +235,36 @@ async fn a_pause_and_a_script_are_named_and_cause_no_handover() {
     client
         .send(&[b"EVAL", b"redis.call('SET', 'k', 1) while true do end", b"0"])
         .await;
-    deployment
-        .run(
-            deployment
-                .wait_for("not_served", "script")
-                .await
-                .quoted("redoubt"),
-        )
-        .await;
+    let problem = deployment.wait_for("not_served", "script").await;
+    // The server ends without a reply.
+    try_send(server, problem.quoted("SHUTDOWN")).await.unwrap_err();
+    eventually("the server's end", SOON, || {
+        std::future::ready(ensure(deployment.cells[serving].server.has_ended(), "it runs"))
+    })
+    .await;
+    deployment.cells[serving].server.start();
+    deployment.wait_until_well().await;
     assert_eq!(
         query::<Option<String>>(&mut connect(port).await, ("GET", "k")).await,
         None
     );
+}
+
+#[tokio::test]
+#[ignore = "the fault must last 3 s"]
+async fn a_cell_with_less_memory_gives_way_even_to_a_standby_that_was_paused() {
+    let options = CellOptions::default().flags("server", "--repl-ping-replica-period 3600");
+    let deployment = Deployment::start(Mode::Plain, options).await;
+    let (first, second) = (deployment.serving().await, deployment.standby().await);
+    send(deployment.cells[second].server_port, "CLIENT PAUSE 600000 WRITE").await;
+    send(deployment.cells[first].server_port, "CONFIG SET maxmemory 1").await;
+    wait_for_writer(&deployment, second).await;
+    let port = deployment.cells[first].port;
+    send(port, "SET k v").await;
+    let problem = deployment.wait_for("setting", "maxmemory=1").await;
+    send(port, problem.quoted("CONFIG SET maxmemory 0")).await;
+    deployment.wait_until_well().await;
+    assert_eq!(deployment.serving().await, second);
 }
 
 #[tokio::test]

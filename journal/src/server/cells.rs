@@ -21,6 +21,9 @@ const REPORT_FRESH_FOR: Duration = Duration::from_secs(2);
 const FORGET_CELL_AFTER: Duration = Duration::from_secs(60);
 /// A new leader has a report of every running cell after this time. A cell's report may wait 2 s for the former leader.
 const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
+/// A silent cell counts as reporting again once its reports have arrived over this time. When a cut link returns, it first delivers old
+/// reports, all at once.
+const RETURN_AFTER: Duration = Duration::from_millis(400);
 /// How long the successor may take to catch up. The current writer keeps serving during this time.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a planned handover reserves the lease for the successor.
@@ -42,6 +45,8 @@ struct CellReports {
     /// The Raft term in which this node has collected the reports, and since when.
     term: (u64, BootTime),
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
+    /// For each cell that was silent, when a report arrived again.
+    returning: BTreeMap<u64, BootTime>,
     /// A planned handover, and the offset that the successor's server must reach before the handover begins. The wait matters if the replay
     /// that feeds the successor's server stalls. Without the wait, the writer would already have stopped, and no cell would accept writes
     /// until that replay continued.
@@ -56,6 +61,20 @@ struct CellReports {
 }
 
 impl CellReports {
+    /// Returns the time to record for a report of `holder` that arrives `now`.
+    fn time_of_report(&mut self, holder: u64, now: BootTime) -> BootTime {
+        self.returning
+            .retain(|_, since| now.since(*since) < REPORT_FRESH_FOR);
+        let last = self.cells.get(&holder).map(|(_, at)| *at);
+        let Some(last) = last.filter(|last| now.since(*last) > FIRST_REPORTS_WITHIN) else {
+            return now;
+        };
+        match now.since(*self.returning.entry(holder).or_insert(now)) < RETURN_AFTER {
+            true => last,
+            false => now,
+        }
+    }
+
     /// Whether a handover away from the writer of `epoch` is planned, or has begun.
     fn hands_over(&self, epoch: Epoch, now: BootTime) -> bool {
         let planned = [self.hand_over, self.catching_up.map(|(planned, _)| planned)];
@@ -116,12 +135,13 @@ impl Cells {
     /// Records a cell's report.
     pub(crate) fn put(&self, cell: v1::Cell, now: BootTime) {
         let mut reports = self.lock_reports();
+        let reported_at = reports.time_of_report(cell.holder, now);
         // A restarted proxy has a new holder id, but belongs to the same cell. So the name and the address identify a cell.
         let is_same_cell = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
         reports
             .cells
             .retain(|_, (old, at)| now.since(*at) < FORGET_CELL_AFTER && !is_same_cell(old));
-        reports.cells.insert(cell.holder, (cell, now));
+        reports.cells.insert(cell.holder, (cell, reported_at));
         reports.begin_hand_over(now);
         if reports.cells.len() > CELLS_MAX
             && let Some(oldest) = reports
@@ -371,6 +391,22 @@ mod tests {
         assert_eq!(cells.give_way(writer, at(500)).unwrap().holder, 2);
         assert_eq!(cells.give_way(writer, at(1000)), None);
         assert!(cells.must_hand_over(Epoch::FIRST, at(1000)));
+    }
+
+    #[test]
+    fn a_burst_of_old_reports_does_not_end_a_cells_silence() {
+        let cells = Cells::default();
+        for (ms, age_ms) in [
+            (0, 0),
+            (6000, 6000),
+            (6001, 6001),
+            (9000, 9000),
+            (9500, 0),
+            (9600, 0),
+        ] {
+            cells.put(cell(2, 50, ""), at(ms));
+            assert_eq!(cells.all(at(ms))[0].age_ms, age_ms);
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
-use redoubt_types::warning::split_remedy;
+use redoubt_types::warning::{Topic, split_remedy};
 use std::time::Duration;
 
 /// A cell reports twice a second. One report may wait 2 s for a silent node.
@@ -69,7 +69,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             warnings.map(|text| Problem::from_warning(facts, &format!("Cell {}: ", cell.name), text));
         // A former writer's report may be older than the takeover.
         problems.extend(warnings.filter(|problem| problem.level < Level::Down || is_writer(cell)));
-        problems.extend(serving.and_then(|serving| differing_settings(cell, serving)));
+        problems.extend(serving.and_then(|serving| differing_settings(facts, cell, serving)));
     }
     let vitals = facts.vitals.get(&leader.identity.node);
     if !has_serving_cell || vitals.is_some_and(|vitals| vitals.is_new_leader) {
@@ -158,7 +158,7 @@ fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<
     })
 }
 
-fn differing_settings(cell: &Cell, serving: &Cell) -> Option<Problem> {
+fn differing_settings(facts: &Facts<'_>, cell: &Cell, serving: &Cell) -> Option<Problem> {
     // A cell reports no settings until it has read them from its server.
     let differs = |setting: &&String| !serving.settings.is_empty() && !serving.settings.contains(setting);
     let differing = Vec::from_iter(cell.settings.iter().filter(differs).map(String::as_str));
@@ -173,6 +173,10 @@ fn differing_settings(cell: &Cell, serving: &Cell) -> Option<Problem> {
                              them. The proxy's own user must be in every server's configuration."
                 .to_owned(),
             ("databases", Some(wanted)) => format!("Restart every server with `databases {wanted}`."),
+            // The serving cell's value may be the cause of its fault.
+            _ if serving.warnings.iter().any(|text| Topic::of(text) == Topic::WritesFail) => {
+                format!("Send `CONFIG SET {}` to a proxy.", setting.replacen('=', " ", 1))
+            }
             (_, wanted) => format!("Send `CONFIG SET {name} {}` to a proxy.", wanted.unwrap_or("VALUE")),
         }
     };
@@ -182,7 +186,7 @@ fn differing_settings(cell: &Cell, serving: &Cell) -> Option<Problem> {
         differing.join(", ")
     );
     let remedies = Vec::from_iter(differing.iter().map(remedy)).join(" ");
-    (!differing.is_empty()).then(|| Problem::new(Kind::Setting, message, remedies))
+    (!differing.is_empty()).then(|| Problem::new(Kind::Setting, message, facts.name_journal(&remedies)))
 }
 
 /// Ends a reported text with one full stop.

@@ -255,10 +255,14 @@ impl<'a> Facts<'a> {
         self.responses.iter().filter_map(|(_, s)| s.as_ref().ok())
     }
 
-    /// Adds this journal's name to the commands in a program's remedy that need it.
+    /// Adds this journal's name to the commands and proxies in a program's remedy.
     fn name_journal(&self, remedy: &str) -> String {
         let commands = ["failover", "compact", "status", "events"];
-        commands.iter().fold(remedy.to_owned(), |remedy, words| {
+        let remedy = match self.journal.is_default() {
+            true => remedy.to_owned(),
+            false => remedy.replace("to a proxy", &format!("to a proxy of {}", self.journal)),
+        };
+        commands.iter().fold(remedy, |remedy, words| {
             remedy.replace(&format!("`redoubt {words}`"), &self.command(words))
         })
     }

@@ -2,6 +2,7 @@
 
 use super::remedy::{self, OR_FAIL_OVER, REACH_THE_NODES};
 use crate::inspect::pause::PauseKind;
+use crate::upstream::Upstream;
 use redoubt_types::warning::{Topic, Warning};
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ impl Refusal {
 
 /// Why a probe has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// A client has sent `CLIENT PAUSE` through the proxy.
     Paused(PauseKind),
     /// A script keeps the server busy.
@@ -62,6 +63,8 @@ pub(super) enum Fault {
     NoNewConnection(String),
     /// The server refuses the write with this error.
     Refused(Refusal, String),
+    /// The server refuses the write with this `OOM` error, and every fit standby has a higher `maxmemory`.
+    LessMemory(String),
     /// The server answers other commands, but not the write.
     WritesHeld,
     /// The barrier task gets no answer, so no reply is released.
@@ -99,7 +102,7 @@ impl Fault {
         match self {
             Fault::Refused(refusal, _) => *refusal != Refusal::Oom,
             Fault::NoNewConnection(error) => !error.contains("max number of clients"),
-            Fault::WritesHeld | Fault::NoBarrier => true,
+            Fault::LessMemory(_) | Fault::WritesHeld | Fault::NoBarrier => true,
             Fault::Paused(_)
             | Fault::Busy
             | Fault::Silent(_)
@@ -109,8 +112,9 @@ impl Fault {
         }
     }
 
-    /// Describes the fault of the server at the address `server`.
-    pub(super) fn warning(&self, server: &str) -> Warning {
+    /// Describes the fault of `server`.
+    pub(super) fn warning(&self, server: &Upstream) -> Warning {
+        let address = server.address();
         match self {
             Fault::Paused(PauseKind::Write) => Warning::new(
                 Topic::WritesFail,
@@ -131,7 +135,7 @@ impl Fault {
                 Topic::Outage,
                 format!("the server does not answer: {why}"),
                 format!(
-                    "If the server at {server} runs a long command, wait, and find that command with `SLOWLOG GET`. Otherwise restart the \
+                    "If the server at {address} runs a long command, wait, and find that command with `SLOWLOG GET`. Otherwise restart the \
                      server. {OR_FAIL_OVER}"
                 ),
             ),
@@ -149,11 +153,12 @@ impl Fault {
                 };
                 remedy::warning(topic, "the server refuses a write", error, server)
             }
+            Fault::LessMemory(error) => Fault::Refused(Refusal::Oom, error.clone()).warning(server),
             Fault::WritesHeld => Warning::new(
                 Topic::WritesFail,
                 "the server holds them back, because a direct client has paused it or it shuts down",
                 format!(
-                    "Send `CLIENT UNPAUSE` or `SHUTDOWN ABORT` to the server at {server}. {OR_FAIL_OVER}"
+                    "Send `CLIENT UNPAUSE` or `SHUTDOWN ABORT` to the server at {address}. {OR_FAIL_OVER}"
                 ),
             ),
             Fault::NoBarrier => Warning::new(
@@ -161,7 +166,7 @@ impl Fault {
                 "the proxy's barrier gets no answer, so no reply is released",
                 format!(
                     "Let the proxy's user run INFO, COMMAND and CLIENT INFO, and send \
-                     `CONFIG SET client-output-buffer-limit \"normal 0 0 0\"` to the server at {server}. {OR_FAIL_OVER}"
+                     `CONFIG SET client-output-buffer-limit \"normal 0 0 0\"` to the server at {address}. {OR_FAIL_OVER}"
                 ),
             ),
             Fault::NoCommit => Warning::new(

@@ -2,7 +2,7 @@
 //!
 //! A fault that no standby can foresee may hit every cell in turn. Say that cell A gives way at 0 s, B fails too and gives way at 4 s, and
 //! A fails again at once. A must now stay, or the handovers would never end. So a cell gives way only for a fault that begins some time
-//! after its last handover of this kind, and that time doubles with each such handover.
+//! after its last handover for a fault of that kind, and that time doubles with each such handover.
 
 use super::fault::Fault;
 use redoubt_env::planted;
@@ -14,21 +14,40 @@ const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
 /// Limits how often a cell gives way. It outlasts the cell's sessions.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct GiveWayLimit {
-    /// A fault that begins earlier causes no handover.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GiveWayLimit(Vec<GaveWay>);
+
+/// The last handover for one kind of fault.
+#[derive(Clone, Debug)]
+struct GaveWay {
+    fault: Fault,
+    /// Such a fault causes no handover if it begins earlier.
     not_before: BootTime,
     pause: Duration,
 }
 
 impl GiveWayLimit {
-    /// Records that the cell has given way.
-    pub(crate) fn record(&mut self, now: BootTime) {
-        self.pause = match now.since(self.not_before) > FORGET_AFTER {
-            true => FIRST_PAUSE,
-            false => (self.pause * 2).max(FIRST_PAUSE),
-        };
-        self.not_before = now.plus(self.pause);
+    /// Records that the cell has given way because of `fault`.
+    pub(crate) fn record(&mut self, fault: Fault, now: BootTime) {
+        let earlier = self
+            .0
+            .extract_if(.., |earlier| earlier.fault.is_like(&fault))
+            .next();
+        let earlier = earlier.filter(|earlier| now.since(earlier.not_before) <= FORGET_AFTER);
+        let pause = earlier.map_or(FIRST_PAUSE, |earlier| earlier.pause * 2);
+        let not_before = now.plus(pause);
+        self.0.push(GaveWay {
+            fault,
+            not_before,
+            pause,
+        });
+    }
+
+    fn allows(&self, fault: &Fault, since: BootTime) -> bool {
+        !self
+            .0
+            .iter()
+            .any(|earlier| earlier.fault.is_like(fault) && since < earlier.not_before)
     }
 }
 
@@ -53,6 +72,8 @@ struct Failing {
 pub(super) struct Lasting<'a> {
     pub(super) fault: &'a Fault,
     pub(super) gives_way: bool,
+    /// Whether only the limit keeps the cell from giving way.
+    pub(super) is_held_back: bool,
 }
 
 impl Meter {
@@ -80,8 +101,8 @@ impl Meter {
         let since = earlier.as_ref().map_or(began, |earlier| earlier.since);
         // One failed probe never causes a handover, because the proxy itself may have been paused meanwhile.
         let repeated = earlier.filter(|earlier| earlier.fault.is_like(&fault));
-        let gives_way = fault.is_local()
-            && since >= self.limit.not_before
+        let is_allowed = self.limit.allows(&fault, since);
+        let is_due = fault.is_local()
             && repeated
                 .as_ref()
                 .is_some_and(|earlier| now.since(earlier.same_since) >= fault.patience());
@@ -94,7 +115,11 @@ impl Meter {
                 same_since,
             })
             .fault;
-        (now.since(since) >= fault.patience()).then_some(Lasting { fault, gives_way })
+        (now.since(since) >= fault.patience()).then_some(Lasting {
+            fault,
+            gives_way: is_due && is_allowed,
+            is_held_back: is_due && !is_allowed,
+        })
     }
 }
 
@@ -161,14 +186,26 @@ mod tests {
     fn a_fault_that_follows_the_writer_stops_causing_handovers() {
         for cells in 2..=5 {
             let (mut limits, mut now_ms, mut handovers) = (vec![GiveWayLimit::default(); cells], 0, 0);
-            while let (_, Some(after_ms)) = fail(limits[handovers % cells], &Fault::WritesHeld, now_ms) {
+            while let (_, Some(after_ms)) =
+                fail(limits[handovers % cells].clone(), &Fault::WritesHeld, now_ms)
+            {
                 now_ms += after_ms + 500;
-                limits[handovers % cells].record(at(now_ms));
+                limits[handovers % cells].record(Fault::WritesHeld, at(now_ms));
                 handovers += 1;
                 assert!(handovers <= 2 * cells, "{cells} cells");
             }
-            // The cell gives way again for a fault that begins later.
-            assert!(fail(limits[0], &Fault::WritesHeld, now_ms + 60_000).1.is_some());
+            // The cell gives way again for another fault, and for the same fault if that begins later.
+            let limit = &limits[handovers % cells];
+            assert!(
+                fail(limit.clone(), &refused(Refusal::NoReplicas), now_ms)
+                    .1
+                    .is_some()
+            );
+            assert!(
+                fail(limit.clone(), &Fault::WritesHeld, now_ms + 60_000)
+                    .1
+                    .is_some()
+            );
         }
     }
 }

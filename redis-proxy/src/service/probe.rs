@@ -1,8 +1,8 @@
 //! Probes the path of a client's write twice a second: a connection, the server's checks, the barrier, the commit and the lease.
 //!
 //! The write is `SETRANGE KEY 0 ""`. The server checks it like any write that needs memory. But an empty value changes nothing, whether the
-//! key exists or not. So the probe adds no byte to the stream. It makes no request to the journal either, and only waits for the commits and
-//! renewals that happen anyway.
+//! key exists or not. So the probe adds no byte to the stream. While it passes, it makes no request to the journal either. It only waits
+//! for the commits and renewals that happen anyway.
 
 use super::Service;
 use super::fault::{Fault, PATIENCE, Refusal};
@@ -10,13 +10,15 @@ use super::meter::{GiveWayLimit, Meter};
 use super::refusals::{RefusalCounter, RefusalTotals};
 use crate::hold::ReleasePoint;
 use crate::session::Session;
+use crate::standby::report::fit_standbys;
 use crate::upstream::barrier::{BARRIER, BarrierResult, barrier_result_of};
 use crate::upstream::{Control, OWN, PROBE_KEY, ProveError, prove};
+use redoubt_client::{Cell, Client};
 use redoubt_env::{Env, planted};
 use redoubt_resp::reply::Value;
 use redoubt_shards::{Slots, slot_of};
 use redoubt_types::warning::Topic;
-use redoubt_types::{BootTime, Offset};
+use redoubt_types::{BootTime, HolderId, Offset};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +35,8 @@ const QUICK: Duration = Duration::from_millis(250);
 /// The probe of one session.
 pub(crate) struct Probe {
     env: Env,
+    /// The journal, and this process's id there.
+    journal: (Client, HolderId),
     session: Arc<Session>,
     control: Option<Control>,
     /// When the probe next opens a connection.
@@ -43,10 +47,16 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(crate) fn new(env: Env, session: Arc<Session>, totals: RefusalTotals) -> Self {
+    pub(crate) fn new(
+        env: Env,
+        journal: (Client, HolderId),
+        session: Arc<Session>,
+        totals: RefusalTotals,
+    ) -> Self {
         Probe {
             connect_at: env.now(),
             env,
+            journal,
             session,
             control: None,
             key: Some(PROBE_KEY.to_owned()),
@@ -57,12 +67,15 @@ impl Probe {
     /// Probes until the session ends or begins to hand over, and publishes the result in `service`.
     pub(crate) async fn run(mut self, limit: GiveWayLimit, service: watch::Sender<Service>) {
         let (env, session) = (self.env.clone(), Arc::clone(&self.session));
-        let (mut meter, server) = (Meter::new(limit), session.upstream.address());
+        let (mut meter, server) = (Meter::new(limit), &session.upstream);
         loop {
             let began = env.now();
             let result = match self.probe().await {
                 // A busy server makes each step fail in its own way.
                 Err(_) if session.hold.is_busy() => Err(Fault::Busy),
+                Err(Fault::Refused(Refusal::Oom, error)) if self.have_standbys_more_memory().await => {
+                    Err(Fault::LessMemory(error))
+                }
                 result => result,
             };
             if !session.is_open() {
@@ -72,9 +85,13 @@ impl Probe {
             let measured = match lasting.filter(|_| !planted::on("probe_is_not_reported")) {
                 Some(lasting) => {
                     self.refusals.end_series();
+                    let mut warning = lasting.fault.warning(server);
+                    if lasting.is_held_back {
+                        warning.remedy += " The cell has just given way for such a fault, so only `redoubt failover` makes it hand over again.";
+                    }
                     Service {
-                        warning: Some(lasting.fault.warning(server)),
-                        gives_way: lasting.gives_way,
+                        warning: Some(warning),
+                        gives_way: lasting.gives_way.then(|| lasting.fault.clone()),
                     }
                 }
                 None => Service {
@@ -82,12 +99,31 @@ impl Probe {
                         .refusals
                         .warning(server)
                         .filter(|_| !planted::on("probe_is_not_reported")),
-                    gives_way: false,
+                    gives_way: None,
                 },
             };
             service.send_if_modified(|published| publish(published, measured));
             env.sleep_until(began.plus(PROBE_EVERY)).await;
         }
+    }
+
+    /// Whether the cells report that every fit standby has a higher `maxmemory` than this server.
+    async fn have_standbys_more_memory(&mut self) -> bool {
+        let limit = |cell: &Cell| {
+            let bytes: u64 = cell
+                .settings
+                .iter()
+                .find_map(|it| it.strip_prefix("maxmemory="))?
+                .parse()
+                .ok()?;
+            Some(if bytes == 0 { u64::MAX } else { bytes })
+        };
+        let Some((own, standbys)) = fit_standbys(&self.journal.0, self.journal.1).await else {
+            return false;
+        };
+        limit(&own).is_some()
+            && !standbys.is_empty()
+            && standbys.iter().all(|standby| limit(standby) > limit(&own))
     }
 
     /// Each step has its own time limit, because a slow server makes every step slow.
@@ -244,7 +280,7 @@ fn publish(published: &mut Service, measured: Service) -> bool {
         Some(warning) => tracing::warn!("{warning}"),
         None => tracing::info!("clients are served again"),
     }
-    if measured.gives_way && !published.gives_way {
+    if measured.gives_way.is_some() && published.gives_way.is_none() {
         tracing::warn!("this cell asks the leader for a handover to a fit standby");
     }
     std::mem::replace(published, measured) != *published

@@ -5,6 +5,7 @@
 
 use super::fault::{PATIENCE, Refusal};
 use super::remedy;
+use crate::upstream::Upstream;
 use redoubt_resp::info::parse_info;
 use redoubt_types::BootTime;
 use redoubt_types::warning::{Topic, Warning};
@@ -51,6 +52,9 @@ impl RefusalCounter {
             let new = counts[refusal as usize].saturating_sub(known[refusal as usize]);
             if new > 0 {
                 self.totals[refusal as usize].fetch_add(new, Ordering::Relaxed);
+            }
+            // The probe finds the other refusals even without its write. And a script may return an error of its own that begins with `READONLY`.
+            if new > 0 && matches!(refusal, Refusal::Oom | Refusal::NoReplicas | Refusal::ClusterDown) {
                 let first = self.series.map_or(now, |(_, first, _)| first);
                 self.series = Some((refusal, first, now));
             }
@@ -69,15 +73,11 @@ impl RefusalCounter {
         self.series = None;
     }
 
-    /// Returns a warning if the server at the address `server` keeps refusing commands.
-    pub(super) fn warning(&self, server: &str) -> Option<Warning> {
+    /// Returns a warning if `server` keeps refusing commands.
+    pub(super) fn warning(&self, server: &Upstream) -> Option<Warning> {
         let (refusal, first, last) = self.series?;
         let error = format!("{} errors", refusal.code());
-        let remedy = match refusal {
-            // The count does not say which file has failed.
-            Refusal::Misconf => "Make the server's `dir` writable, and free space there.".to_owned(),
-            _ => remedy::for_error(&error, server),
-        };
+        let remedy = remedy::for_error(&error, server);
         (last.since(first) >= PATIENCE)
             .then(|| Warning::new(Topic::Refusals, format!("clients keep getting {error}"), remedy))
     }
@@ -106,7 +106,7 @@ mod tests {
             if is_own {
                 counter.add_own(Refusal::Oom);
             }
-            let warning = counter.warning("host:1");
+            let warning = counter.warning(&"host:1".to_owned().into());
             assert_eq!(
                 warning.is_some_and(|it| it.remedy.contains("maxmemory")),
                 warns,

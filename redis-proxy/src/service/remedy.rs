@@ -1,5 +1,6 @@
 //! Chooses the remedy for an error of the server, or of a connection to it. This module is pure.
 
+use crate::upstream::Upstream;
 use redoubt_types::Offset;
 use redoubt_types::warning::{Topic, Warning, with_remedy};
 use std::fmt::Display;
@@ -15,7 +16,7 @@ pub(crate) const REACH_THE_NODES: &str =
 pub(crate) const MORE_OPEN_FILES: &str =
     "Restart `redoubt-proxy` with a higher `ulimit -n`, or with a higher `LimitNOFILE` under systemd.";
 
-/// Each text that an error may contain, with its remedy. The first match counts. `SERVER` stands for the server's address.
+/// Each text that an error may contain, with its remedy. The first match counts. [`for_error`] fills in `SERVER`, `USER` and `COMMAND`.
 const REMEDIES: [(&str, &str); 14] = [
     (
         "AOF file",
@@ -51,22 +52,22 @@ const REMEDIES: [(&str, &str); 14] = [
     ),
     (
         "BUSY ",
-        "Send `SCRIPT KILL` or `FUNCTION KILL` to a proxy. If the script has written, run `redoubt failover`, which discards its writes.",
+        "Send `SCRIPT KILL` or `FUNCTION KILL` to the server at SERVER. If the script has written, send `SHUTDOWN NOSAVE` there, and start \
+         the server again. The journal keeps all acknowledged writes.",
     ),
     (
         "max number of clients",
-        "Close clients, or send `CONFIG SET maxclients NUMBER` with a larger number to a proxy. The server's limit of open files must \
-         exceed that number.",
+        "Close some clients of the server at SERVER, and then send `CONFIG SET maxclients NUMBER` with a larger number to a proxy. Or \
+         restart the server with a larger `maxclients`. Its `ulimit -n` must exceed that number.",
     ),
     ("Too many open files", MORE_OPEN_FILES),
     (
         "NOPERM",
-        "Send `ACL SETUSER USER +COMMAND` to the server at SERVER, with the proxy's `--upstream-user` and the refused command. \
-         docs/run/operations.md lists all rights.",
+        "Send `ACL SETUSER USER +COMMAND` to the server at SERVER. docs/run/operations.md lists all rights that the proxy needs.",
     ),
     (
         "NOAUTH",
-        "Restart `redoubt-proxy` with `--upstream-password-file FILE`, and with `--upstream-user USER` unless it is `default`.",
+        "Restart `redoubt-proxy` with `--upstream-password-file FILE`, and with `--upstream-user NAME` unless it is `default`.",
     ),
     (
         "WRONGPASS",
@@ -79,19 +80,24 @@ const REMEDIES: [(&str, &str); 14] = [
          keep the command from clients instead.",
     ),
 ];
-const NO_ANSWER: &str = "Start the server at SERVER, or correct the proxy's `--upstream`. If the server runs but accepts no connection, \
-                         restart it with a higher `ulimit -n`.";
+const NO_ANSWER: &str = "Start the server at SERVER, or correct the proxy's `--upstream`. If the server runs, kill it first. If its log \
+                         says that it has too many open files, also raise its `ulimit -n`.";
 
-/// Returns the remedy for `error`, which the server at the address `server` has caused.
-pub(crate) fn for_error(error: &str, server: &str) -> String {
+/// Returns the remedy for `error`, which `server` has caused.
+pub(crate) fn for_error(error: &str, server: &Upstream) -> String {
     let known = REMEDIES.iter().find(|(text, _)| error.contains(text));
+    let command = error
+        .split_once("' command")
+        .and_then(|(before, _)| before.rsplit('\'').next());
     known
         .map_or(NO_ANSWER, |(_, remedy)| remedy)
-        .replace("SERVER", server)
+        .replace("SERVER", server.address())
+        .replace("SETUSER USER", &format!("SETUSER {}", server.own_user()))
+        .replace("+COMMAND", &format!("+{}", command.unwrap_or("COMMAND")))
 }
 
 /// Returns the warning that `failed` because of `error`.
-pub(crate) fn warning(topic: Topic, failed: &str, error: impl Display, server: &str) -> Warning {
+pub(crate) fn warning(topic: Topic, failed: &str, error: impl Display, server: &Upstream) -> Warning {
     let error = error.to_string();
     Warning::new(topic, format!("{failed}: {error}"), for_error(&error, server))
 }

@@ -76,7 +76,7 @@ impl AdoptedServer {
                         Topic::Retry,
                         "the adopted server's slots can't be compared",
                         error,
-                        self.upstream.address(),
+                        &self.upstream,
                     ),
                 ),
             }

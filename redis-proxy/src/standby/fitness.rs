@@ -52,7 +52,7 @@ pub(super) async fn rehearse(
 ) -> Result<(), String> {
     const MIN_REPLICAS: &str = "min-replicas-to-write";
     let fails = |cause: &str, error: &str| {
-        let remedy = remedy::for_error(error, upstream.address());
+        let remedy = remedy::for_error(error, upstream);
         Err(with_remedy(&format!("{cause}: {error}"), &remedy))
     };
     let mut requests: Vec<&[&[u8]]> = vec![&[b"PING", OWN], &[b"CONFIG", b"GET", b"min-replicas-to-write"]];
@@ -70,11 +70,12 @@ pub(super) async fn rehearse(
     };
     let replies = match call.await {
         Ok(replies) => replies,
-        // A promotion closes all clients.
-        Err(error) if error.to_string().contains("max number of clients") => return Ok(()),
         Err(error) => return fails("its server takes no new connection", &error.to_string()),
     };
     for error in replies.iter().filter_map(Value::as_error) {
+        if error.contains("max number of clients") {
+            return fails("its server takes no new connection", error);
+        }
         if error.starts_with("MISCONF") {
             return fails("its server would refuse every write", error);
         }

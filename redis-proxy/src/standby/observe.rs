@@ -62,7 +62,7 @@ impl ServerObservation {
 /// Returns the reason of a cell whose server is still a master.
 pub(super) fn still_master() -> String {
     with_remedy(
-        "its server is still the master that it was, and is about to be fed",
+        "its server was the master, and is not a replica yet",
         &format!("Wait a few seconds. If this lasts: {START_EMPTY}"),
     )
 }
@@ -278,6 +278,6 @@ impl Observer {
     }
 
     fn with_remedy(&self, error: &str) -> String {
-        with_remedy(error, &remedy::for_error(error, self.upstream.address()))
+        with_remedy(error, &remedy::for_error(error, &self.upstream))
     }
 }

@@ -6,15 +6,15 @@ use super::StandbyReason;
 use super::observe::{OBSERVE_EVERY, ServerObservation, still_master};
 use super::serving_cell::WriterLocation;
 use crate::accept::client_limit::ClientLimit;
+use crate::service::Service;
 use crate::service::remedy::REACH_THE_NODES;
-use crate::service::{Service, remedy};
 use crate::session::Session;
 use redoubt_client::{Cell, CellResponse, Client, Upstream, WriterError};
 use redoubt_env::{Env, Retry};
 use redoubt_security::Reloads;
-use redoubt_types::Epoch;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning, fit, with_remedy};
+use redoubt_types::{Epoch, HolderId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,6 +23,31 @@ use tokio::sync::watch;
 const REPORT_PAUSE_MAX: Duration = OBSERVE_EVERY.saturating_mul(2);
 /// If a cell's last report is older than this limit, the cell may be dead. The same holds for the last observation of a server.
 pub(crate) const REPORT_AGE_MAX: Duration = Duration::from_millis(2500);
+
+/// Returns the leader's report of the cell `holder`, and its reports of the other cells that could take over now.
+pub(crate) async fn fit_standbys(client: &Client, holder: HolderId) -> Option<(Cell, Vec<Cell>)> {
+    let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+    // Only this journal's leader has the report of this proxy.
+    statuses.rev().find_map(|status| {
+        let (own, _) = status
+            .cells
+            .iter()
+            .find(|(cell, _)| cell.holder == holder)?
+            .clone();
+        let is_fit = |(cell, age): &(Cell, Duration)| {
+            cell.holder != holder && cell.unfit.is_empty() && *age < REPORT_AGE_MAX
+        };
+        Some((
+            own,
+            status
+                .cells
+                .into_iter()
+                .filter(is_fit)
+                .map(|(cell, _)| cell)
+                .collect(),
+        ))
+    })
+}
 
 /// The task that reports this cell to the leader.
 pub(crate) struct Reporter {
@@ -63,7 +88,7 @@ impl Reporter {
             let cell = self.describe(&service);
             let reported = self
                 .client
-                .report_service(&cell, service.gives_way, RPC_DEADLINE)
+                .report_service(&cell, service.gives_way.is_some(), RPC_DEADLINE)
                 .await;
             match &reported {
                 Ok(response) => {
@@ -145,7 +170,10 @@ impl Reporter {
             Some(_) if is_master => self.hand_over_refusal.borrow().clone(),
             Some(at) if self.env.now().since(at) > REPORT_AGE_MAX => with_remedy(
                 "its server has stopped answering",
-                &remedy::for_error("", &self.upstream.address),
+                &format!(
+                    "Wait if the server at {} runs a long command. Otherwise kill it, and start it again.",
+                    self.upstream.address
+                ),
             ),
             Some(_) => match seen.why_unfit() {
                 Some(why) => why.clone(),

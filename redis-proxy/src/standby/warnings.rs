@@ -127,7 +127,7 @@ impl Audit {
         self.warnings.failing_snapshots = snapshots_fail.then(|| {
             with_remedy(
                 "the server's own snapshots fail",
-                "Make the server's `dir` writable, and free space there. Or send `CONFIG SET save \"\"` to a proxy, because the journal \
+                "Make the server's `dir` writable, free space there, and send it `BGSAVE`. Or send `CONFIG SET save \"\"` to a proxy, because the journal \
                  keeps the data.",
             )
         });

@@ -190,6 +190,8 @@ impl Server {
             return Ok(Err(format!("the check before REPLICAOF NO ONE failed: {why}")));
         }
         self.close_clients_and_promote().await?;
+        // A direct client may have paused the replica, which an idle journal does not reveal. The proxy's user may lack this right.
+        let _ = self.call("CLIENT UNPAUSE", &[b"CLIENT", b"UNPAUSE"]).await;
         Ok(Ok(self.inspect().await?))
     }
 

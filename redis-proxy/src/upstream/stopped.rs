@@ -13,7 +13,7 @@
 use super::{OWN, prove};
 use crate::session::{EndReason, Session};
 use crate::standby::observe::ServerObservation;
-use crate::standby::report::REPORT_AGE_MAX;
+use crate::standby::report::fit_standbys;
 use redoubt_client::Client;
 use redoubt_env::files::read_small;
 use redoubt_env::{Env, planted};
@@ -111,17 +111,8 @@ impl StoppedServerWatch {
 
     /// Returns the name of another cell that could take over now.
     async fn find_ready_standby(&self) -> Option<String> {
-        let statuses = self.client.status().await;
-        let mut cells = statuses
-            .into_iter()
-            .filter_map(|(_, status)| status.ok())
-            .map(|s| s.cells);
-        // Use the node that has a report from this proxy. Only this journal's leader has the reports of the journal's cells.
-        let cells = cells.rfind(|cells| cells.iter().any(|(cell, _)| cell.holder == self.holder))?;
-        let mut candidates = cells.into_iter().filter(|(cell, age)| {
-            cell.holder != self.holder && cell.unfit.is_empty() && *age < REPORT_AGE_MAX
-        });
-        candidates.next().map(|(cell, _)| cell.name)
+        let (_, standbys) = fit_standbys(&self.client, self.holder).await?;
+        standbys.into_iter().next().map(|cell| cell.name)
     }
 }
 

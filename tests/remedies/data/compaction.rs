@@ -61,7 +61,7 @@ async fn a_missing_password_is_named_before_a_compaction_is_due() {
 async fn a_changed_user_is_named_and_mended_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut deployment = start_with_password(Mode::Plain, &dir).await;
-    let user = "ACL SETUSER compactor on >first +@all";
+    let user = "ACL SETUSER compactor on >first +ping +replconf +psync";
     send_to_master(&deployment, PASSWORD, user).await;
     let file = write_file(&dir, "compactor", "first");
     restart_replays(&mut deployment, |replay| {

@@ -16,6 +16,7 @@ use crate::machine::host::Host;
 use crate::machine::random::Random;
 use crate::machine::scheduler::delay;
 use crate::machine::{self, clock, process, steps};
+use crate::monitor::Writer;
 use crate::plan::{Fault, Kind, Place, Program};
 use redoubt_server_model::Fault as ServerFault;
 use std::time::Duration;
@@ -175,8 +176,30 @@ impl Injection {
         }
     }
 
+    /// Whether this fault may be a new reason why the writes of `writer` fail.
+    fn may_stop(&self, writer: &Writer) -> bool {
+        use Kind::*;
+        let is_on_path = |cell: &Cell| {
+            let serves = |journal: &&Journal| {
+                facts::newest_grant(journal.id).is_none_or(|(_, name)| name == cell.name)
+            };
+            cell.host == writer.cell.get().host || writer.journals.iter().any(serves)
+        };
+        match (self.fault.kind, self.target) {
+            (Compact | ClockDrift | FailedSnapshot, _) => false,
+            (Partition | PowerCutEverywhere | HandOver | OutOfMemory | AddMember | CreateAgain, _) => true,
+            (_, Target::Cell(cell)) => is_on_path(cell),
+            (_, Target::Node(_)) => true,
+            (_, Target::Operator(_)) => false,
+        }
+    }
+
     /// Logs and counts the fault.
     fn begin(&self, description: &str) {
+        let writers = self.cluster.monitor.writers.get().into_iter();
+        writers
+            .filter(|writer| self.may_stop(writer))
+            .for_each(Writer::restart_clock);
         *self.cluster.is_disturbed.lock() |= !self.is_harmless();
         *self.cluster.may_need_full_syncs.lock() |=
             matches!(self.fault.kind, Kind::Demote | Kind::WrongJournal);

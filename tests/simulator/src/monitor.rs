@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, Shared, Stage, addresses};
 use crate::machine::host::Host;
 use crate::machine::{clock, process};
 use futures_util::future::join_all;
-use redoubt_client::Client;
+use redoubt_client::{Client, NodeStatus};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use redoubt_verdict::{Facts, Kind, Problem, Verdict};
@@ -29,11 +29,13 @@ pub(crate) struct Survey {
     pub(crate) ended: Duration,
     /// The problems of each journal, without those of the setup.
     pub(crate) problems: BTreeMap<JournalName, Vec<Problem>>,
+    /// The journals whose new leader has not heard all cells yet. `redoubt health` would print nothing, and ask again.
+    pub(crate) undecided: BTreeSet<JournalName>,
 }
 
 impl Survey {
     pub(crate) fn is_well(&self, journal: &JournalName) -> bool {
-        self.problems.get(journal).is_some_and(Vec::is_empty)
+        self.problems.get(journal).is_some_and(Vec::is_empty) && !self.undecided.contains(journal)
     }
 
     fn kinds(&self, journal: &JournalName) -> Option<Vec<Kind>> {
@@ -147,13 +149,24 @@ async fn survey(env: &Env, cluster: &Cluster, nodes: &Client) -> Survey {
         }
         let mut problems = Verdict::of(&facts).problems;
         problems.retain(|problem| !is_of_the_setup(cluster, problem));
-        (name, problems)
+        let awaits_cells = |status: &NodeStatus| {
+            let is_new_leader = vitals
+                .get(&status.identity.node)
+                .is_some_and(|vitals| vitals.is_new_leader);
+            is_new_leader && status.cells.len() <= facts.standbys_min
+        };
+        let is_undecided = responses
+            .iter()
+            .any(|(_, status)| status.as_ref().is_ok_and(awaits_cells));
+        (is_undecided.then(|| name.clone()), (name, problems))
     };
-    let problems = join_all(BTreeSet::from_iter(names.cloned()).into_iter().map(judge)).await;
+    let judged = join_all(BTreeSet::from_iter(names.cloned()).into_iter().map(judge)).await;
+    let (undecided, problems): (Vec<_>, _) = judged.into_iter().unzip();
     Survey {
         began,
         ended: clock::now(),
-        problems: problems.into_iter().collect(),
+        problems,
+        undecided: undecided.into_iter().flatten().collect(),
     }
 }
 

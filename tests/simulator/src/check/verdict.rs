@@ -24,9 +24,12 @@ const TAKEOVER_BOUND: Duration = Duration::from_secs(20);
 const RETURN_BOUND: Duration = Duration::from_secs(30);
 
 /// Checks the first rule for the writes that have failed since the writer's last acknowledgement.
+///
+/// Each new cause gets its own 5 s. Say that an election stops the writes for 4 s, and the writer's proxy is killed just before they would
+/// succeed. The verdict is then `well` until it notices the proxy's silence. No bound on the time to notice a fault could prevent that.
 pub(crate) fn check_outage(cluster: &Cluster, writer: &Writer) {
-    // The first write after the acknowledgement has begun by this time.
-    let (failing_since, now) = (writer.served_at.get() + WRITE_EVERY, clock::now());
+    // A write that has failed had begun by this time.
+    let (failing_since, now) = (writer.clock_start.get() + WRITE_EVERY, clock::now());
     let surveys = cluster.monitor.surveys.borrow();
     let late = surveys
         .iter()
@@ -96,6 +99,11 @@ async fn lose_serving_cell(cluster: &Cluster, journal: &Journal) {
     cluster.is_disturbed.set(true);
     let (services, lost_at) = ([lost.proxy, lost.server, lost.replay], clock::now());
     services.iter().for_each(|service| service.retire());
+    for writer in cluster.monitor.writers.get() {
+        if writer.journals.iter().any(|own| own.id == journal.id) {
+            writer.restart_clock();
+        }
+    }
     let is_served = |writer: &&Writer| writer.stays_in(journal) && writer.acknowledged_write.get() > lost_at;
     eventually(&cluster.env, TAKEOVER_BOUND, || async {
         match cluster.monitor.writers.lock().iter().any(is_served) {
@@ -118,14 +126,22 @@ pub(crate) async fn check_return(cluster: &Cluster) {
         cluster.env.sleep(RETURN_BOUND).await;
     }
     loop {
-        let Survey { began, problems, .. } = cluster.monitor.next_survey().await;
+        let Survey {
+            began,
+            problems,
+            undecided,
+            ..
+        } = cluster.monitor.next_survey().await;
         match problems.iter().find(|(_, problems)| !problems.is_empty()) {
-            None => break,
+            None if undecided.is_empty() => break,
             Some((name, problems)) if began >= until => fail(&format!(
                 "the verdict does not return to well: {name}: {}",
                 describe(problems)
             )),
-            Some(_) => {}
+            None if began >= until + NOTICE_BOUND => fail(&format!(
+                "the verdict does not return to well: {undecided:?} keep electing"
+            )),
+            _ => {}
         }
     }
     // The first rule needs surveys for as long as the writers go on.

@@ -21,8 +21,8 @@ pub(crate) struct Writer {
     pub(crate) journals: Vec<&'static Journal>,
     pub(crate) cell: Shared<&'static Cell>,
     pub(crate) key: String,
-    /// When the last acknowledgement came, or when the cell was created.
-    pub(crate) served_at: Shared<Duration>,
+    /// The time from which an outage counts: that of the last acknowledgement, or of a newer fault that may stop the writes.
+    pub(crate) clock_start: Shared<Duration>,
     /// When the newest acknowledged write began.
     pub(crate) acknowledged_write: Shared<Duration>,
     idle: Shared<Option<Connection>>,
@@ -38,7 +38,7 @@ pub(super) async fn run(env: &Env, cluster: &Cluster) {
         }
         for writer in current_writers(cluster) {
             if writer.journals[0].lacks(writer.cell.get()) {
-                writer.served_at.set(clock::now());
+                writer.restart_clock();
             }
             verdict::check_outage(cluster, writer);
             writes.push(env.timeout(REPLY_TIMEOUT, writer.write(env)));
@@ -71,10 +71,14 @@ impl Writer {
             journals,
             cell: Shared::new(cell),
             key,
-            served_at: Shared::new(clock::now()),
+            clock_start: Shared::new(clock::now()),
             acknowledged_write: Shared::default(),
             idle: Shared::default(),
         })
+    }
+
+    pub(crate) fn restart_clock(&self) {
+        self.clock_start.set(clock::now());
     }
 
     /// Whether all its writes go to `journal`.
@@ -104,7 +108,7 @@ impl Writer {
                 }
                 Some(error) => tracing::debug!("{} refuses a write: {error}", cell.name),
                 None => {
-                    self.served_at.set(clock::now());
+                    self.restart_clock();
                     self.acknowledged_write
                         .set(began.max(self.acknowledged_write.get()));
                 }

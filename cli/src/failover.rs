@@ -111,11 +111,10 @@ impl Handover<'_> {
                     Ok(()) => return Ok(()),
                     Err(why) => failure = Failure::failed(format!("{name} has taken over, but {why}")),
                 },
-                Some(view) if view.writer.epoch > self.before.epoch => {
-                    if view.writer.serves() {
-                        return Err(lost_to_another(&view, next));
-                    }
+                Some(view) if view.writer.epoch > self.before.epoch && view.writer.serves() => {
+                    return Err(lost_to_another(&view, next));
                 }
+                Some(view) if view.writer.epoch > self.before.epoch => {}
                 Some(view) => {
                     let refused = self.refusal(&view);
                     if let Some(refused) = refused.filter(|_| env.now().since(began) >= PLAN_EXPIRY) {

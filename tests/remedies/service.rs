@@ -7,7 +7,7 @@ use redoubt_tests::{
     RawClient, Scrape, connect, ensure, eventually, exec, free_port, info_field, isolated, master_offset,
     query,
 };
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 async fn epoch(deployment: &Deployment) -> u64 {
     let journal = deployment.nodes.client(&deployment.journal).describe(SOON).await;
@@ -104,7 +104,7 @@ async fn an_outage_that_no_standby_would_end_shows_everywhere() {
     let wait_for_flags = async |flags: &str| {
         eventually("the master's flags", SOON, || async {
             let command = ("SENTINEL", "MASTER", "main");
-            let master: HashMap<String, String> =
+            let master: BTreeMap<String, String> =
                 query(&mut connect(sentinels[standby]).await, command).await;
             ensure(master["flags"] == flags, master["flags"].clone())
         })

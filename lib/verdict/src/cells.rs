@@ -69,6 +69,8 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             warnings.map(|text| Problem::from_warning(facts, &format!("Cell {}: ", cell.name), text));
         // A former writer's report may be older than the takeover.
         problems.extend(warnings.filter(|problem| problem.level < Level::Down || is_writer(cell)));
+        // An unfit standby has not got the journal's settings yet.
+        let serving = serving.filter(|_| cell.unfit.is_empty());
         problems.extend(serving.and_then(|serving| differing_settings(facts, cell, serving)));
     }
     let vitals = facts.vitals.get(&leader.identity.node);
@@ -159,7 +161,7 @@ fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<
 }
 
 fn differing_settings(facts: &Facts<'_>, cell: &Cell, serving: &Cell) -> Option<Problem> {
-    // A cell reports no settings until it has read them from its server.
+    // A cell reports no settings until it has read them from its server, and just after a change.
     let differs = |setting: &&String| !serving.settings.is_empty() && !serving.settings.contains(setting);
     let differing = Vec::from_iter(cell.settings.iter().filter(differs).map(String::as_str));
     let remedy = |setting: &&str| {

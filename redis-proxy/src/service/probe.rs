@@ -25,8 +25,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// How often the probe opens a new connection, as a client that logs in does.
-const CONNECT_EVERY: Duration = Duration::from_secs(2);
+/// Every second probe opens a new connection, as a client that logs in does.
+const CONNECT_EVERY: Duration = Duration::from_millis(750);
 /// After this time without a reply to the write, the probe checks whether the server answers other commands.
 const HELD_AFTER: Duration = Duration::from_millis(500);
 /// A server that needs longer for two replies is working on long commands.

@@ -17,7 +17,7 @@ pub(crate) const MORE_OPEN_FILES: &str =
     "Restart `redoubt-proxy` with a higher `ulimit -n`, or with a higher `LimitNOFILE` under systemd.";
 
 /// Each text that an error may contain, with its remedy. The first match counts. [`for_error`] fills in `SERVER`, `USER` and `COMMAND`.
-const REMEDIES: [(&str, &str); 14] = [
+const REMEDIES: [(&str, &str); 15] = [
     (
         "AOF file",
         "Make the server's `dir` writable, and free space there. Or send `CONFIG SET appendonly no` to the server at SERVER, because \
@@ -61,6 +61,11 @@ const REMEDIES: [(&str, &str); 14] = [
          restart the server with a larger `maxclients`. Its `ulimit -n` must exceed that number.",
     ),
     ("Too many open files", MORE_OPEN_FILES),
+    (
+        "unexpected end of file",
+        "The server at SERVER closes the connection. Send it `CONFIG SET client-output-buffer-limit \"normal 0 0 0\" maxmemory-clients 0`, \
+         or start it if it has ended.",
+    ),
     (
         "NOPERM",
         "Send `ACL SETUSER USER +COMMAND` to the server at SERVER. docs/run/operations.md lists all rights that the proxy needs.",

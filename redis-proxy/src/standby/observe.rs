@@ -21,6 +21,9 @@ use tokio::sync::watch;
 pub(super) const OBSERVE_EVERY: Duration = Duration::from_millis(500);
 /// The proxy checks the server's settings and replication stream once in this many inspections. The results rarely change.
 const SETTINGS_EVERY: u32 = 10;
+/// A client's change reaches the cells one after another. So a cell reports no settings for this long after any change, and the verdict
+/// does not compare them meanwhile.
+const CHANGE_SPREADS_FOR: Duration = Duration::from_secs(2);
 /// A standby rehearses once in this many inspections, and in each inspection while the rehearsal fails.
 const REHEARSE_EVERY: u32 = 2;
 
@@ -91,6 +94,8 @@ struct Checks {
     catch_up: CatchUp,
     progress: Progress,
     settings: Vec<String>,
+    /// The time from which `settings` are reported.
+    settled_at: BootTime,
     /// The process and the settings with which the server has accepted the commands of a takeover.
     rehearsed: Option<(RunId, Vec<String>)>,
     /// Why the last rehearsal has failed.
@@ -142,7 +147,9 @@ impl Observer {
                 },
             };
             observation.warnings = self.audit.warnings().clone();
-            observation.settings.clone_from(&checks.settings);
+            if self.env.now() >= checks.settled_at {
+                observation.settings.clone_from(&checks.settings);
+            }
             let before = observations.borrow().clone();
             if !before.is_fed || before.run_id != observation.run_id || before.offset > observation.offset {
                 checks.catch_up = CatchUp::default();
@@ -165,7 +172,7 @@ impl Observer {
         tail: Option<Offset>,
         round: u32,
     ) -> ServerObservation {
-        let (run_id, is_due) = (state.server.run_id, round % SETTINGS_EVERY == 0);
+        let (run_id, is_due) = (state.server.run_id, round.is_multiple_of(SETTINGS_EVERY));
         let (offset, read) = (state.replication.offset, self.server.read_offset);
         let has_stalled = checks.progress.has_stalled(offset, read, tail, self.env.now());
         // A loading server refuses some of the audit's commands.
@@ -194,7 +201,10 @@ impl Observer {
             };
         }
         if self.applier.take_changed() || is_due {
-            checks.settings = self.server.settings(state).await;
+            let before = std::mem::replace(&mut checks.settings, self.server.settings(state).await);
+            if !before.is_empty() && before != checks.settings {
+                checks.settled_at = self.env.now().plus(CHANGE_SPREADS_FOR);
+            }
         }
         let would_fail = match !is_writer && unfit.is_none() {
             true => {
@@ -263,7 +273,7 @@ impl Observer {
         }
         let current = Some((state.server.run_id, checks.settings.clone()));
         let has_changed = checks.rehearsed != current;
-        if has_changed || checks.rehearsal_failure.is_some() || round % REHEARSE_EVERY == 0 {
+        if has_changed || checks.rehearsal_failure.is_some() || round.is_multiple_of(REHEARSE_EVERY) {
             let promotion = match self.server.is_in_cluster_mode {
                 true => Promotion::ClusterFailover,
                 false => Promotion::ReplicaOf,

@@ -200,7 +200,7 @@ fn catches_a_script_that_is_believed() {
     );
 }
 
-/// What the client that loads a function does next.
+/// The next step of the client that loads a function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loader {
     Stays,

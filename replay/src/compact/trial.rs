@@ -23,7 +23,7 @@ use redoubt_types::warning::{Topic, Warning};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What the live servers answered.
+/// The answer of the live servers.
 enum Access {
     /// One of them would send its dataset.
     Granted,

@@ -96,7 +96,7 @@ async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server)
         "its data is not the journal's and would be lost if it were fed",
         "It was left as it is",
         &format!("start it empty with `--replicaof {replay}`"),
-        "to keep its data, point this proxy at another server",
+        "To keep its data, point this proxy at another server",
     ] {
         assert!(log.contains(words), "the proxy does not say {words:?}:\n{log}");
     }

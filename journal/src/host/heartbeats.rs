@@ -2,6 +2,7 @@
 //! with the heartbeats of all those Raft groups. `raft/election/heartbeat.rs` has the rules.
 
 use super::Host;
+use super::place_leaders::hand_over_if_running;
 use futures_util::stream::{self, StreamExt};
 use redoubt_env::Task;
 use redoubt_proto::v1::groups_client::GroupsClient;
@@ -39,7 +40,8 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
             if handover.is_none()
                 && let Some(to) = open.copy.heartbeats.better_leader()
             {
-                let moving = async move { open.copy.transfer.hand_over_to(to).await };
+                let own = host.clone();
+                let moving = async move { hand_over_if_running(&own, &open, to).await };
                 handover = Some(host.env.spawn(moving.instrument(handle.span.clone())));
             }
         }

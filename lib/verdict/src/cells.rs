@@ -55,14 +55,14 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             continue;
         }
         if is_writer(cell) {
-            problems.extend(refused_handover(facts, cell));
+            problems.extend(refused_handover(facts, cell).or_else(|| unfit_writer(facts, cell)));
         } else if cell.unfit.is_empty() || hand_over_refusal(cell).is_some() {
             fit += 1;
             // An older server is unfit, and has its own problem.
             problems.extend(serving.and_then(|serving| version_problem(facts, cell, serving)));
         } else {
             unfit += 1;
-            problems.push(unfit_standby(facts, cell));
+            problems.push(unfit_cell(facts, cell, "can't take over"));
         }
         let warnings = cell.warnings.iter();
         let warnings =
@@ -118,12 +118,19 @@ fn refused_handover(facts: &Facts<'_>, cell: &Cell) -> Option<Problem> {
     Some(Problem::new(Kind::CellUnfit, message, remedy))
 }
 
-fn unfit_standby(facts: &Facts<'_>, cell: &Cell) -> Problem {
+/// A writer reports a reason if it has no session, or can't inspect its server. A session that ends at once leaves no time for a probe.
+fn unfit_writer(facts: &Facts<'_>, cell: &Cell) -> Option<Problem> {
+    let has_outage = cell.warnings.iter().any(|text| Topic::of(text) == Topic::Outage);
+    (!cell.unfit.is_empty() && !has_outage)
+        .then(|| unfit_cell(facts, cell, "is the writer, but may not serve"))
+}
+
+fn unfit_cell(facts: &Facts<'_>, cell: &Cell, state: &str) -> Problem {
     let (cause, remedy) = match split_remedy(&cell.unfit) {
         (Cell::LOADING, _) => (Cell::LOADING, "Wait until the server has loaded its data."),
         (cause, remedy) => (cause, remedy.unwrap_or(NO_REMEDY)),
     };
-    let message = format!("Cell {} can't take over: {}", cell.name, sentence_end(cause));
+    let message = format!("Cell {} {state}: {}", cell.name, sentence_end(cause));
     Problem::new(Kind::CellUnfit, message, facts.name_journal(remedy))
 }
 

@@ -6,8 +6,8 @@ use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::{client, duration};
 use redoubt_client::{
-    Client, ClientConfig, Follows, Member, MemberChange, MemberStanding, NodeStatus, Reason, Replacing,
-    WriterError,
+    Client, ClientConfig, ClientError, Follows, Member, MemberChange, MemberStanding, NodeStatus, Reason,
+    Replacing, WriterError,
 };
 use redoubt_env::Env;
 use redoubt_types::ClusterId;
@@ -131,7 +131,14 @@ async fn join(env: &Env, journal: &Journal, new: &str) -> Result<Member, Failure
             "{new} belongs to cluster {cluster}: start it on an empty directory"
         )));
     }
-    let joined = node.join(new, described.cluster, first, identity.node).await;
+    // The node syncs several files before it answers, which takes longer than one request on a busy disk. A repeated request is harmless.
+    let until = env.now().plus(REQUEST_TIMEOUT);
+    let joined = loop {
+        match node.join(new, described.cluster, first, identity.node).await {
+            Err(ClientError::Unavailable(_)) if env.now() < until => env.sleep(STEP_INTERVAL).await,
+            joined => break joined,
+        }
+    };
     joined.map_err(|e| Failure::failed(format!("{new} does not join: {e}")))?;
     Ok(Member {
         node: identity.node,

@@ -33,6 +33,7 @@ use questions::Questions;
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, JournalName};
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Semaphore, watch};
 
@@ -56,6 +57,7 @@ pub(super) struct Host {
     pub(super) audit: AuditLog,
     pub(super) peers: Peers,
     pub(super) questions: Questions,
+    is_stopping: AtomicBool,
     opening: Semaphore,
     named: Mutex<NamedCopies>,
 }
@@ -83,6 +85,7 @@ impl Host {
             disk_needs: DiskNeeds::default(),
             budget: Budget::new(config.limits.reader_memory_bytes()),
             audit: AuditLog::new(&env),
+            is_stopping: AtomicBool::new(false),
             opening: Semaphore::new(OPENING_MAX),
             named: Mutex::default(),
             env,

@@ -1,16 +1,18 @@
 //! Runs one heartbeat timer for all named journals. Each journal is a Raft group, but this node sends only one request to each other node,
 //! with the heartbeats of all those Raft groups. `raft/election/heartbeat.rs` has the rules.
 
-use super::Host;
-use super::place_leaders::hand_over_if_running;
+use super::catalog::DEFAULT_NUMBER;
+use super::{Host, OpenCopy};
 use futures_util::stream::{self, StreamExt};
 use redoubt_env::Task;
+use redoubt_proto::v1::group_echo::Kind;
 use redoubt_proto::v1::groups_client::GroupsClient;
-use redoubt_proto::v1::{BeatRequest, BeatResponse, GroupBeat};
+use redoubt_proto::v1::{BeatRequest, BeatResponse, GroupBeat, GroupEcho};
 use redoubt_types::limits::{HEARTBEAT_INTERVAL, RPC_DEADLINE};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tracing::Instrument;
 
 /// The maximum number of elections that a node starts at once. Each vote must be written to disk, and all these writes must finish before
@@ -41,7 +43,7 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
                 && let Some(to) = open.copy.heartbeats.better_leader()
             {
                 let own = host.clone();
-                let moving = async move { hand_over_if_running(&own, &open, to).await };
+                let moving = async move { hand_over_if_level(&own, &open, to).await };
                 handover = Some(host.env.spawn(moving.instrument(handle.span.clone())));
             }
         }
@@ -62,6 +64,7 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
 /// Hands the leadership of each journal that this node leads to another node. The Redis masters that write to these journals then need not
 /// wait for an election when this node stops.
 pub(crate) async fn hand_over_all(host: &Host) {
+    host.is_stopping.store(true, Ordering::Relaxed);
     let handles = std::iter::once(host.default.clone()).chain(host.named());
     let handovers = stream::iter(handles).for_each_concurrent(ELECTIONS_PER_TICK, |handle| async move {
         if let Ok(open) = handle.open_copy() {
@@ -75,15 +78,36 @@ pub(crate) async fn hand_over_all(host: &Host) {
     let _in_time = host.env.timeout(RPC_DEADLINE, handovers).await;
 }
 
-async fn send_heartbeats(host: Arc<Host>, address: String, raft_groups: Vec<GroupBeat>) {
-    let mut peer = GroupsClient::new(host.peers.channel(&address));
-    let call = peer.beat(BeatRequest {
-        groups: raft_groups.clone(),
-    });
-    let Ok(Ok(response)) = host.env.timeout(RPC_DEADLINE, call).await else {
-        return host.peers.reconnect(&address);
+/// Moves a leader that works, if the successor `to` confirms now that its copy is open and up to date. A transfer to a node that stops or
+/// starts would leave the journal without a leader for so long that the lease lapses.
+pub(super) async fn hand_over_if_level(host: &Host, open: &OpenCopy, to: u64) {
+    let Some((address, heartbeat)) = open.copy.heartbeats.heartbeat_for(to) else {
+        return;
     };
-    for (heartbeat, heartbeat_response) in raft_groups.iter().zip(response.into_inner().groups) {
+    if matches!(&exchange(host, &address, vec![heartbeat]).await[..], [echo] if echo.kind() == Kind::Level) {
+        open.copy.transfer.hand_over_to(to).await;
+    }
+}
+
+/// Returns one response for each heartbeat. If the node does not answer, each response says that the copy is absent.
+async fn exchange(host: &Host, address: &str, groups: Vec<GroupBeat>) -> Vec<GroupEcho> {
+    let (mut peer, count) = (GroupsClient::new(host.peers.channel(address)), groups.len());
+    match host
+        .env
+        .timeout(RPC_DEADLINE, peer.beat(BeatRequest { groups }))
+        .await
+    {
+        Ok(Ok(response)) => response.into_inner().groups,
+        _ => {
+            host.peers.reconnect(address);
+            vec![GroupEcho::default(); count]
+        }
+    }
+}
+
+async fn send_heartbeats(host: Arc<Host>, address: String, raft_groups: Vec<GroupBeat>) {
+    let responses = exchange(&host, &address, raft_groups.clone()).await;
+    for (heartbeat, heartbeat_response) in raft_groups.iter().zip(responses) {
         if let Some(Ok(open)) = host
             .copy_by_number(heartbeat.number)
             .map(|handle| handle.open_copy())
@@ -98,8 +122,16 @@ async fn send_heartbeats(host: Arc<Host>, address: String, raft_groups: Vec<Grou
 /// Responds to another node's heartbeat for its Raft groups.
 pub(crate) fn respond(host: &Host, request: &BeatRequest) -> BeatResponse {
     let heartbeat_response = |heartbeat: &GroupBeat| {
-        let open = host.copy_by_number(heartbeat.number)?.open_copy().ok()?;
-        Some(open.copy.heartbeats.response(heartbeat))
+        let handle = match heartbeat.number {
+            DEFAULT_NUMBER => host.default.clone(),
+            number => host.copy_by_number(number)?,
+        };
+        let mut response = handle.open_copy().ok()?.copy.heartbeats.response(heartbeat);
+        // No leadership must move to a node that stops.
+        if response.kind() == Kind::Level && host.is_stopping.load(Ordering::Relaxed) {
+            response.set_kind(Kind::Behind);
+        }
+        Some(response)
     };
     let responses = request.groups.iter().map(heartbeat_response);
     BeatResponse {

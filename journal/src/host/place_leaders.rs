@@ -1,7 +1,7 @@
 //! Moves the leader of each journal to a node near the journal's serving cell. `raft/election/nearness.rs` has the rules.
 //! The leader and the cell can then be lost at once, so this module also starts the election sooner.
 
-use super::heartbeats::ELECTIONS_PER_TICK;
+use super::heartbeats::{ELECTIONS_PER_TICK, hand_over_if_level};
 use super::{Host, OpenCopy};
 use crate::raft::election::nearness::{Location, Voter};
 use crate::raft::election::timer::EARLY_SILENCE_MAX;
@@ -119,28 +119,12 @@ async fn move_leaders(host: &Host, zones: &watch::Sender<Zones>) {
                 let transfer = async move {
                     tracing::info!(to, "another node is nearer to the serving cell");
                     redoubt_env::simulation::reached("a leader moves to the serving cell");
-                    hand_over_if_running(host, &open, to).await;
+                    hand_over_if_level(host, &open, to).await;
                 };
                 transfers.push(transfer.instrument(handle.span.clone()));
             }
         }
         join_all(transfers).await;
-    }
-}
-
-/// Moves a leader that works, unless the successor `to` has stopped since its last heartbeat. A transfer to a stopped node would leave the
-/// journal without a leader for so long that the lease lapses.
-pub(super) async fn hand_over_if_running(host: &Host, open: &OpenCopy, to: u64) {
-    let Some((_, peer)) = open.copy.consensus.other_members().find(|(id, _)| id.get() == to) else {
-        return;
-    };
-    let mut client = ClusterClient::new(host.peers.channel(&peer.address));
-    let answer = host
-        .env
-        .timeout(RPC_DEADLINE, client.identify(IdentifyRequest {}))
-        .await;
-    if matches!(answer, Ok(Ok(_))) {
-        open.copy.transfer.hand_over_to(to).await;
     }
 }
 

@@ -20,16 +20,19 @@ use tokio::net::{TcpListener, TcpStream};
 const SOON: Duration = Duration::from_secs(30);
 const PASSWORD: &str = "of-the-server";
 
-/// Answers `PING` on one connection, and returns the request that follows.
-async fn request_after_ping(listener: &TcpListener) -> String {
+/// Accepts one connection, and returns its first request other than `PING`, with whether a `PING` came before it.
+async fn first_request(listener: &TcpListener) -> (String, bool) {
     let (mut conn, _) = listener.accept().await.unwrap();
-    conn.read_exact(&mut [0; b"*1\r\n$4\r\nPING\r\n".len()])
-        .await
-        .unwrap();
-    conn.write_all(b"+PONG\r\n").await.unwrap();
-    let mut request = Vec::with_capacity(1024);
-    conn.read_buf(&mut request).await.unwrap();
-    String::from_utf8(request).unwrap()
+    let mut is_after_ping = false;
+    loop {
+        let mut request = Vec::with_capacity(1024);
+        conn.read_buf(&mut request).await.unwrap();
+        if request != b"*1\r\n$4\r\nPING\r\n" {
+            return (String::from_utf8(request).unwrap(), is_after_ping);
+        }
+        conn.write_all(b"+PONG\r\n").await.unwrap();
+        is_after_ping = true;
+    }
 }
 
 #[tokio::test]
@@ -60,13 +63,20 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     let handshake =
         format!("REPLCONF listening-port {port} capa psync2\r\nPSYNC ? -1\r\nREPLCONF ACK 999999\r\n");
     stranger.write_all(handshake.as_bytes()).await.unwrap();
+    // The replay may connect for a trial too. Only the compaction begins with `PING`.
+    let mut was_asked_for_its_data = false;
     let gets_no_password = async {
-        let request = tokio::time::timeout(SOON, request_after_ping(&listener))
-            .await
-            .unwrap();
-        assert!(!request.contains(PASSWORD), "{request}");
+        loop {
+            let (request, is_after_ping) = first_request(&listener).await;
+            assert!(!request.contains(PASSWORD), "{request}");
+            was_asked_for_its_data |= is_after_ping;
+        }
     };
-    tokio::join!(gets_no_password, cluster.compact());
+    tokio::select! {
+        biased;
+        never = gets_no_password => never,
+        _ = cluster.compact() => assert!(was_asked_for_its_data),
+    }
 
     // The replay's port gave the stranger the data, although the server's password should protect that data. The replay must warn of this.
     let warning = "every user of this host can read all data";

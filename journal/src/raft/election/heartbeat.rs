@@ -141,14 +141,7 @@ impl Heartbeats {
             let committed_end = std::mem::replace(&mut state.committed_end, committed_end(&metrics));
             let members = metrics.membership_config.nodes();
             for (id, peer) in members.filter(|(id, _)| **id != metrics.id) {
-                let heartbeat = v1::GroupBeat {
-                    number: self.consensus.number,
-                    from_node: metrics.id,
-                    to_node: *id,
-                    term: metrics.current_term,
-                    committed_end,
-                    life: self.consensus.process_nonce,
-                };
+                let heartbeat = self.message(&metrics, *id, committed_end);
                 send(self.consensus.address_of(*id, peer), heartbeat);
             }
         }
@@ -163,6 +156,28 @@ impl Heartbeats {
             trigger_without_waiting(raft.trigger().elect(true));
         }
         self.set_quiet(self.is_idle(&metrics, now) && !is_leaderless);
+    }
+
+    /// Returns a heartbeat for the member `to`, with its address, if this copy leads. This applies to the journal `default` too.
+    pub(crate) fn heartbeat_for(&self, to: u64) -> Option<(String, v1::GroupBeat)> {
+        let metrics = self.consensus.raft().ok()?.metrics();
+        let metrics = metrics.borrow_watched();
+        let peer = metrics.membership_config.membership().get_node(&to)?;
+        let committed_end = self.heartbeat_state().committed_end;
+        let heartbeat = self.message(&metrics, to, committed_end);
+        self.sends_heartbeats(&metrics)
+            .then(|| (self.consensus.address_of(to, peer), heartbeat))
+    }
+
+    fn message(&self, metrics: &Metrics, to_node: u64, committed_end: u64) -> v1::GroupBeat {
+        v1::GroupBeat {
+            number: self.consensus.number,
+            from_node: metrics.id,
+            to_node,
+            term: metrics.current_term,
+            committed_end,
+            life: self.consensus.process_nonce,
+        }
     }
 
     /// Makes the [early attempt](EarlyAttempt) at an election if it is due, and then decrements `elections_left`. Returns its time if it

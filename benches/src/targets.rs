@@ -16,6 +16,7 @@ pub(crate) mod stock;
 mod systems;
 mod throughput;
 mod twemproxy;
+mod users;
 
 use crate::load::{Load, Test, Timing};
 use clap::ValueEnum;
@@ -41,6 +42,8 @@ enum Part {
     RoundTrips,
     /// Clients with a user, a password, a database or TLS, beside anonymous clients.
     Logins,
+    /// A change of a user, a handover and the GETs of clients that log in, with 100 to 10,000 users.
+    Users,
     /// The system calls, context switches and CPU time of a SET, by program.
     Costs,
     /// GETs and SETs a second, and what an append costs.
@@ -123,6 +126,7 @@ impl TargetsArgs {
         let (tests, clients, pipelines): (&[Test], &[usize], &[usize]) = match part {
             Part::Throughput | Part::RedisBenchmark => (&[Test::Get, Test::Set], &[50, 1000], &[1, 16]),
             Part::Logins => (&[Test::Get, Test::Set], &[50], &[1]),
+            Part::Users => (&[Test::Get], &[50, 1000], &[1]),
             Part::RoundTrips | Part::Costs => (&[Test::Set], &[1, 50], &[1]),
             Part::Large => (&[Test::Set], &[50, 1000], &[1, 16]),
             Part::Threads => (&[Test::Get, Test::Set], &[1000], &[1]),
@@ -170,6 +174,7 @@ pub(crate) async fn run(args: TargetsArgs) -> Result<(), String> {
         match part {
             Part::RoundTrips => round_trips::run(&args, &mut goals).await?,
             Part::Logins => logins::run(&args, &mut goals).await?,
+            Part::Users => users::run(&args, &mut goals).await?,
             Part::Costs => costs::run(&args, &mut goals).await?,
             Part::Throughput => throughput::small(&args, &mut goals).await?,
             Part::RedisBenchmark => throughput::by_redis_benchmark(&args, &mut goals).await?,

@@ -70,6 +70,10 @@ pub(crate) async fn until_served(
     let (proxy, at) = (adopted.by, adopted.at);
     let text = format!("{proxy} serves {address} from offset {at} on: what it acknowledges is durable");
     output::line_about(client.journal(), &text);
+    output::note(&format!(
+        "  {prefix}{}",
+        crate::settings::describe_adopted(client).await
+    ));
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use crate::args::{Journal, SettingKind, SettingsCommand, Source};
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::small_files;
-use redoubt_client::{WriterError, printable, settings_from_file, settings_to_file};
+use redoubt_client::{Client, WriterError, printable, settings_from_file, settings_to_file};
 use redoubt_env::Env;
 use redoubt_types::{Setting, SettingName, Settings};
 use serde_json::json;
@@ -24,10 +24,17 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
             IS_ON.to_owned()
         }
         SettingsCommand::Off { journal } => {
-            change(env, journal, |settings| {
-                (settings.is_on, settings.entries) = (false, Vec::new())
-            })
-            .await?;
+            let off = |settings: &mut Settings| {
+                // A proxy warns of lost changes until the journal has stored a decision.
+                let must_store = settings.is_on || settings.revision == 0;
+                (settings.is_on, settings.entries) = (false, Vec::new());
+                must_store
+            };
+            let client = crate::client(env, journal);
+            client
+                .change_settings(None, REQUEST_TIMEOUT, off)
+                .await
+                .map_err(failure)?;
             IS_OFF.to_owned()
         }
         SettingsCommand::Forget { journal, kind, name } => {
@@ -66,6 +73,18 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
     };
     output::line(&text);
     Ok(())
+}
+
+/// Says which settings the journal has taken from an adopted server.
+pub(crate) async fn describe_adopted(client: &Client) -> String {
+    match client.settings(REQUEST_TIMEOUT).await {
+        Ok(settings) if settings.is_on => format!(
+            "the journal keeps the server's users, if the proxy may read them, and its changed parameters ({}): see `redoubt settings list`",
+            counts(&settings)
+        ),
+        Ok(_) => "warning: the journal keeps none of the server's users and parameters: put them into every server's configuration".to_owned(),
+        Err(error) => format!("warning: run `redoubt settings list` to check that the journal keeps the server's users: {error}"),
+    }
 }
 
 async fn read(env: &Env, source: Source) -> Result<Settings, Failure> {

@@ -2,43 +2,68 @@
 
 use crate::{InvalidField, v1};
 use prost::Message;
-use redoubt_types::{Setting, SettingName, Settings, payload_crc};
+use redoubt_types::{Setting, SettingName, Settings, SettingsEdit, payload_crc};
 
 /// The first bytes of a file: the magic and the version 1. The message and a CRC-32 of all earlier bytes follow.
 const FILE_HEADER: &[u8] = b"redoubtU\x01\0\0\0";
 /// No valid file is larger.
 pub const FILE_BYTES_MAX: usize = Settings::BYTES_MAX + 64;
 
-/// Converts settings to their message.
-pub fn to_wire(settings: &Settings) -> v1::ServerSettings {
-    let entry = |entry: &Setting| v1::ServerSetting {
+fn entry_to_wire(entry: &Setting) -> v1::ServerSetting {
+    v1::ServerSetting {
         is_user: entry.name.is_user(),
         name: entry.name.as_bytes().to_vec().into(),
         value: entry.value.clone().map(Into::into),
         is_created: entry.is_created,
-    };
+    }
+}
+
+fn entry_from_wire(entry: v1::ServerSetting) -> Setting {
+    // Copies, because a value that shared the message's buffer would keep all of it in memory.
+    Setting {
+        name: match entry.is_user {
+            true => SettingName::User(entry.name.to_vec()),
+            false => SettingName::Parameter(entry.name.to_vec()),
+        },
+        value: entry.value.map(|value| value.to_vec()),
+        is_created: entry.is_created,
+    }
+}
+
+/// Converts settings to their message.
+pub fn to_wire(settings: &Settings) -> v1::ServerSettings {
     v1::ServerSettings {
         revision: settings.revision,
         is_on: settings.is_on,
-        entries: settings.entries.iter().map(entry).collect(),
+        entries: settings.entries.iter().map(entry_to_wire).collect(),
     }
 }
 
 /// Converts a message to settings.
 pub fn from_wire(message: v1::ServerSettings) -> Settings {
-    let entry = |entry: v1::ServerSetting| Setting {
-        name: match entry.is_user {
-            true => SettingName::User(entry.name.into()),
-            false => SettingName::Parameter(entry.name.into()),
-        },
-        value: entry.value.map(Into::into),
-        is_created: entry.is_created,
-    };
     let mut settings = Settings::default();
     settings.revision = message.revision;
     settings.is_on = message.is_on;
-    settings.entries = message.entries.into_iter().map(entry).collect();
+    settings.entries = message.entries.into_iter().map(entry_from_wire).collect();
     settings
+}
+
+/// Converts an edit to its message.
+pub fn edit_to_wire(epoch: u64, revision: u64, edit: &SettingsEdit) -> v1::SettingsEdit {
+    v1::SettingsEdit {
+        epoch,
+        revision,
+        entries: edit.entries.iter().map(entry_to_wire).collect(),
+        closed_users: edit.closed_users.iter().map(|user| user.clone().into()).collect(),
+    }
+}
+
+/// Converts a message to an edit.
+pub fn edit_from_wire(message: v1::SettingsEdit) -> SettingsEdit {
+    let mut edit = SettingsEdit::default();
+    edit.entries = message.entries.into_iter().map(entry_from_wire).collect();
+    edit.closed_users = message.closed_users.iter().map(|user| user.to_vec()).collect();
+    edit
 }
 
 /// Returns the content of a file with these settings.

@@ -16,6 +16,7 @@ mod options;
 pub mod pause;
 pub mod protected_connections;
 pub mod server_bugs;
+mod users;
 pub mod wait;
 
 use crate::shard;
@@ -108,8 +109,8 @@ enum Check {
     Acl,
     /// `ACL SETUSER` with a rule such as `+select|a b`. `ACL LIST` prints it as two rules, and newer servers abort instead.
     UnlistableRule,
-    /// These subcommands of `ACL`, while the journal could not keep their change.
-    LimitedUsers(UserLimit, &'static [&'static str]),
+    /// A change of a user that the journal could not keep because of this limit.
+    LimitedUsers(UserLimit),
     /// `CLIENT PAUSE` in a form that different servers interpret in different ways. The proxy implements the other forms.
     ClientPause,
     /// `HPERSIST`, on a server version that loses the field if the command is replayed after the field's expiry time.
@@ -267,20 +268,26 @@ static RULES: &[Rule] = &[
     ),
     rule(
         "acl",
-        Check::LimitedUsers(UserLimit::NoRights, &["setuser", "deluser"]),
+        Check::LimitedUsers(UserLimit::NoRights),
         "a change of a user",
-        "a failover would lose it, give the proxy's user +acl|list +acl|setuser +acl|deluser on every server",
+        "a failover would lose it, give the proxy's user +acl|list +acl|setuser +acl|deluser +acl|getuser +acl|users on every server",
     ),
     rule(
         "acl",
-        Check::LimitedUsers(UserLimit::Full, &["setuser"]),
-        "ACL SETUSER",
+        Check::LimitedUsers(UserLimit::Full),
+        "ACL SETUSER of a new user",
         "the journal has no space for more users, delete some first",
     ),
     rule(
         "acl",
+        Check::LimitedUsers(UserLimit::NoGrowth),
+        "ACL SETUSER with more rights",
+        "the journal has no space for more rules, delete some users first",
+    ),
+    rule(
+        "acl",
         Check::UnlistableRule,
-        "ACL SETUSER with a space or a quote in a command's rule",
+        "ACL SETUSER with the rule %, or with a space or a quote in a command's rule",
         "the server could not list that user",
     ),
     rule("cluster", Check::Slots, "CLUSTER with this subcommand", SLOTS),
@@ -401,13 +408,16 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
                 .into()
         }
         Check::ScriptDebugSync => (head.is(1, "debug") && options::is_option(head, 2, "sync")).into(),
-        Check::Acl => check_users(head, peers),
-        Check::LimitedUsers(limit, words) => {
-            (has_subcommand_in(words) && peers.user_limit() == Some(*limit)).into()
-        }
+        Check::Acl => users::check_names(head, peers),
+        Check::LimitedUsers(limit) => users::check_limit(*limit, head, is_whole, peers),
         Check::UnlistableRule if !head.is(1, "setuser") => CheckOutcome::Passes,
         Check::UnlistableRule if !is_whole => CheckOutcome::Unseen,
-        Check::UnlistableRule => head.args.iter().skip(3).any(|rule| is_unlistable(rule)).into(),
+        Check::UnlistableRule => head
+            .args
+            .iter()
+            .skip(3)
+            .any(|rule| users::is_unlistable(rule))
+            .into(),
         Check::Hpersist => peers.faults().late_hpersist.into(),
         Check::HgetexPersist => match options::has_persist_option(head) {
             Some(false) => CheckOutcome::Passes,
@@ -483,29 +493,6 @@ fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
         || (shard::commands::is_cluster_parameter(name) && peers.shard().is_some())
         || (name.eq_ignore_ascii_case(PASSWORD)
             && (peers.guards(DEFAULT_USER.as_bytes()) || peers.user_limit() == Some(UserLimit::NoRights)))
-}
-
-fn is_unlistable(rule: &[u8]) -> bool {
-    let splits = |b: &u8| b.is_ascii_whitespace() || b"\"'".contains(b);
-    rule.starts_with(b"+") && rule.contains(&b'|') && rule.iter().any(splits)
-}
-
-/// Checks an `ACL` command that changes all users (`LOAD`), or the users that it names (`SETUSER`, `DELUSER`).
-fn check_users(head: &RequestHead, peers: &Peers) -> CheckOutcome {
-    let names = match () {
-        () if head.is(1, "load") => return CheckOutcome::Refused,
-        () if head.is(1, "setuser") => 2..head.arg_count.min(3),
-        () if head.is(1, "deluser") => 2..head.arg_count,
-        () => return CheckOutcome::Passes,
-    };
-    let shown = shown_args(head, &names);
-    if shown.iter().any(|name| peers.guards(name)) {
-        CheckOutcome::Refused
-    } else if shown.len() < names.len() {
-        CheckOutcome::Unseen
-    } else {
-        CheckOutcome::Passes
-    }
 }
 
 #[cfg(test)]

@@ -279,6 +279,7 @@ async fn run_until(
             age_max,
             serving: current_session.clone(),
             server: cell_status.server.clone(),
+            settings: cell_status.settings.clone(),
         };
         env.spawn(reads.run())
     });

@@ -9,6 +9,7 @@ pub(crate) mod meter;
 pub(crate) mod probe;
 pub(crate) mod refusals;
 pub(crate) mod remedy;
+pub(crate) mod standbys;
 
 use redoubt_types::warning::{Topic, Warning};
 

@@ -7,11 +7,18 @@
 //! 3. Before that barrier, [`record`] reads `alice` from the server and commits her rules. They hold only the password's hash.
 //! 4. [`apply`] gives the rules to each standby, and to every server before it serves.
 //!
-//! The proxy never interprets a rule or a value. [`server`] reads and writes them as the server prints them.
+//! [`server`] reads and writes the values, and [`rules`] turns a user's listing into a definition. [`adopt`] reads the settings of an
+//! adopted server.
 
+mod adopt;
 pub(crate) mod apply;
 pub(crate) mod changes;
 pub(crate) mod names;
 pub(crate) mod record;
+mod rules;
 mod server;
 pub(crate) mod summary;
+
+/// Up to this number of users, the proxy reads or writes all of them whenever that is useful. Redis 7.0 needs almost a millisecond to list
+/// one user, and serves nobody meanwhile.
+const FEW_USERS: usize = 128;

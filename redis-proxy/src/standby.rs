@@ -44,4 +44,6 @@ pub(crate) struct CellStatus {
     pub(crate) service: watch::Receiver<Service>,
     /// The leader's response to this cell's last report.
     pub(crate) leader: watch::Receiver<CellResponse>,
+    /// The users and parameters that a standby's server has.
+    pub(crate) settings: watch::Receiver<crate::settings::apply::ApplyStatus>,
 }

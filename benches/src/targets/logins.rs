@@ -11,7 +11,7 @@ use crate::load::{Login, Timing};
 use std::collections::BTreeMap;
 
 /// The goal for each way to log in, as a share of the anonymous rate.
-const SHARE_MIN: f64 = 0.9;
+pub(super) const SHARE_MIN: f64 = 0.9;
 /// This part has more and shorter rounds than the others, because the goal is within the machine's noise.
 const ROUNDS_FACTOR: usize = 3;
 

@@ -155,6 +155,7 @@ pub(super) mod kind {
     pub(super) const CATALOG: u8 = 10;
     pub(crate) const SETTINGS: u8 = 11;
     pub(crate) const SHARD: u8 = 12;
+    pub(crate) const SETTINGS_EDIT: u8 = 13;
 }
 
 impl Command {

@@ -1,61 +1,170 @@
-//! Encodes and admits the log entry that replaces a journal's users and parameters (H32).
+//! Encodes and admits the log entries that replace or edit a journal's users and parameters (H32).
 
 use super::command::{VERSION, kind};
 use super::{Admission, AdmissionOutcome};
 use bytes::Bytes;
 use prost::Message;
-use redoubt_proto::settings::{from_wire, to_wire};
+use redoubt_proto::settings::{edit_from_wire, edit_to_wire, from_wire, to_wire};
 use redoubt_proto::v1;
-use redoubt_types::{Epoch, Settings};
+use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsTable};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-
-const HEAD: [u8; 2] = [kind::SETTINGS, VERSION];
 
 /// The next revision of the settings. It is no [`super::Command`], because that exported type can't gain a variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SettingsChange {
     /// The writer's epoch. `None` for an administrator.
     pub(crate) epoch: Option<Epoch>,
-    pub(crate) settings: Settings,
+    pub(crate) content: SettingsContent,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SettingsContent {
+    Whole(Settings),
+    Edit { revision: u64, edit: SettingsEdit },
 }
 
 impl From<v1::SettingsChange> for SettingsChange {
     fn from(message: v1::SettingsChange) -> Self {
         SettingsChange {
             epoch: Epoch::new(message.epoch),
-            settings: from_wire(message.settings.unwrap_or_default()),
+            content: SettingsContent::Whole(from_wire(message.settings.unwrap_or_default())),
+        }
+    }
+}
+
+impl From<v1::SettingsEdit> for SettingsChange {
+    fn from(message: v1::SettingsEdit) -> Self {
+        SettingsChange {
+            epoch: Epoch::new(message.epoch),
+            content: SettingsContent::Edit {
+                revision: message.revision,
+                edit: edit_from_wire(message),
+            },
         }
     }
 }
 
 impl SettingsChange {
-    pub(crate) fn encode(&self) -> Bytes {
-        let message = v1::SettingsChange {
-            epoch: self.epoch.map_or(0, Epoch::get),
-            settings: Some(to_wire(&self.settings)),
+    pub(crate) fn revision(&self) -> u64 {
+        match &self.content {
+            SettingsContent::Whole(settings) => settings.revision,
+            SettingsContent::Edit { revision, .. } => *revision,
+        }
+    }
+
+    /// Returns an upper bound of the settings' size after this change.
+    pub(crate) fn bytes_after(&self, current: &SettingsTable) -> usize {
+        match &self.content {
+            SettingsContent::Whole(settings) => settings.bytes(),
+            SettingsContent::Edit { edit, .. } => {
+                edit.entries.iter().fold(current.bytes(), |bytes, entry| {
+                    let replaced = current.get(&entry.name).map_or(0, |earlier| earlier.bytes());
+                    (bytes + entry.bytes()).saturating_sub(replaced)
+                })
+            }
+        }
+    }
+
+    /// Whether an edit closes the connections of a user that it does not delete. A whole entry can't say that.
+    pub(crate) fn closes_existing_user(&self) -> bool {
+        let SettingsContent::Edit { edit, .. } = &self.content else {
+            return false;
         };
-        [&HEAD[..], &message.encode_to_vec()].concat().into()
+        let deleted = edit
+            .entries
+            .iter()
+            .filter(|entry| entry.name.is_user() && entry.value.is_none());
+        let deleted = BTreeSet::from_iter(deleted.map(|entry| entry.name.as_bytes()));
+        edit.closed_users.iter().any(|user| !deleted.contains(&user[..]))
+    }
+
+    /// Converts an edit of `current` to the entries that an earlier release can read: one if a value changes, and an unchanged one after it
+    /// if the standbys must close connections.
+    pub(crate) fn into_whole(self, current: &SettingsTable) -> Vec<Self> {
+        let (epoch, closes) = (self.epoch, self.closes_existing_user());
+        let SettingsContent::Edit { edit, .. } = self.content else {
+            return vec![self];
+        };
+        let mut table = current.clone();
+        table.edit(edit);
+        let count = u64::from(!table.entries().eq(current.entries())) + u64::from(closes);
+        let whole = |step| {
+            let mut settings = table.to_settings();
+            settings.revision = current.revision() + step;
+            let content = SettingsContent::Whole(settings);
+            SettingsChange { epoch, content }
+        };
+        (1..=count).map(whole).collect()
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let epoch = self.epoch.map_or(0, Epoch::get);
+        let (kind, message) = match &self.content {
+            SettingsContent::Whole(settings) => {
+                let settings = Some(to_wire(settings));
+                (
+                    kind::SETTINGS,
+                    v1::SettingsChange { epoch, settings }.encode_to_vec(),
+                )
+            }
+            SettingsContent::Edit { revision, edit } => (
+                kind::SETTINGS_EDIT,
+                edit_to_wire(epoch, *revision, edit).encode_to_vec(),
+            ),
+        };
+        [&[kind, VERSION][..], &message].concat().into()
     }
 
     /// Returns `None` for an entry of another kind. Also returns `None` if a field is unknown, because the nodes would disagree if this
     /// node skipped the field.
     pub(crate) fn decode(entry: &[u8]) -> Option<Self> {
-        let message = v1::SettingsChange::decode(entry.strip_prefix(&HEAD)?).ok()?;
-        Some(Self::from(message)).filter(|change| change.encode() == entry)
+        let change = match entry {
+            [kind::SETTINGS, VERSION, message @ ..] => Self::from(v1::SettingsChange::decode(message).ok()?),
+            [kind::SETTINGS_EDIT, VERSION, message @ ..] => {
+                Self::from(v1::SettingsEdit::decode(message).ok()?)
+            }
+            _ => return None,
+        };
+        Some(change).filter(|change| change.encode() == entry)
     }
 
-    /// Replaces `current`, unless the epoch is fenced or another change came first. So a new writer that reads the settings after its grant
-    /// sees every change that an earlier writer has acknowledged.
-    pub(crate) fn apply(self, admission: &Admission, current: &mut Arc<Settings>) -> AdmissionOutcome {
+    /// Changes `current`, unless the epoch is fenced or another change came first. So a new writer that reads the settings after its grant
+    /// sees every change that an earlier writer has acknowledged, and a delayed request undoes no later change.
+    pub(crate) fn apply(self, admission: &Admission, current: &mut Arc<SettingsTable>) -> AdmissionOutcome {
         if let Some(Err(refused)) = self.epoch.map(|epoch| admission.current_writer(epoch)) {
             return AdmissionOutcome::Refused(refused);
         }
-        if self.settings.revision != current.revision + 1 {
+        if self.revision() != current.revision() + 1 {
             return AdmissionOutcome::Blank;
         }
-        *current = Arc::new(self.settings);
+        match self.content {
+            SettingsContent::Whole(settings) => {
+                let table = edited_into(current, &settings).unwrap_or_else(|| settings.into());
+                *current = Arc::new(table.with_edits(current.has_edits()));
+            }
+            SettingsContent::Edit { edit, .. } => Arc::make_mut(current).edit(edit),
+        }
         AdmissionOutcome::Done
     }
+}
+
+/// Makes `settings` from `current` by an edit, so that a standby gets only the difference. Returns `None` if no edit does that, or if
+/// nothing differs. Each standby then applies all entries, and closes all its readers.
+fn edited_into(current: &SettingsTable, settings: &Settings) -> Option<SettingsTable> {
+    // An edit moves its entries to the end. All others keep their order.
+    let mut earlier = current.entries();
+    let changed = settings
+        .entries
+        .iter()
+        .skip_while(|entry| earlier.any(|it| it == *entry));
+    let mut edit = SettingsEdit::default();
+    edit.entries = changed.cloned().collect();
+    let deleted = edit.entries.iter().filter(|entry| entry.value.is_none());
+    edit.closed_users = deleted.map(|entry| entry.name.as_bytes().to_vec()).collect();
+    let mut table = (!edit.entries.is_empty()).then(|| current.clone())?;
+    table.edit(edit);
+    (table.is_on() == settings.is_on && table.entries().eq(&settings.entries)).then_some(table)
 }
 
 #[cfg(test)]
@@ -67,7 +176,7 @@ mod tests {
 
     const MESSAGE: &[u8] = b"\x08\x01\x10\x01\x1a\x0b\x08\x01\x12\x01a\x1a\x02on\x20\x01";
 
-    fn change(epoch: u64, revision: u64) -> SettingsChange {
+    fn settings(revision: u64) -> Settings {
         let mut settings = Settings::default();
         (settings.revision, settings.is_on) = (revision, true);
         settings.record(Setting {
@@ -75,8 +184,54 @@ mod tests {
             value: Some("on".into()),
             is_created: true,
         });
-        let epoch = Epoch::new(epoch);
-        SettingsChange { epoch, settings }
+        settings
+    }
+
+    fn change(epoch: u64, revision: u64) -> SettingsChange {
+        SettingsChange {
+            epoch: Epoch::new(epoch),
+            content: SettingsContent::Whole(settings(revision)),
+        }
+    }
+
+    fn edit(epoch: u64, revision: u64) -> SettingsChange {
+        let mut edit = SettingsEdit::default();
+        (edit.entries, edit.closed_users) = (settings(0).entries, vec!["b".into()]);
+        SettingsChange {
+            epoch: Epoch::new(epoch),
+            content: SettingsContent::Edit { revision, edit },
+        }
+    }
+
+    #[test]
+    fn an_edit_keeps_its_bytes_and_has_a_form_for_earlier_releases() {
+        let entry = b"\x0d\x01\x08\x02\x10\x03\x1a\x0b\x08\x01\x12\x01a\x1a\x02on\x20\x01\x22\x01b";
+        assert_eq!(edit(2, 3).encode(), entry[..]);
+        assert_eq!(SettingsChange::decode(entry), Some(edit(2, 3)));
+        assert_eq!(SettingsChange::decode(&[&entry[..], b"\x28\x01"].concat()), None);
+        let mut empty = settings(2);
+        empty.entries.clear();
+        assert_eq!(edit(2, 3).into_whole(&empty.into()), [change(2, 3), change(2, 4)]);
+        assert_eq!(edit(2, 3).into_whole(&settings(2).into()), [change(2, 3)]);
+    }
+
+    #[test]
+    fn a_standby_gets_only_the_difference_of_a_whole_entry() {
+        let (current, mut next) = (SettingsTable::from(settings(1)), settings(2));
+        assert_eq!(edited_into(&current, &next), None, "nothing differs");
+        let deletion = Setting {
+            name: SettingName::User("b".into()),
+            value: None,
+            is_created: false,
+        };
+        next.record(deletion.clone());
+        let update = edited_into(&current, &next).unwrap().since(1).edit;
+        assert_eq!(
+            (update.entries, update.closed_users),
+            (vec![deletion], vec!["b".into()])
+        );
+        next.forget(&SettingName::User("a".into()));
+        assert_eq!(edited_into(&current, &next), None, "a name is forgotten");
     }
 
     #[test]
@@ -91,9 +246,9 @@ mod tests {
 
     #[test]
     fn a_file_keeps_its_bytes_and_any_damage_is_found() {
-        let file = to_file(&change(0, 1).settings);
+        let file = to_file(&settings(1));
         assert_eq!(file[..file.len() - 4], [b"redoubtU\x01\0\0\0", MESSAGE].concat());
-        assert_eq!(from_file(&file), Ok(change(0, 1).settings));
+        assert_eq!(from_file(&file), Ok(settings(1)));
         for at in 0..file.len() {
             let mut damaged = file.clone();
             damaged[at] ^= 1;
@@ -130,6 +285,11 @@ mod tests {
         assert_eq!(apply(2, 1), AdmissionOutcome::Done);
         assert_eq!(apply(0, 1), AdmissionOutcome::Blank);
         assert_eq!(apply(0, 2), AdmissionOutcome::Done);
-        assert_eq!(*current, change(0, 2).settings);
+        assert_eq!(current.to_settings(), settings(2));
+        let mut apply = |epoch, revision| edit(epoch, revision).apply(&admission, &mut current);
+        assert!(matches!(apply(1, 3), AdmissionOutcome::Refused(_)));
+        assert_eq!(apply(2, 3), AdmissionOutcome::Done);
+        assert_eq!(apply(2, 3), AdmissionOutcome::Blank, "a delayed request");
+        assert_eq!(current.to_settings(), settings(3));
     }
 }

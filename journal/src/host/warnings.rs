@@ -5,7 +5,7 @@
 
 use redoubt_env::Env;
 use redoubt_types::JournalName;
-use redoubt_types::warning::{Topic, Warning};
+use redoubt_types::warning::{LOOPS_REPORTED_MAX, Topic, Warning};
 
 /// Returns the warning of a loop that works on `journal`. A loop of the whole node works on `default`.
 pub(crate) fn failing_loop(journal: &JournalName, cause: &str, remedy: &str) -> Warning {
@@ -19,7 +19,7 @@ pub(crate) fn failing_loop(journal: &JournalName, cause: &str, remedy: &str) -> 
 pub(crate) fn of_journal(env: &Env, journal: &JournalName) -> Vec<String> {
     let (prefix, mut warnings) = (prefix(journal), env.failing_loops());
     warnings.retain(|warning| warning.cause.starts_with(&prefix));
-    Vec::from_iter(warnings.iter().map(Warning::to_string))
+    Vec::from_iter(warnings.iter().take(LOOPS_REPORTED_MAX).map(Warning::to_string))
 }
 
 fn prefix(journal: &JournalName) -> String {

@@ -23,7 +23,7 @@ use prost::Message;
 use redoubt_env::planted;
 use redoubt_proto::{settings, v1};
 use redoubt_shards::{SlotRecord, wire};
-use redoubt_types::{Chain, ClusterId, Db, Epoch, HolderId, Offset, Settings, WallTime};
+use redoubt_types::{Chain, ClusterId, Db, Epoch, HolderId, Offset, SettingsTable, WallTime};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ const VERSION_WITH_CATALOG: u8 = 2;
 const VERSION_WITH_SETTINGS: u8 = 3;
 /// The first byte of a shard's checkpoint.
 const VERSION_WITH_SHARD: u8 = 4;
+/// The first byte of a checkpoint whose log has had an edit of the settings.
+const VERSION_WITH_EDITS: u8 = 5;
 /// The key `checkpoint/INDEX` holds the checkpoint after entry INDEX.
 const BY_INDEX: &str = "checkpoint/";
 /// The key `checkpoint-at/TAIL/INDEX` records that the tail was TAIL at the checkpoint after entry INDEX.
@@ -68,7 +70,7 @@ pub(crate) struct Checkpoint {
     pub(crate) membership: StoredMembership,
     pub(crate) admission_state: AdmissionState,
     pub(crate) catalog: Arc<Catalog>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) settings: Arc<SettingsTable>,
     pub(crate) shard: Arc<SlotRecord>,
 }
 
@@ -76,8 +78,10 @@ fn version_of(
     message: &v1::Checkpoint,
     extension: &v1::CheckpointSettings,
     shard: &v1::CheckpointShard,
+    edits: v1::CheckpointEdits,
 ) -> u8 {
     match message.catalog {
+        _ if edits.has_settings_edits => VERSION_WITH_EDITS,
         _ if shard.record.is_some() => VERSION_WITH_SHARD,
         _ if extension.settings.is_some() => VERSION_WITH_SETTINGS,
         Some(_) => VERSION_WITH_CATALOG,
@@ -212,15 +216,19 @@ impl Checkpoint {
             catalog: (!self.catalog.is_unused()).then(|| self.catalog.to_wire()),
         };
         let extension = v1::CheckpointSettings {
-            settings: (*self.settings != Settings::default()).then(|| settings::to_wire(&self.settings)),
+            settings: (self.settings.revision() > 0).then(|| settings::to_wire(&self.settings.to_settings())),
         };
         let shard = v1::CheckpointShard {
             record: (self.shard.revision > 0).then(|| wire::record_to(&self.shard)),
         };
-        let mut bytes = vec![version_of(&message, &extension, &shard)];
+        let edits = v1::CheckpointEdits {
+            has_settings_edits: self.settings.has_edits(),
+        };
+        let mut bytes = vec![version_of(&message, &extension, &shard, edits)];
         bytes.extend_from_slice(&message.encode_to_vec());
         bytes.extend_from_slice(&extension.encode_to_vec());
         bytes.extend_from_slice(&shard.encode_to_vec());
+        bytes.extend_from_slice(&edits.encode_to_vec());
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
@@ -235,9 +243,10 @@ impl Checkpoint {
         let (version, message) = bytes.split_first()?;
         let extension = v1::CheckpointSettings::decode(message).ok()?;
         let shard = v1::CheckpointShard::decode(message).ok()?;
+        let edits = v1::CheckpointEdits::decode(message).ok()?;
         let m = v1::Checkpoint::decode(message)
             .ok()
-            .filter(|m| version_of(m, &extension, &shard) == *version)?;
+            .filter(|m| version_of(m, &extension, &shard, edits) == *version)?;
         let session = match m.session {
             None => None,
             Some(bytes) => match Command::decode(&bytes).ok()? {
@@ -257,6 +266,9 @@ impl Checkpoint {
                 since: WallTime::from_ms(w.since_wall_ms),
             }),
         };
+        // Revision 0 has no entries, and a checkpoint omits it.
+        let settings = extension.settings.filter(|settings| settings.revision > 0);
+        let settings = settings::from_wire(settings.unwrap_or_default());
         let boundaries = m.boundaries.chunks_exact(2);
         Some(Checkpoint {
             applied: log_id_from_wire(&m.applied?),
@@ -265,7 +277,7 @@ impl Checkpoint {
                 membership_from_wire(m.membership?).ok()?,
             ),
             catalog: Arc::new(Catalog::from_wire(m.catalog.unwrap_or_default())?),
-            settings: Arc::new(settings::from_wire(extension.settings.unwrap_or_default())),
+            settings: Arc::new(SettingsTable::from(settings).with_edits(edits.has_settings_edits)),
             shard: Arc::new(
                 shard
                     .record

@@ -107,7 +107,7 @@ impl Proposer {
         self.heartbeats.wake().await;
         let (raft, term) = self.consensus.leading()?;
         // Clients must not use up the reserve. An admin's change may be needed before any cell can serve, and so may the first revision.
-        match change.epoch.is_some() && change.settings.revision > 1 {
+        match change.epoch.is_some() && change.revision() > 1 {
             true => self.space.admits_data(&raft, term)?,
             false => self.space.admits_control_entry(&raft)?,
         }

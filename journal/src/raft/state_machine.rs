@@ -15,7 +15,7 @@ use openraft::{EntryPayload, OptionalSend};
 use redoubt_env::Env;
 use redoubt_env::simulation::{self, Fact};
 use redoubt_shards::SlotRecord;
-use redoubt_types::{Epoch, Offset, Settings};
+use redoubt_types::{Epoch, Offset, SettingsTable};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
@@ -32,7 +32,7 @@ pub struct JournalState {
     /// The named journals. Empty except in the journal `default`.
     pub catalog: Arc<Catalog>,
     /// The users and parameters of the journal's servers.
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) settings: Arc<SettingsTable>,
     /// The slots of a shard. Other journals have the default record.
     pub(crate) shard: Arc<SlotRecord>,
     pub(crate) applied: Option<LogId>,
@@ -147,9 +147,20 @@ impl JournalState {
         }
     }
 
+    /// Returns the distance between two checkpoints. Each holds all settings, so the distance grows until they add a quarter to the log.
+    fn checkpoint_distance(&self) -> CheckpointEvery {
+        /// The space of a small entry in the log.
+        const ENTRY_BYTES: u64 = 64;
+        let bytes = 4 * self.settings.bytes() as u64;
+        CheckpointEvery {
+            entries: self.checkpoint_every.entries.max(bytes / ENTRY_BYTES),
+            bytes: self.checkpoint_every.bytes.max(bytes),
+        }
+    }
+
     /// Returns how many entries and bytes are left until the next checkpoint is due. Both numbers are at least 1.
     pub(crate) fn until_checkpoint(&self) -> CheckpointEvery {
-        let (every, since) = (self.checkpoint_every, self.since_checkpoint);
+        let (every, since) = (self.checkpoint_distance(), self.since_checkpoint);
         CheckpointEvery {
             entries: every.entries.saturating_sub(since.entries).max(1),
             bytes: every.bytes.saturating_sub(since.bytes).max(1),
@@ -159,9 +170,8 @@ impl JournalState {
     /// Returns a checkpoint of the current state if one is due. No checkpoint is made in the middle of a transaction, because the
     /// checkpoint would not hold the transaction's earlier fragments (H3).
     pub(crate) fn checkpoint(&mut self) -> Option<Checkpoint> {
-        if self.since_checkpoint.entries < self.checkpoint_every.entries
-            && self.since_checkpoint.bytes < self.checkpoint_every.bytes
-        {
+        let (every, since) = (self.checkpoint_distance(), self.since_checkpoint);
+        if since.entries < every.entries && since.bytes < every.bytes {
             return None;
         }
         let checkpoint = Checkpoint {
@@ -244,6 +254,7 @@ pub(crate) struct StateMachine {
     progress: watch::Sender<Progress>,
     pub(crate) writer: watch::Sender<WriterSummary>,
     pub(crate) catalog: watch::Sender<Arc<Catalog>>,
+    pub(crate) settings_revision: watch::Sender<u64>,
     snapshots: Arc<Mutex<Snapshots<Arc<Checkpoint>>>>,
     /// Stores the checkpoints.
     storage: Storage,
@@ -268,6 +279,7 @@ impl StateMachine {
             progress: watch::Sender::new(Progress::default()),
             writer: watch::Sender::default(),
             catalog: watch::Sender::default(),
+            settings_revision: watch::Sender::default(),
             storage,
             env,
         };
@@ -307,6 +319,10 @@ impl StateMachine {
             // pointers is therefore enough to detect a change.
             if !Arc::ptr_eq(&self.catalog.borrow(), &state.catalog) {
                 self.catalog.send_replace(state.catalog.clone());
+            }
+            if *self.settings_revision.borrow() != state.settings.revision() {
+                self.settings_revision.send_replace(state.settings.revision());
+                self.storage.keep_space_for_state(state.settings.bytes() as u64);
             }
             let writer = WriterSummary::of(&state);
             self.writer

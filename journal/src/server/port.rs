@@ -17,6 +17,7 @@ use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::groups_server::GroupsServer;
 use redoubt_proto::v1::journal_server::JournalServer;
 use redoubt_proto::v1::raft_server::RaftServer;
+use redoubt_proto::v1::settings_edits_server::SettingsEditsServer;
 use redoubt_proto::v1::settings_server::SettingsServer;
 use redoubt_proto::v1::shard_masters_server::ShardMastersServer;
 use redoubt_proto::v1::shards_server::ShardsServer;
@@ -161,7 +162,10 @@ pub(crate) async fn serve(
         .add_service(ClusterServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(raft.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(CatalogServer::new(router.clone()))
-        .add_service(SettingsServer::new(router.clone()))
+        .add_service(SettingsServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+        .add_service(
+            SettingsEditsServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX),
+        )
         .add_service(ShardsServer::new(router.clone()))
         .add_service(ShardMastersServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))

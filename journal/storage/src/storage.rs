@@ -177,6 +177,12 @@ impl Storage {
         self.handle.core.space.is_refused()
     }
 
+    /// Says that the state which a trim stores has `bytes` of variable content. The log keeps space for it, so that a full disk can be
+    /// trimmed.
+    pub fn keep_space_for_state(&self, bytes: u64) {
+        self.handle.core.space.reserve_for_state(bytes);
+    }
+
     /// Sets how much space the next base (an RDB file of the whole dataset) will need. The log leaves that much free, if the disk has it.
     pub fn keep_space_for(&self, next_base: NextBase) {
         self.handle.core.space.reserve_for_next_base(next_base);

@@ -56,6 +56,7 @@ pub use redoubt_proto::settings::{
 };
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use replays::{ReplayResponse, Upstream, own_network};
+pub use settings::SettingsState;
 pub use shards::{Freshness, JournalSpace};
 pub use status::VitalsByNode;
 pub use survey::SurveyPace;

@@ -11,6 +11,7 @@ use redoubt_proto::v1::catalog_client::CatalogClient;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::settings_client::SettingsClient;
+use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
 use redoubt_proto::v1::shard_masters_client::ShardMastersClient;
 use redoubt_proto::v1::shards_client::ShardsClient;
 use redoubt_types::limits::{
@@ -236,7 +237,12 @@ impl Nodes {
 
     /// Returns a client of the node's Settings service.
     pub(crate) fn settings(&self, node: usize) -> Result<SettingsClient<Channel>, NodeFault> {
-        Ok(SettingsClient::new(self.channel(node)?))
+        Ok(SettingsClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns a client of the node's SettingsEdits service.
+    pub(crate) fn settings_edits(&self, node: usize) -> Result<SettingsEditsClient<Channel>, NodeFault> {
+        Ok(SettingsEditsClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
     /// Returns a client of the node's Catalog service.

@@ -1,5 +1,9 @@
 //! Reads and changes the users and parameters that a journal keeps for its servers.
 
+mod edits;
+
+pub use edits::SettingsState;
+
 use crate::client::{Client, NodeResponse};
 use crate::error::WriterError;
 use crate::nodes::NodeFault;

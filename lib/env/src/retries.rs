@@ -12,8 +12,6 @@ use std::time::Duration;
 
 /// Elections and takeovers end sooner.
 const UNREPORTED_FOR: Duration = Duration::from_secs(3);
-/// A report has little room for warnings.
-const LISTED_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Retries(Mutex<FailingLoops>);
@@ -93,8 +91,7 @@ impl Env {
     /// Returns the warnings of the loops that keep failing, in this environment or in a clone of it.
     pub fn failing_loops(&self) -> Vec<Warning> {
         let loops = self.retries.lock();
-        let warnings = loops.values().map(|(warning, _)| warning.clone());
-        warnings.take(LISTED_MAX).collect()
+        loops.values().map(|(warning, _)| warning.clone()).collect()
     }
 }
 

@@ -31,8 +31,10 @@ pub fn needed(path: &str) -> Role {
         ) => Role::Writer,
         // The service itself refuses a reader, in its response. A caller can thus tell this node from an earlier release, which denies
         // every unknown method.
-        ("redoubt.v1.Settings", "GetSettings") => Role::Reader,
-        ("redoubt.v1.Settings", "PutSettings") => Role::Writer,
+        ("redoubt.v1.Settings", "GetSettings") | ("redoubt.v1.SettingsEdits", "WatchSettings") => {
+            Role::Reader
+        }
+        ("redoubt.v1.Settings", "PutSettings") | ("redoubt.v1.SettingsEdits", "EditSettings") => Role::Writer,
         ("redoubt.v1.Shards", "ListShards" | "GetShard") => Role::Reader,
         ("redoubt.v1.Shards", "ChangeShard") => Role::Writer,
         ("redoubt.v1.ShardMasters", "ListCopies" | "GetSpace") => Role::Reader,

@@ -29,6 +29,6 @@ pub use ids::{ClusterId, HolderId, JournalName, NodeId, ParseIdError, ReplId, Ru
 pub use lineage::{Lineage, LineageError, LineageStep};
 pub use position::{Db, Epoch, Offset, Txid, WallTime};
 pub use quota::Quota;
-pub use settings::{Setting, SettingName, Settings};
+pub use settings::{Setting, SettingName, Settings, SettingsEdit, SettingsTable, SettingsUpdate};
 pub use vitals::Vitals;
 pub use zone::Zone;

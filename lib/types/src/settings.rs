@@ -1,6 +1,9 @@
 //! Defines the users and parameters that a journal keeps for its servers, because the replication stream carries neither (H32).
 
+mod table;
+
 use std::fmt;
+pub use table::{SettingsEdit, SettingsTable, SettingsUpdate};
 
 /// The name of one user or parameter of a server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +45,15 @@ pub struct Setting {
     pub is_created: bool,
 }
 
+impl Setting {
+    /// Returns an upper bound of the entry's stored size.
+    pub fn bytes(&self) -> usize {
+        /// The most bytes that the encoding adds.
+        const OVERHEAD: usize = 16;
+        OVERHEAD + self.name.as_bytes().len() + self.value.as_ref().map_or(0, Vec::len)
+    }
+}
+
 /// The users and parameters that clients have changed. All others follow each server's own configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -55,41 +67,32 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The largest [`Settings::bytes`]. Two copies of a node's state must fit into the spare file that a trim uses on a full disk.
-    pub const BYTES_MAX: usize = 160 * 1024;
-    /// From this size on, the proxy refuses `ACL SETUSER`. The rest of the space is for changes in flight, and for parameters.
-    pub const BYTES_FULL: usize = 128 * 1024;
-    /// How many deletions of created users stay when the space is full. Only a server that has missed such a deletion needs it, because no
-    /// restart brings the user back. If all of them stayed, short-lived users would fill the space for ever.
-    const DELETIONS_MIN: usize = 256;
-    /// The most bytes that the encoding adds to an entry.
-    const ENTRY_OVERHEAD: usize = 16;
+    /// The largest [`Settings::bytes`]. A node's whole state must fit into one gRPC message.
+    pub const BYTES_MAX: usize = 14 * 1024 * 1024;
+    /// From this [`SettingsTable::live_bytes`] on, the proxy refuses new users. The rest of the space is for deletions, for parameters and
+    /// for changes of existing users.
+    pub const BYTES_FULL: usize = 8 * 1024 * 1024;
 
     /// Returns the entry of `name`.
     pub fn get(&self, name: &SettingName) -> Option<&Setting> {
         self.entries.iter().find(|entry| entry.name == *name)
     }
 
-    /// Records a change.
-    pub fn record(&mut self, mut change: Setting) {
-        if change.name.is_user()
-            && self
-                .get(&change.name)
-                .is_some_and(|earlier| earlier.value == change.value)
-        {
-            return;
+    /// Records a change. For many changes, use a [`SettingsTable`].
+    pub fn record(&mut self, change: Setting) {
+        self.record_all([change]);
+    }
+
+    /// A user that keeps its rules keeps its place, so that a repeated import changes nothing.
+    fn record_all(&mut self, changes: impl IntoIterator<Item = Setting>) {
+        let mut table = SettingsTable::from(std::mem::take(self));
+        for change in changes {
+            let earlier = table.get(&change.name).filter(|_| change.name.is_user());
+            if earlier.is_none_or(|earlier| earlier.value != change.value) {
+                table.record(change);
+            }
         }
-        if let Some(earlier) = self.forget(&change.name) {
-            change.is_created = earlier.is_created;
-        }
-        self.entries.push(change);
-        let expires = |entry: &Setting| entry.is_created && entry.value.is_none();
-        while self.bytes() >= Self::BYTES_FULL
-            && self.entries.iter().filter(|entry| expires(entry)).count() > Self::DELETIONS_MIN
-            && let Some(oldest) = self.entries.iter().position(expires)
-        {
-            self.entries.remove(oldest);
-        }
+        *self = table.to_settings();
     }
 
     /// Removes the entry of `name`, and returns it.
@@ -101,17 +104,12 @@ impl Settings {
     /// Turns the settings on, and records all entries of `source`.
     pub fn import(&mut self, source: &Settings) {
         self.is_on = true;
-        for entry in &source.entries {
-            self.record(entry.clone());
-        }
+        self.record_all(source.entries.iter().cloned());
     }
 
     /// Returns an upper bound of the entries' stored size.
     pub fn bytes(&self) -> usize {
-        let bytes = |entry: &Setting| {
-            Self::ENTRY_OVERHEAD + entry.name.as_bytes().len() + entry.value.as_ref().map_or(0, Vec::len)
-        };
-        self.entries.iter().map(bytes).sum()
+        self.entries.iter().map(Setting::bytes).sum()
     }
 }
 
@@ -136,22 +134,6 @@ mod tests {
         assert_eq!(
             settings.entries,
             [user("b", Some("on"), false), user("a", Some("off"), true)]
-        );
-    }
-
-    #[test]
-    fn short_lived_users_neither_fill_the_settings_nor_bring_a_configured_user_back() {
-        let mut settings = Settings::default();
-        settings.record(user("configured", None, false));
-        for n in 0..1000 {
-            settings.record(user(&format!("{n:200}"), Some("on"), true));
-            settings.record(user(&format!("{n:200}"), None, false));
-        }
-        assert!((Settings::BYTES_FULL - 300..Settings::BYTES_FULL).contains(&settings.bytes()));
-        assert_eq!(settings.entries[0], user("configured", None, false));
-        assert_eq!(
-            settings.entries.last(),
-            Some(&user(&format!("{:200}", 999), None, true))
         );
     }
 }

@@ -112,6 +112,9 @@ pub fn split_remedy(text: &str) -> (&str, Option<&str>) {
     }
 }
 
+/// How many failing loops a report lists. It has other warnings too, and little room.
+pub const LOOPS_REPORTED_MAX: usize = 4;
+
 /// Cuts a text to the length that a report may carry.
 pub fn fit(text: &str) -> String {
     cut(text, TEXT_BYTES_MAX).to_owned()

@@ -257,7 +257,14 @@ impl<'a> Facts<'a> {
 
     /// Adds this journal's name to the commands and proxies in a program's remedy.
     fn name_journal(&self, remedy: &str) -> String {
-        let commands = ["failover", "compact", "status", "events"];
+        let commands = [
+            "failover",
+            "compact",
+            "status",
+            "events",
+            "settings on",
+            "settings off",
+        ];
         let remedy = match self.journal.is_default() {
             true => remedy.to_owned(),
             false => remedy.replace("to a proxy", &format!("to a proxy of {}", self.journal)),

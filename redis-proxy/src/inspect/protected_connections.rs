@@ -49,6 +49,15 @@ pub(crate) enum UserLimit {
     NoRights,
     /// The journal has no space for more users.
     Full,
+    /// The journal has no space for more rules of the existing users either.
+    NoGrowth,
+}
+
+/// Knows how much space the journal has for users.
+pub(crate) trait UserSpace: std::fmt::Debug + Send + Sync {
+    fn limit(&self) -> Option<UserLimit>;
+    /// Whether the server has the user `name`.
+    fn has_user(&self, name: &[u8]) -> bool;
 }
 
 /// The proxy's own connections to one server process; cheap to clone.
@@ -61,7 +70,7 @@ pub struct Peers {
 struct Shared {
     own: BTreeMap<u64, OwnConnection>,
     protected_users: BTreeSet<Vec<u8>>,
-    user_limit: Option<UserLimit>,
+    user_space: Option<Arc<dyn UserSpace>>,
     shard: Option<Arc<ShardCell>>,
     faults: Option<Faults>,
     arities: CommandMap<i64>,
@@ -131,12 +140,18 @@ impl Peers {
         self.lock().protected_users.contains(name)
     }
 
-    pub(crate) fn limit_users(&self, limit: Option<UserLimit>) {
-        self.lock().user_limit = limit;
+    pub(crate) fn limit_users(&self, space: Arc<dyn UserSpace>) {
+        self.lock().user_space = Some(space);
     }
 
     pub(crate) fn user_limit(&self) -> Option<UserLimit> {
-        self.lock().user_limit
+        let space = self.lock().user_space.clone();
+        space?.limit()
+    }
+
+    pub(crate) fn has_user(&self, name: &[u8]) -> bool {
+        let space = self.lock().user_space.clone();
+        space.is_some_and(|space| space.has_user(name))
     }
 
     pub(crate) fn set_shard(&self, shard: Arc<ShardCell>) {

@@ -8,9 +8,9 @@ use super::Service;
 use super::fault::{Fault, PATIENCE, Refusal};
 use super::meter::{GiveWayLimit, Meter};
 use super::refusals::{RefusalCounter, RefusalTotals};
+use super::standbys::fit_standbys;
 use crate::hold::ReleasePoint;
 use crate::session::Session;
-use crate::standby::report::fit_standbys;
 use crate::upstream::barrier::{BARRIER, BarrierResult, barrier_result_of};
 use crate::upstream::{Control, OWN, PROBE_KEY, ProveError, prove};
 use redoubt_client::{Cell, Client};
@@ -152,23 +152,26 @@ impl Probe {
         }
         let is_quick = self.env.now().since(began) < QUICK;
         self.wait_for_commit(offset, answered_at).await?;
-        match self.check_other_connections().await {
+        match self.check_other_connections(is_quick).await {
             // Long commands delay those connections too, and would do so on any server.
             Err(Fault::NoBarrier) if !is_quick => {
                 Err(Fault::Silent("it runs one long command after another".to_owned()))
             }
-            Err(Fault::NoNewConnection(_)) if !is_quick => Ok(()),
             result => result,
         }
     }
 
     /// Checks the connections that clients depend on: the barrier's, a new one, and those that other loops open.
-    async fn check_other_connections(&mut self) -> Result<(), Fault> {
+    async fn check_other_connections(&mut self, is_quick: bool) -> Result<(), Fault> {
         let barrier = self.env.timeout(PATIENCE, self.session.next_barrier()).await;
         barrier.map_err(|_| Fault::NoBarrier)?;
         if self.env.now() >= self.connect_at {
-            let connected = self.connect().await;
-            self.control = Some(connected.map_err(|error| Fault::NoNewConnection(error.to_string()))?);
+            match self.connect().await {
+                Ok(control) => self.control = Some(control),
+                // Long commands delay a new connection too, but the server refuses none because of them.
+                Err(error) if !is_quick && !error.is_refusal() => {}
+                Err(error) => return Err(Fault::NoNewConnection(error.to_string())),
+            }
         }
         let mut loops = self.env.failing_loops().into_iter();
         let blocking = loops.find(|warning| warning.topic == Topic::Outage);

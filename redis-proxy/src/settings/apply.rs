@@ -1,18 +1,23 @@
 //! Gives the journal's users and parameters to the cell's server: continuously on a standby, and once more before the server serves.
 //!
-//! Only clients change a serving server. Otherwise the proxy could overwrite a client's change before it has recorded the change.
+//! A server process gets all settings once, and then only the changes. Only clients change a serving server. Otherwise the proxy could
+//! overwrite a client's change before it has recorded the change.
 
 use super::changes::Changes;
-use super::record::{Recorder, turn_on, user_limit};
-use super::server::{self, CallError, USER_RIGHTS};
+use super::record::{Recorder, turn_on};
+use super::server::{self, CallError, USER_RIGHTS, Values};
+use super::{FEW_USERS, adopt};
+use crate::service::remedy::REACH_THE_NODES;
 use crate::session::Session;
 use crate::upstream::{Control, OWN, Upstream};
-use redoubt_client::{Client, WriterError};
+use redoubt_client::{Client, SettingsState, WriterError};
 use redoubt_env::{Env, planted};
 use redoubt_resp::info::parse_server;
-use redoubt_types::limits::PROVE_DEADLINE;
-use redoubt_types::warning::with_remedy;
-use redoubt_types::{Epoch, RunId, Setting, SettingName, Settings};
+use redoubt_types::limits::{PROVE_DEADLINE, RPC_DEADLINE};
+use redoubt_types::warning::{Topic, Warning, with_remedy};
+use redoubt_types::{
+    BootTime, Epoch, RunId, Setting, SettingName, SettingsEdit, SettingsTable, SettingsUpdate,
+};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +26,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 /// How long a takeover waits for the journal. An election takes less time.
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
+/// How long the leader holds a standby's request while nothing changes.
+pub(crate) const WATCH_WAIT: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The parameters that every server gets, unless the journal keeps a client's choice. The journal keeps the data. So a failure of the
 /// server's own snapshot or append-only file must neither make a master refuse writes, nor make a replica crash.
 const DEFAULTS: [(&str, &str); 2] = [
@@ -29,15 +37,40 @@ const DEFAULTS: [(&str, &str); 2] = [
 ];
 
 /// Why the server lacks the journal's settings.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ApplyError {
     #[error("the journal's users and parameters can't be read: {0}")]
     Journal(#[from] WriterError),
     #[error("the journal's users and parameters are not applied: {0}")]
-    Server(#[from] CallError),
+    Server(String),
     /// An administrator must act.
     #[error("{0}")]
     Refused(String),
+}
+
+impl From<CallError> for ApplyError {
+    fn from(error: CallError) -> Self {
+        ApplyError::Server(error.to_string())
+    }
+}
+
+/// The settings that a standby's server has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Applied {
+    pub(crate) revision: u64,
+    /// When the proxy sent the request that returned this revision.
+    pub(crate) asked_at: BootTime,
+    /// Changes whenever the server gets all settings. The proxy then does not know whose connections the master has closed.
+    pub(crate) round: u64,
+}
+
+/// The result of the last attempt to give a server process its settings.
+pub(crate) type ApplyStatus = Option<(RunId, Result<Applied, ApplyError>)>;
+
+/// Returns the settings that the process `run_id` has.
+pub(crate) fn applied_on(status: &ApplyStatus, run_id: RunId) -> Option<Applied> {
+    let (process, result) = status.as_ref()?;
+    result.as_ref().ok().copied().filter(|_| *process == run_id)
 }
 
 /// Applies the settings to the server of one cell.
@@ -47,10 +80,13 @@ pub(crate) struct Applier {
     upstream: Upstream,
     /// Its lock is held for each write to the server, and from a takeover until the session's end.
     state: Arc<Mutex<ApplierState>>,
-    /// The server process that refuses the settings, and its reason.
-    refusal: watch::Sender<Option<(RunId, String)>>,
-    /// Whether this process has seen the journal before its first session.
+    /// The process of a standby's server, while it must follow the journal's settings.
+    standby: watch::Sender<Option<RunId>>,
+    status: watch::Sender<ApplyStatus>,
+    /// Whether this process has seen the journal before its first session. Such a journal begins with its settings on.
     is_journal_new: AtomicBool,
+    /// Whether the journal had no session when this process last looked.
+    is_first_session: AtomicBool,
     /// Whether the server's settings have changed since the cell last reported them.
     has_changed: Arc<AtomicBool>,
 }
@@ -58,11 +94,20 @@ pub(crate) struct Applier {
 #[derive(Default)]
 struct ApplierState {
     /// The newest settings that this process has read.
-    settings: Settings,
-    /// The server process that was last given settings, and their revision.
-    applied: Option<(RunId, u64)>,
+    table: SettingsTable,
+    /// The server process that has all of `table`.
+    complete: Option<RunId>,
+    /// That process's other users, as it had them when it got all settings.
+    configured: Values,
+    round: u64,
     /// The entries that undo the uncommitted changes on a former master.
     undo: Option<(RunId, Vec<Setting>)>,
+}
+
+impl ApplierState {
+    fn has_few_users(&self) -> bool {
+        self.table.entries().len() + self.configured.len() <= FEW_USERS
+    }
 }
 
 /// Keeps the standby's task from writing to a server that serves, or is about to serve.
@@ -76,7 +121,6 @@ impl ServingGuard {
             .get()
             .filter(|_| !planted::on("h32_uncommitted_changes_stay"));
         self.0.undo = recorder.map(|recorder| (session.run_id, recorder.changes().undo()));
-        self.0.applied = None;
     }
 }
 
@@ -87,21 +131,30 @@ impl Applier {
             client,
             upstream,
             state: Arc::default(),
-            refusal: watch::Sender::default(),
+            standby: watch::Sender::default(),
+            status: watch::Sender::default(),
             is_journal_new: AtomicBool::new(false),
+            is_first_session: AtomicBool::new(false),
             has_changed: Arc::default(),
         }
     }
 
-    /// Records that no cell has served the journal yet. Such a journal begins with its settings on.
-    pub(crate) fn note_new_journal(&self) {
-        self.is_journal_new.store(true, Ordering::Relaxed);
+    /// Records whether a cell has ever served the journal.
+    pub(crate) fn note_journal(&self, has_session: bool) {
+        self.is_first_session.store(!has_session, Ordering::Relaxed);
+        self.is_journal_new.fetch_or(!has_session, Ordering::Relaxed);
+    }
+
+    pub(crate) fn status(&self) -> watch::Receiver<ApplyStatus> {
+        self.status.subscribe()
     }
 
     /// Returns why the process `run_id` refuses the settings. The cell must not ask for the lease meanwhile.
     pub(crate) fn refusal(&self, run_id: RunId) -> Option<String> {
-        let (process, why) = self.refusal.borrow().clone()?;
-        (process == run_id).then_some(why)
+        match &*self.status.borrow() {
+            Some((process, Err(ApplyError::Refused(why)))) if *process == run_id => Some(why.clone()),
+            _ => None,
+        }
     }
 
     /// Whether the server's settings have changed since the last call.
@@ -109,33 +162,95 @@ impl Applier {
         self.has_changed.swap(false, Ordering::Relaxed)
     }
 
-    /// Brings a standby's server up to date. Does nothing while the cell serves.
-    ///
-    /// # Errors
-    /// When the server refuses the settings, or has never had them.
-    pub(crate) async fn follow(&self, run_id: RunId, deadline: Duration) -> Result<(), ApplyError> {
-        let Ok(revision) = self.state.try_lock().map(|state| state.settings.revision) else {
-            return Ok(());
-        };
-        // The lock is free during this request, so that no takeover waits for it.
-        let newer = self.client.settings_newer_than(revision, deadline).await;
-        let Ok(mut state) = self.state.try_lock() else {
-            return Ok(());
-        };
-        match newer {
-            Ok(Some(newer)) if newer.revision > state.settings.revision => state.settings = newer,
-            Err(error) if state.applied.is_none_or(|(process, _)| process != run_id) => {
-                return Err(error.into());
+    /// Makes the process `run_id` follow the journal's settings. Returns the last result, or `None` if the first takes longer than `wait`.
+    pub(crate) async fn follow(&self, run_id: RunId, wait: Duration) -> Option<Result<Applied, ApplyError>> {
+        self.standby
+            .send_if_modified(|standby| standby.replace(run_id) != Some(run_id));
+        let mut statuses = self.status();
+        let is_known = |status: &ApplyStatus| matches!(status, Some((process, _)) if *process == run_id);
+        let known = async { statuses.wait_for(is_known).await.ok()?.clone() };
+        Some(self.env.timeout(wait, known).await.ok()??.1)
+    }
+
+    /// Ends [`Applier::follow`].
+    pub(crate) fn stop_following(&self) {
+        self.standby.send_if_modified(|standby| standby.take().is_some());
+    }
+
+    /// Gives each change to a standby's server, for ever.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let (mut standby, mut retry) = (self.standby.subscribe(), self.env.retry());
+        loop {
+            // This waits for the end of a session.
+            let state = self.state.lock().await;
+            let (revision, run_id) = (state.table.revision(), *standby.borrow_and_update());
+            let is_current = run_id.is_some_and(|run_id| applied_on(&self.status.borrow(), run_id).is_some());
+            drop(state);
+            // The lock is free during the request, so that no takeover waits for it.
+            let (asked_at, mut statuses) = (self.env.now(), self.status());
+            let request = async {
+                match run_id {
+                    None => std::future::pending().await,
+                    Some(run_id) if is_current => {
+                        (run_id, self.client.watch_settings(revision, WATCH_WAIT).await)
+                    }
+                    Some(run_id) => (run_id, self.client.settings_since(revision, RPC_DEADLINE).await),
+                }
+            };
+            let (run_id, update) = tokio::select! {
+                biased;
+                _ = standby.changed() => {
+                    retry.succeeded();
+                    continue;
+                }
+                // Only a takeover changes the status meanwhile.
+                _ = statuses.changed() => continue,
+                response = request => response,
+            };
+            let Ok(mut state) = self.state.try_lock() else {
+                continue;
+            };
+            let result = match update {
+                Ok(update) => self.apply(&mut state, update, run_id).await,
+                // The server keeps its settings, and can still take over.
+                Err(error) if is_current => {
+                    drop(state);
+                    let cause = ApplyError::from(error).to_string();
+                    retry.failed(self.env.now(), Warning::new(Topic::Retry, cause, REACH_THE_NODES));
+                    self.env.sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+                Err(error) => Err(error.into()),
+            };
+            retry.succeeded();
+            // Each retry writes all entries, so the pause grows with their number.
+            let pause = RETRY_PAUSE + Duration::from_micros(250) * state.table.entries().len() as u32;
+            let has_failed = self.publish(&state, run_id, asked_at, result).is_err();
+            drop(state);
+            if has_failed {
+                let _in_time = self.env.timeout(pause, standby.changed()).await;
             }
-            _ => {}
         }
-        if state.applied == Some((run_id, state.settings.revision))
-            || planted::on("h32_settings_are_not_applied")
-        {
-            return Ok(());
+    }
+
+    fn publish(
+        &self,
+        state: &ApplierState,
+        run_id: RunId,
+        asked_at: BootTime,
+        result: Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        let applied = Applied {
+            revision: state.table.revision(),
+            asked_at,
+            round: state.round,
+        };
+        // A refusal stands until the server has accepted all settings.
+        if self.refusal(run_id).is_none() || matches!(result, Ok(()) | Err(ApplyError::Refused(_))) {
+            self.status
+                .send_replace(Some((run_id, result.clone().map(|()| applied))));
         }
-        self.apply(&mut state, &mut self.connect(run_id).await?, run_id)
-            .await
+        result
     }
 
     /// Gives the server all settings. The cell holds `epoch`, so no earlier writer can commit another change.
@@ -148,32 +263,104 @@ impl Applier {
         run_id: RunId,
     ) -> Result<(ServingGuard, Recorder), ApplyError> {
         let mut state = Arc::clone(&self.state).lock_owned().await;
-        state.settings = self.client.settings(JOURNAL_DEADLINE).await?;
-        let must_turn_on =
-            |settings: &Settings| settings.revision == 0 && self.is_journal_new.load(Ordering::Relaxed);
-        if must_turn_on(&state.settings) {
+        let is_new = self.is_journal_new.load(Ordering::Relaxed);
+        let mut update = self
+            .client
+            .settings_since(state.table.revision(), JOURNAL_DEADLINE)
+            .await?;
+        if is_new && update.revision == 0 {
             match turn_on(&self.client, epoch, JOURNAL_DEADLINE).await {
-                Err(WriterError::Refused { message, .. }) => {
-                    tracing::warn!("the journal keeps no users and parameters yet: {message}")
-                }
-                settings => state.settings = settings?,
+                // The recorder tries again, and warns.
+                Err(WriterError::Refused { .. }) => {}
+                settings => update = settings?.into(),
             }
         }
         let mut control = self.connect(run_id).await?;
-        if !planted::on("h32_settings_are_not_applied") {
-            self.apply(&mut state, &mut control, run_id).await?;
+        let has_rights = server::has_user_rights(&mut control, self.upstream.own_user()).await?;
+        if self.is_first_session.load(Ordering::Relaxed)
+            && update.is_on
+            && server::is_master(&mut control).await?
+        {
+            // Only an adopted server is a master before the journal's first session.
+            self.adopt(&mut state, update, &mut control, (epoch, run_id), has_rights)
+                .await?;
+        } else {
+            // Somebody may have changed the server directly. With many users, only the parameters are worth the time.
+            if state.has_few_users() {
+                state.complete = None;
+            }
+            let mut result = self.apply(&mut state, update, run_id).await;
+            if result.is_ok() {
+                result = self.write_parameters(&state, &mut control).await;
+            }
+            state.complete.take_if(|_| result.is_err());
+            self.publish(&state, run_id, self.env.now(), result)?;
         }
-        let users = server::read_users(&mut control, self.upstream.own_user()).await?;
-        let parameters = server::read_parameters(&mut control, &[b"*"]).await?;
-        let recorder = Recorder {
-            env: self.env.clone(),
-            client: self.client.clone(),
-            has_changed: Arc::clone(&self.has_changed),
-            first_limit: user_limit(&state.settings, users.is_some()),
-            must_turn_on: must_turn_on(&state.settings).into(),
-            changes: Changes::new(users.into_iter().chain(parameters).flatten().collect()).into(),
-        };
+        // The standby's task begins anew after the session.
+        self.status.send_replace(None);
+
+        let table = &state.table;
+        let mut known = state.configured.clone();
+        if state.has_few_users() {
+            known = server::read_users_except(&mut control, |_| false)
+                .await?
+                .unwrap_or_default();
+        } else {
+            for entry in table.entries().filter(|entry| entry.name.is_user()) {
+                match entry.value.clone() {
+                    Some(rules) => known.insert(entry.name.clone(), rules),
+                    None => known.remove(&entry.name),
+                };
+            }
+        }
+        known.extend(
+            server::read_parameters(&mut control, &[b"*"])
+                .await?
+                .unwrap_or_default(),
+        );
+        let mut journal = SettingsState::default();
+        (journal.revision, journal.is_on, journal.bytes) =
+            (table.revision(), table.is_on(), table.live_bytes());
+        let changes = Changes::new(known, table);
+        let parts = (
+            self.env.clone(),
+            self.client.clone(),
+            Arc::clone(&self.has_changed),
+        );
+        let recorder = Recorder::new(parts, changes, journal, has_rights, is_new);
         Ok((ServingGuard(state), recorder))
+    }
+
+    /// Makes the journal keep the settings of an adopted server. Its clients may have changed them until now, so the server gets none.
+    async fn adopt(
+        &self,
+        state: &mut ApplierState,
+        update: SettingsUpdate,
+        control: &mut Control,
+        (epoch, run_id): (Epoch, RunId),
+        has_rights: bool,
+    ) -> Result<(), ApplyError> {
+        state.table.update(update);
+        // Many users can take longer than one attempt to serve may take. The next attempt must then go on.
+        if state.complete != Some(run_id) || state.has_few_users() {
+            let mut edit = SettingsEdit::default();
+            edit.entries = adopt::read(control, &state.table, has_rights).await?;
+            if !edit.entries.is_empty() {
+                let revision = state.table.revision();
+                self.client
+                    .edit_settings(epoch, revision, &edit, JOURNAL_DEADLINE)
+                    .await?;
+                state
+                    .table
+                    .update(self.client.settings_since(revision, JOURNAL_DEADLINE).await?);
+            }
+        }
+        state.complete = Some(run_id);
+        let is_kept = |name: &SettingName| state.table.get(name).is_some();
+        state.configured = server::read_users_except(control, is_kept)
+            .await?
+            .unwrap_or_default();
+        Ok(write_defaults(&state.table, control).await?)
     }
 
     /// Opens a connection to the process `run_id` (H9).
@@ -186,47 +373,93 @@ impl Applier {
         }
     }
 
+    /// Updates the table, and gives the server the entries that it lacks.
     async fn apply(
         &self,
         state: &mut ApplierState,
-        control: &mut Control,
+        update: SettingsUpdate,
         run_id: RunId,
     ) -> Result<(), ApplyError> {
-        let settings = &state.settings;
+        // A leader that has asked no quorum may lag.
+        if update.revision < state.table.revision() {
+            return Err(WriterError::Unavailable("its leader has an earlier revision".to_owned()).into());
+        }
+        let changes =
+            (state.complete.take() == Some(run_id) && !update.is_whole).then(|| update.edit.clone());
+        state.table.update(update);
         let undo = state
             .undo
-            .iter()
-            .filter(|(process, _)| *process == run_id && settings.is_on);
-        let undo = undo
-            .flat_map(|(_, entries)| entries)
-            .filter(|entry| settings.get(&entry.name).is_none());
-        // The server refuses an undo only if it has refused the change too.
-        server::write(control, &Vec::from_iter(undo)).await?;
-        (state.undo, state.applied) = (None, None);
+            .clone()
+            .filter(|(process, _)| *process == run_id && state.table.is_on());
+        let undo = undo.map(|(_, entries)| entries).unwrap_or_default();
+        let is_idle = undo.is_empty() && changes == Some(SettingsEdit::default());
+        if !is_idle && !planted::on("h32_settings_are_not_applied") {
+            let mut control = self.connect(run_id).await?;
+            // The server refuses an undo only if it has refused the change too.
+            server::write(&mut control, &Vec::from_iter(&undo)).await?;
+            state.undo = None;
+            self.has_changed.store(true, Ordering::Relaxed);
+            match changes {
+                Some(changes) => self.write_changes(&mut control, &changes).await?,
+                None => self.write_all(state, &mut control).await?,
+            }
+        }
+        (state.complete, state.undo) = (Some(run_id), None);
+        Ok(())
+    }
 
-        let defaults = DEFAULTS.map(|(name, value)| Setting {
-            name: SettingName::Parameter(name.into()),
-            value: Some(value.into()),
-            is_created: false,
-        });
-        // A server that refuses these still works until its disk fails.
-        let defaults = defaults
-            .iter()
-            .filter(|entry| settings.get(&entry.name).is_none());
-        server::write(control, &Vec::from_iter(defaults)).await?;
+    async fn write_changes(&self, control: &mut Control, changes: &SettingsEdit) -> Result<(), ApplyError> {
+        self.write(control, changes.entries.iter()).await?;
+        let closed = changes.closed_users.iter().map(Vec::as_slice);
+        let closed = closed.filter(|user| *user != self.upstream.own_user().as_bytes());
+        let closed = closed.filter(|_| !planted::on("h32_standby_keeps_closed_connections"));
+        Ok(server::close_connections(control, closed).await?)
+    }
 
+    async fn write_all(&self, state: &mut ApplierState, control: &mut Control) -> Result<(), ApplyError> {
+        state.round += 1;
+        write_defaults(&state.table, control).await?;
+        self.write(control, state.table.entries()).await?;
+        let is_kept = |name: &SettingName| state.table.get(name).is_some();
+        state.configured = server::read_users_except(control, is_kept)
+            .await?
+            .unwrap_or_default();
+        Ok(())
+    }
+
+    async fn write_parameters(&self, state: &ApplierState, control: &mut Control) -> Result<(), ApplyError> {
+        if state.has_few_users() {
+            return Ok(());
+        }
+        write_defaults(&state.table, control).await?;
+        let parameters = state.table.entries().filter(|entry| !entry.name.is_user());
+        self.write(control, parameters).await
+    }
+
+    async fn write(
+        &self,
+        control: &mut Control,
+        entries: impl Iterator<Item = &Setting>,
+    ) -> Result<(), ApplyError> {
         // Another cell's proxy may have another user, and so may have let a client change this proxy's user.
         let own_user = SettingName::User(self.upstream.own_user().into());
-        let applies = |entry: &&Setting| entry.name != own_user;
-        let refused =
-            server::write(control, &Vec::from_iter(settings.entries.iter().filter(applies))).await?;
-        let refusal = refused.map(|(name, error)| describe_refusal(&name.to_string(), &error));
-        self.refusal
-            .send_replace(refusal.clone().map(|why| (run_id, why)));
-        self.has_changed.store(true, Ordering::Relaxed);
-        state.applied = refusal.is_none().then_some((run_id, settings.revision));
-        refusal.map_or(Ok(()), |why| Err(ApplyError::Refused(why)))
+        let entries = Vec::from_iter(entries.filter(|entry| entry.name != own_user));
+        match server::write(control, &entries).await? {
+            Some((name, error)) => Err(ApplyError::Refused(describe_refusal(&name.to_string(), &error))),
+            None => Ok(()),
+        }
     }
+}
+
+/// A server that refuses the defaults still works until its disk fails.
+async fn write_defaults(kept: &SettingsTable, control: &mut Control) -> Result<(), CallError> {
+    let defaults = DEFAULTS.map(|(name, value)| Setting {
+        name: SettingName::Parameter(name.into()),
+        value: Some(value.into()),
+        is_created: false,
+    });
+    let defaults = Vec::from_iter(defaults.iter().filter(|entry| kept.get(&entry.name).is_none()));
+    server::write(control, &defaults).await.map(drop)
 }
 
 fn describe_refusal(name: &str, error: &str) -> String {

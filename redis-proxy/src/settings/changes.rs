@@ -7,8 +7,9 @@
 //!
 //! A refused command changes no value. At most, it makes the proxy record a change that an admin has made directly on the server.
 
+use super::names::{Change, EVENTS, unlisted_events};
 use super::server::Values;
-use redoubt_types::{BootTime, Setting, SettingName};
+use redoubt_types::{BootTime, Setting, SettingName, SettingsEdit, SettingsTable};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -30,10 +31,28 @@ pub(crate) struct Forwarded {
 
 #[derive(Debug)]
 pub(crate) enum Step {
-    Changes(Vec<SettingName>),
+    Changes(Vec<Change>),
     /// The change is queued in a transaction.
-    Queues(Vec<SettingName>),
-    EndsTransaction,
+    Queues(Vec<Change>),
+    /// `EXEC`, or another command that ends a transaction.
+    EndsTransaction {
+        executes: bool,
+    },
+}
+
+fn names_in(changes: &[Change]) -> impl Iterator<Item = &SettingName> {
+    changes.iter().filter_map(|change| match change {
+        Change::Value(name) => Some(name),
+        _ => None,
+    })
+}
+
+/// Returns the memory that a change needs while it is in flight.
+fn bytes_of(change: &Change) -> usize {
+    let (Change::Value(SettingName::User(bytes) | SettingName::Parameter(bytes))
+    | Change::Closes(bytes)
+    | Change::UnlistedEvents(bytes)) = change;
+    NAME_OVERHEAD + bytes.len()
 }
 
 /// The uncommitted changes of one session.
@@ -49,13 +68,59 @@ pub(crate) struct Changes {
     accepted: BTreeSet<SettingName>,
     /// The names of the running check, each with whether it must be recorded. A failed check leaves them to the next check.
     checking: BTreeMap<SettingName, bool>,
+    /// The users whose connections the server has closed: since the last check began, and before.
+    closed: BTreeSet<Vec<u8>>,
+    checking_closed: BTreeSet<Vec<u8>>,
+    /// The classes of events that the server has, but may not list.
+    unlisted_events: Vec<u8>,
 }
 
 impl Changes {
-    pub(super) fn new(known: Values) -> Self {
-        Changes {
+    /// `known` are the values of a server that has all of `kept`.
+    pub(super) fn new(known: Values, kept: &SettingsTable) -> Self {
+        let events = SettingName::Parameter(EVENTS.into());
+        let kept_events = kept.get(&events).and_then(|entry| entry.value.as_deref());
+        let mut changes = Changes {
             known,
+            unlisted_events: unlisted_events(kept_events.unwrap_or_default()),
             ..Changes::default()
+        };
+        if let Some(listed) = changes.known.get_mut(&events) {
+            *listed = whole_value(&events, listed, &changes.unlisted_events);
+        }
+        changes
+    }
+
+    /// Adds the users that the proxy had no right to read until now.
+    pub(super) fn learn(&mut self, users: Values) {
+        for (name, rules) in users {
+            self.known.entry(name).or_insert(rules);
+        }
+    }
+
+    /// Whether the server has the user, or may get it from a forwarded command.
+    pub(super) fn has_user(&self, name: &SettingName) -> bool {
+        self.known.contains_key(name)
+            || self.in_flight.contains_key(name)
+            || self.accepted.contains(name)
+            || self.checking.contains_key(name)
+    }
+
+    /// Returns about how many names wait for their commit.
+    pub(super) fn uncommitted(&self) -> usize {
+        self.in_flight
+            .len()
+            .max(self.accepted.len() + self.checking.len())
+    }
+
+    /// Notes that the server has executed `changes`.
+    fn accept(&mut self, changes: &[Change]) {
+        for change in changes {
+            match change.clone() {
+                Change::Value(name) => drop(self.accepted.insert(name)),
+                Change::Closes(user) => drop(self.closed.insert(user)),
+                Change::UnlistedEvents(classes) => self.unlisted_events = classes,
+            }
         }
     }
 
@@ -71,36 +136,37 @@ impl Changes {
                 .into_iter()
                 .map(|name| (name, true)),
         );
+        self.checking_closed.append(&mut self.closed);
         self.checking.keys().cloned().collect()
     }
 
-    /// Returns the entries to commit. A name that the proxy can't read appears only if it must be recorded, and then has no value.
-    pub(super) fn compare(&mut self, users: Option<&Values>, parameters: Option<&Values>) -> Vec<Setting> {
-        // Every server has a user. If none is known, the proxy had no right to read users until now.
-        if let Some(users) = users.filter(|_| !self.known.keys().any(SettingName::is_user)) {
-            self.known.extend(users.clone());
-        }
-        let mut entries = Vec::new();
+    /// Returns the edit to commit. A name that the proxy can't read appears only if it must be recorded, and then has no value.
+    pub(super) fn compare(&mut self, users: Option<&Values>, parameters: Option<&Values>) -> SettingsEdit {
+        let mut edit = SettingsEdit::default();
         for (name, must_record) in &mut self.checking {
             let values = if name.is_user() { users } else { parameters };
-            let (value, known) = (values.map(|values| values.get(name)), self.known.get(name));
-            *must_record |= value.is_some_and(|value| value != known);
+            let value =
+                values.map(|values| Some(whole_value(name, values.get(name)?, &self.unlisted_events)));
+            let known = self.known.get(name);
+            *must_record |= value.as_ref().is_some_and(|value| value.as_ref() != known);
             let is_unknown_parameter = value == Some(None) && !name.is_user();
             if *must_record && !is_unknown_parameter {
-                entries.push(Setting {
+                edit.entries.push(Setting {
                     name: name.clone(),
-                    value: value.flatten().cloned(),
+                    value: value.flatten(),
                     is_created: known.is_none(),
                 });
             }
         }
-        entries
+        edit.closed_users = self.checking_closed.iter().cloned().collect();
+        edit
     }
 
-    /// Ends the check, after its entries were committed.
-    pub(super) fn end_check(&mut self, entries: Vec<Setting>) {
+    /// Ends the check, after its edit was committed.
+    pub(super) fn end_check(&mut self, edit: SettingsEdit) {
         self.checking.clear();
-        for entry in entries {
+        self.checking_closed.clear();
+        for entry in edit.entries {
             match entry.value {
                 Some(value) => self.known.insert(entry.name, value),
                 None => self.known.remove(&entry.name),
@@ -123,12 +189,21 @@ impl Changes {
     }
 }
 
+/// Adds the part of a value that the server does not list.
+fn whole_value(name: &SettingName, listed: &[u8], unlisted_events: &[u8]) -> Vec<u8> {
+    let is_incomplete = !name.is_user() && name.as_bytes() == EVENTS && listed.contains(&b'A');
+    let missing = unlisted_events
+        .iter()
+        .filter(|class| is_incomplete && !listed.contains(class));
+    listed.iter().chain(missing).copied().collect()
+}
+
 /// The commands in flight of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionChanges {
     unanswered: VecDeque<(u64, Step)>,
-    /// The names that wait for the end of a transaction.
-    queued: Vec<SettingName>,
+    /// The changes that wait for the end of a transaction.
+    queued: Vec<Change>,
     /// The names whose replies can't be recognised. They stay watched while the connection lasts.
     uncounted: BTreeSet<SettingName>,
     bytes: usize,
@@ -137,11 +212,14 @@ pub(crate) struct ConnectionChanges {
 impl ConnectionChanges {
     /// Watches a command's names. Call it before the server can receive the command.
     pub(crate) fn on_forward(&mut self, changes: &mut Changes, command: Forwarded) {
-        if let Step::Changes(names) | Step::Queues(names) = &command.step {
-            for name in names {
-                if command.number.is_some() || self.uncounted.insert(name.clone()) {
-                    self.bytes += NAME_OVERHEAD + name.as_bytes().len();
-                    *changes.in_flight.entry(name.clone()).or_default() += 1;
+        if let Step::Changes(all) | Step::Queues(all) = &command.step {
+            for change in all {
+                let name = names_in(std::slice::from_ref(change)).next();
+                if command.number.is_some() || name.is_some_and(|name| self.uncounted.insert(name.clone())) {
+                    self.bytes += bytes_of(change);
+                    if let Some(name) = name {
+                        *changes.in_flight.entry(name.clone()).or_default() += 1;
+                    }
                 }
             }
         }
@@ -164,37 +242,41 @@ impl ConnectionChanges {
             return;
         };
         match step {
-            Step::Changes(names) | Step::Queues(names) if is_error => self.finish(changes, names, None),
-            Step::Changes(names) => {
-                changes.accepted.extend(names.clone());
-                self.finish(changes, names, None);
+            Step::Changes(all) | Step::Queues(all) if is_error => self.finish(changes, all, None),
+            Step::Changes(all) => {
+                changes.accept(&all);
+                self.finish(changes, all, None);
             }
             // The server queues a command only for a client that has the right to it.
-            Step::Queues(names) => {
-                changes.accepted.extend(names.clone());
-                self.queued.extend(names);
+            Step::Queues(all) => {
+                changes.accepted.extend(names_in(&all).cloned());
+                self.queued.extend(all);
             }
-            Step::EndsTransaction => {
-                let names = std::mem::take(&mut self.queued);
-                self.finish(changes, names, Some(BootTime::default()));
+            Step::EndsTransaction { executes } => {
+                let all = std::mem::take(&mut self.queued);
+                if executes && !is_error {
+                    changes.accept(&all);
+                }
+                self.finish(changes, all, Some(BootTime::default()));
             }
         }
     }
 
     pub(crate) fn on_close(&mut self, changes: &mut Changes, now: BootTime) {
-        let mut names = std::mem::take(&mut self.queued);
-        names.extend(std::mem::take(&mut self.uncounted));
+        let mut all = std::mem::take(&mut self.queued);
+        all.extend(std::mem::take(&mut self.uncounted).into_iter().map(Change::Value));
         for (_, step) in self.unanswered.drain(..) {
             if let Step::Changes(more) | Step::Queues(more) = step {
-                names.extend(more);
+                all.extend(more);
             }
         }
-        self.finish(changes, names, Some(now.plus(WATCH_AFTER_CLOSE)));
+        self.finish(changes, all, Some(now.plus(WATCH_AFTER_CLOSE)));
     }
 
-    fn finish(&mut self, changes: &mut Changes, names: Vec<SettingName>, watch_until: Option<BootTime>) {
-        for name in names {
-            self.bytes -= NAME_OVERHEAD + name.as_bytes().len();
+    fn finish(&mut self, changes: &mut Changes, all: Vec<Change>, watch_until: Option<BootTime>) {
+        for change in all {
+            self.bytes -= bytes_of(&change);
+            let Change::Value(name) = change else { continue };
             match changes.in_flight.get_mut(&name) {
                 Some(count @ 2..) => *count -= 1,
                 _ => drop(changes.in_flight.remove(&name)),

@@ -1,6 +1,7 @@
 //! Finds the users and parameters that a command changes, and decides which parameters stay local. This module is pure.
 
 use crate::upstream::DEFAULT_USER;
+use bytes::Bytes;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::SettingName;
 
@@ -11,22 +12,60 @@ const LOCAL_WORDS: &str = "addr address announce appendonly auth bind cpulist di
 /// A parameter also stays local if its name begins or ends with one of these texts. The last two decide which stream a replica accepts.
 const LOCAL_AFFIXES: &str = "file filename dirname unixsocket protected-mode locale oom-score proc-title propagation-error rdb-version";
 
-/// Returns the names that the command changes if the server accepts it. `whole` returns all of its arguments.
-pub(crate) fn changed_by(
-    head: &RequestHead,
-    whole: impl FnOnce() -> Option<RequestHead>,
-) -> Vec<SettingName> {
-    if !head.is(0, "acl") && !head.is(0, "config") {
+/// The only parameter whose listing lacks a part of its value.
+pub(super) const EVENTS: &[u8] = b"notify-keyspace-events";
+/// The classes of events that `A` does not include, and that a server still omits when it lists `A`.
+const UNLISTED_EVENTS: &[u8] = b"noc";
+
+/// One effect of a command, if the server accepts it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Value(SettingName),
+    /// The server closes the connections of this user.
+    Closes(Vec<u8>),
+    /// The new value of [`EVENTS`] has these unlisted classes.
+    UnlistedEvents(Vec<u8>),
+}
+
+/// Returns the classes in a value of [`EVENTS`] that its listing may lack.
+pub(super) fn unlisted_events(value: &[u8]) -> Vec<u8> {
+    Vec::from_iter(
+        UNLISTED_EVENTS
+            .iter()
+            .copied()
+            .filter(|class| value.contains(class)),
+    )
+}
+
+/// Returns the effects of the command. `whole` returns all of its arguments.
+pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<RequestHead>) -> Vec<Change> {
+    let is_kill = head.is(0, "client") && head.is(1, "kill");
+    if !head.is(0, "acl") && !head.is(0, "config") && !is_kill {
         return Vec::new();
     }
     // The inspection has refused a command whose names are in neither head.
     let whole = whole();
-    let args = whole.as_ref().unwrap_or(head).args.iter().skip(2);
-    let users = args.clone().map(|name| SettingName::User(name.to_vec()));
+    let args = whole.as_ref().unwrap_or(head).args.get(2..).unwrap_or_default();
+    let user = |name: &Bytes| Change::Value(SettingName::User(name.to_vec()));
+    let set = |pair: &[Bytes]| {
+        let events = pair.get(1).filter(|_| pair[0].eq_ignore_ascii_case(EVENTS));
+        let events = events.map(|value| Change::UnlistedEvents(unlisted_events(value)));
+        parameter(&pair[0]).map(Change::Value).into_iter().chain(events)
+    };
+    let filter = |name: &str| {
+        args.chunks_exact(2)
+            .rfind(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))
+    };
     match () {
-        () if head.is(1, "setuser") => users.take(1).collect(),
-        () if head.is(1, "deluser") => users.collect(),
-        () if head.is(1, "set") => args.step_by(2).filter_map(|name| parameter(name)).collect(),
+        // An id or an address names a connection of this server alone.
+        () if is_kill && filter("id").or(filter("addr")).is_some() => Vec::new(),
+        () if is_kill => Vec::from_iter(filter("user").map(|pair| Change::Closes(pair[1].to_vec()))),
+        () if head.is(1, "setuser") => args.iter().take(1).map(user).collect(),
+        () if head.is(1, "deluser") => args
+            .iter()
+            .flat_map(|name| [user(name), Change::Closes(name.to_vec())])
+            .collect(),
+        () if head.is(1, "set") => args.chunks(2).flat_map(set).collect(),
         () => Vec::new(),
     }
 }
@@ -58,13 +97,23 @@ mod tests {
             arg_count: args.len(),
             args,
         };
-        Vec::from_iter(changed_by(&head, || None).iter().map(ToString::to_string)).join(", ")
+        let describe = |change: &Change| match change {
+            Change::Value(name) => name.to_string(),
+            Change::Closes(user) => format!("closes {}", user.escape_ascii()),
+            Change::UnlistedEvents(classes) => format!("events {}", classes.escape_ascii()),
+        };
+        Vec::from_iter(changed_by(&head, || None).iter().map(describe)).join(", ")
     }
 
     #[test]
     fn a_command_names_its_users_and_parameters() {
         assert_eq!(changed("acl SETUSER Ann on >secret"), "user Ann");
-        assert_eq!(changed("ACL DELUSER a b"), "user a, user b");
+        assert_eq!(changed("ACL DELUSER a b"), "user a, closes a, user b, closes b");
+        assert_eq!(changed("CLIENT KILL TYPE pubsub USER a"), "closes a");
+        assert_eq!(
+            changed("CONFIG SET notify-keyspace-events KEAn"),
+            "parameter notify-keyspace-events, events n"
+        );
         assert_eq!(
             changed("CONFIG SET MaxMemory 1 port 2 hz 3"),
             "parameter maxmemory, parameter hz"
@@ -76,6 +125,7 @@ mod tests {
             "SET set a",
             "CONFIG SET * 1",
             "ACL",
+            "CLIENT KILL USER a ID 7",
         ] {
             assert_eq!(changed(other), "", "{other}");
         }

@@ -4,35 +4,44 @@
 //! dedicated connection shows an uncommitted change. `ACL`, `CONFIG` and `AUTH` never use a shared connection.
 
 use super::changes::{Changes, ConnectionChanges, Forwarded};
-use super::server::{CallError, USER_RIGHTS, read_parameters, read_users};
-use crate::inspect::protected_connections::UserLimit;
+use super::server::{self, CallError, USER_RIGHTS, read_parameters, read_users};
+use crate::inspect::protected_connections::{UserLimit, UserSpace};
 use crate::service::remedy::REACH_THE_NODES;
 use crate::session::Session;
 use crate::upstream::barrier::BarrierResult;
 use crate::upstream::{Control, prove};
-use redoubt_client::{Client, WriterError};
+use redoubt_client::{Client, SettingsState, WriterError};
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
-use redoubt_types::{Epoch, Setting, SettingName, Settings};
+use redoubt_types::{Epoch, Setting, SettingName, Settings, SettingsEdit, SettingsTable};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often the proxy checks whether the reason for a refusal has ended.
-const RECHECK_EVERY: Duration = Duration::from_secs(3);
+/// How often the proxy checks whether the reason for a refusal or a warning has ended.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
+/// The space that the proxy expects a change to need until it is committed. A usual user on Redis 7.0 needs that much.
+const UNCOMMITTED_BYTES: usize = 512;
+/// From this size on, the proxy accepts only the changes of users that take rights away or replace a password.
+const BYTES_WITHOUT_GROWTH: usize = Settings::BYTES_FULL + 1024 * 1024;
 
 /// Commits the changes of one session.
 pub(crate) struct Recorder {
-    pub(super) env: Env,
-    pub(super) client: Client,
-    pub(super) changes: Mutex<Changes>,
-    /// The limit at the session's start.
-    pub(super) first_limit: Option<UserLimit>,
-    /// Whether the journal is new, and could not turn its settings on yet.
-    pub(super) must_turn_on: AtomicBool,
+    env: Env,
+    client: Client,
     /// Makes the cell report its server's settings again.
-    pub(super) has_changed: Arc<AtomicBool>,
+    has_changed: Arc<AtomicBool>,
+    changes: Mutex<Changes>,
+    /// The journal's settings, as the last response has shown them.
+    journal: Mutex<SettingsState>,
+    /// Whether the proxy's user may read and write users.
+    has_rights: AtomicBool,
+    /// Whether the proxy turns the settings on. For a journal of an earlier release the administrator decides, because its nodes can't be
+    /// downgraded afterwards.
+    is_journal_new: bool,
+    /// The acknowledged changes, while the settings should be on but are not. The lock orders all commits.
+    unkept: tokio::sync::Mutex<Option<SettingsTable>>,
 }
 
 impl std::fmt::Debug for Recorder {
@@ -41,16 +50,24 @@ impl std::fmt::Debug for Recorder {
     }
 }
 
-/// Returns why clients may not change users.
-pub(super) fn user_limit(settings: &Settings, has_rights: bool) -> Option<UserLimit> {
-    match () {
-        () if !settings.is_on => None,
-        () if !has_rights => Some(UserLimit::NoRights),
-        () => (settings.bytes() >= Settings::BYTES_FULL).then_some(UserLimit::Full),
+impl UserSpace for Recorder {
+    fn limit(&self) -> Option<UserLimit> {
+        let journal = *self.journal();
+        let bytes = journal.bytes + UNCOMMITTED_BYTES * self.changes().uncommitted();
+        match () {
+            () if !journal.is_on => None,
+            () if !self.has_rights.load(Ordering::Relaxed) => Some(UserLimit::NoRights),
+            () if bytes >= BYTES_WITHOUT_GROWTH => Some(UserLimit::NoGrowth),
+            () => (bytes >= Settings::BYTES_FULL).then_some(UserLimit::Full),
+        }
+    }
+
+    fn has_user(&self, name: &[u8]) -> bool {
+        self.changes().has_user(&SettingName::User(name.into()))
     }
 }
 
-/// Turns a new journal's settings on, unless an administrator has decided first.
+/// Turns a journal's settings on, unless an administrator has decided first.
 pub(super) async fn turn_on(
     client: &Client,
     epoch: Epoch,
@@ -73,34 +90,86 @@ impl From<CallError> for BarrierResult {
 }
 
 impl Recorder {
+    /// With `is_journal_new`, the settings should be on although no client has changed any.
+    pub(super) fn new(
+        (env, client, has_changed): (Env, Client, Arc<AtomicBool>),
+        changes: Changes,
+        journal: SettingsState,
+        has_rights: bool,
+        is_journal_new: bool,
+    ) -> Self {
+        Recorder {
+            env,
+            client,
+            has_changed,
+            changes: changes.into(),
+            journal: journal.into(),
+            has_rights: has_rights.into(),
+            is_journal_new,
+            unkept: (is_journal_new && journal.revision == 0)
+                .then(SettingsTable::default)
+                .into(),
+        }
+    }
+
     pub(super) fn changes(&self) -> MutexGuard<'_, Changes> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn journal(&self) -> MutexGuard<'_, SettingsState> {
+        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Makes `session` record its changes. The returned future must run while the session lasts.
     pub(crate) fn attach(self, session: Arc<Session>) -> impl Future<Output = ()> {
-        session.peers.limit_users(self.first_limit);
         let recorder = Arc::clone(session.recorder.get_or_init(|| Arc::new(self)));
+        session.peers.limit_users(Arc::clone(&recorder) as _);
         async move {
+            let mut retry = recorder.env.retry();
             loop {
+                match recorder.try_commit(session.epoch, &SettingsEdit::default()).await {
+                    Ok(None) => retry.succeeded(),
+                    Ok(Some(why)) => {
+                        let cause =
+                            format!("a failover would lose the changes of users and parameters: {why}");
+                        let remedy = "Upgrade all nodes and cells, and run `redoubt settings on`. The journal then keeps the changes that \
+                                      this master has had. To accept the loss, run `redoubt settings off`.";
+                        retry.failed(recorder.env.now(), Warning::new(Topic::Retry, cause, remedy));
+                    }
+                    // The lease shows a journal that can't be reached.
+                    Err(_) => {}
+                }
                 recorder.env.sleep(RECHECK_EVERY).await;
-                recorder.recheck(&session).await;
+                recorder.recheck_limit(&session).await;
             }
         }
     }
 
-    /// Notices that an administrator has granted rights or made space, or that all nodes answer at last.
-    async fn recheck(&self, session: &Session) -> Option<()> {
-        if self.must_turn_on.load(Ordering::Relaxed) {
-            turn_on(&self.client, session.epoch, RPC_DEADLINE).await.ok()?;
-            self.must_turn_on.store(false, Ordering::Relaxed);
-        } else {
-            session.peers.user_limit()?;
+    /// Notices that an administrator has granted rights or made space.
+    async fn recheck_limit(&self, session: &Session) -> Option<()> {
+        if self.limit()? == UserLimit::NoRights {
+            let mut control = prove(session, &self.env).await.ok()?.control;
+            if server::has_user_rights(&mut control, session.upstream.own_user())
+                .await
+                .ok()?
+            {
+                let is_known = |name: &SettingName| self.changes().has_user(name);
+                let users = server::read_users_except(&mut control, is_known).await.ok()??;
+                self.changes().learn(users);
+                self.has_rights.store(true, Ordering::Relaxed);
+            }
         }
-        let settings = self.client.settings(RPC_DEADLINE).await.ok()?;
-        let mut control = prove(session, &self.env).await.ok()?.control;
-        let users = read_users(&mut control, session.upstream.own_user()).await.ok()?;
-        session.peers.limit_users(user_limit(&settings, users.is_some()));
+        let _ordered = self.unkept.lock().await;
+        let revision = self.journal().revision;
+        let update = self.client.settings_since(revision, RPC_DEADLINE).await.ok()?;
+        // Only an administrator's change replaces all entries.
+        if update.is_whole {
+            let mut table = SettingsTable::default();
+            table.update(update);
+            let mut journal = self.journal();
+            (journal.revision, journal.is_on, journal.bytes) =
+                (table.revision(), table.is_on(), table.live_bytes());
+        }
         Some(())
     }
 
@@ -114,73 +183,98 @@ impl Recorder {
         control: &mut Control,
     ) -> Result<(), BarrierResult> {
         let names = self.changes().begin_check(self.env.now());
-        if names.is_empty() || planted::on("h32_changes_are_not_committed") {
-            return Ok(());
-        }
-        let users = match names.iter().any(SettingName::is_user) {
-            true => read_users(control, session.upstream.own_user()).await?,
+        let (users, parameters): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.is_user());
+        let users = match !users.is_empty() && self.has_rights.load(Ordering::Relaxed) {
+            true => read_users(control, &users).await?,
             false => None,
         };
-        let patterns = Vec::from_iter(
-            names
-                .iter()
-                .filter(|name| !name.is_user())
-                .map(SettingName::as_bytes),
-        );
+        let patterns = Vec::from_iter(parameters.into_iter().map(SettingName::as_bytes));
         let parameters = match patterns.is_empty() {
             true => None,
             false => read_parameters(control, &patterns).await?,
         };
-        let entries = self.changes().compare(users.as_ref(), parameters.as_ref());
-        if !entries.is_empty() {
-            let is_read = |entry: &Setting| {
-                if entry.name.is_user() {
-                    users.is_some()
-                } else {
-                    parameters.is_some()
-                }
+        let edit = self.changes().compare(users.as_ref(), parameters.as_ref());
+        if edit != SettingsEdit::default() && !planted::on("h32_changes_are_not_committed") {
+            let is_unread = |entry: &&Setting| match entry.name.is_user() {
+                true => users.is_none(),
+                false => parameters.is_none(),
             };
-            let settings = self
-                .commit(session.epoch, &entries, entries.iter().all(is_read))
-                .await;
-            let settings = settings.map_err(|why| {
-                BarrierResult::Changed(format!("its {} can't be committed: {why}", entries[0].name))
-            })?;
+            let obstacle = match edit.entries.iter().find(is_unread) {
+                Some(entry) => Some(format!(
+                    "its {} can't be read: the proxy's user needs +config|get {USER_RIGHTS}",
+                    entry.name
+                )),
+                None => server::check_definitions(control, &edit.entries)
+                    .await?
+                    .map(|(name, error)| format!("no standby would accept its {name}: {error}")),
+            };
+            self.commit(session.epoch, &edit, obstacle)
+                .await
+                .map_err(BarrierResult::Changed)?;
             self.has_changed.store(true, Ordering::Relaxed);
-            if users.is_some() {
-                session.peers.limit_users(user_limit(&settings, true));
-            }
         }
-        self.changes().end_check(entries);
+        self.changes().end_check(edit);
         Ok(())
     }
 
-    /// Asks the journal each time whether it keeps settings, so that `redoubt settings on` takes effect at once.
-    async fn commit(&self, epoch: Epoch, entries: &[Setting], are_read: bool) -> Result<Settings, String> {
-        let record = |settings: &mut Settings| {
-            let before = settings.clone();
-            if settings.is_on && are_read {
-                entries.iter().for_each(|entry| settings.record(entry.clone()));
-            }
-            *settings != before
-        };
+    /// Asks the journal each time whether it keeps settings, so that `redoubt settings on` takes effect at once. An `obstacle` is an error
+    /// only if it does.
+    async fn commit(
+        &self,
+        epoch: Epoch,
+        edit: &SettingsEdit,
+        obstacle: Option<String>,
+    ) -> Result<(), String> {
         let mut retry = self.env.retry();
         loop {
-            match self
-                .client
-                .change_settings(Some(epoch), RPC_DEADLINE, record)
-                .await
-            {
-                Ok(settings) if settings.is_on && !are_read => {
-                    return Err(format!("the proxy's user needs +config|get {USER_RIGHTS}"));
+            let result = match &obstacle {
+                None => self.try_commit(epoch, edit).await.map(|_| None),
+                Some(obstacle) => {
+                    let update = self.client.settings_since(u64::MAX, RPC_DEADLINE).await;
+                    update.map(|update| update.is_on.then_some(obstacle))
                 }
+            };
+            match result {
+                Ok(None) => return Ok(()),
+                Ok(Some(obstacle)) => return Err(obstacle.clone()),
                 Err(WriterError::Unavailable(why)) => {
                     let cause = format!("a changed user or parameter waits for the journal: {why}");
                     retry.failed(self.env.now(), Warning::new(Topic::Retry, cause, REACH_THE_NODES));
                 }
-                result => return result.map_err(|e| e.to_string()),
+                Err(error) => return Err(format!("a changed user or parameter can't be committed: {error}")),
             }
         }
+    }
+
+    /// Commits `edit`. If the settings have never been on, notes the edit for a later call, and returns the reason.
+    async fn try_commit(&self, epoch: Epoch, edit: &SettingsEdit) -> Result<Option<String>, WriterError> {
+        let mut unkept = self.unkept.lock().await;
+        let (mut revision, mut edit) = (self.journal().revision, edit.clone());
+        if revision == 0 && (unkept.is_some() || !edit.entries.is_empty()) {
+            let mut why = "the journal does not keep them yet".to_owned();
+            if self.is_journal_new {
+                match turn_on(&self.client, epoch, RPC_DEADLINE).await {
+                    Err(WriterError::Refused { message, .. }) => why = message,
+                    result => drop(result?),
+                }
+            }
+            revision = self.client.settings_revision(RPC_DEADLINE).await?;
+            if revision == 0 {
+                unkept.get_or_insert_default().edit(edit);
+                return Ok(Some(why));
+            }
+        }
+        let earlier = unkept.iter().flat_map(SettingsTable::entries).cloned();
+        edit.entries = earlier.chain(edit.entries).collect();
+        if unkept.is_some() || edit != SettingsEdit::default() {
+            let journal = self
+                .client
+                .edit_settings(epoch, revision, &edit, RPC_DEADLINE)
+                .await?;
+            *self.journal() = journal;
+            unkept.take_if(|_| journal.revision > 0);
+        }
+        Ok(None)
     }
 }
 

@@ -1,15 +1,23 @@
 //! Reads and writes a server's users and parameters.
 
 use super::names::parameter;
+use super::{FEW_USERS, rules};
 use crate::upstream::Control;
+use crate::upstream::barrier::BARRIER;
+use redoubt_resp::info::{Role, parse_replication};
 use redoubt_resp::reply::Value;
 use redoubt_types::limits::BARRIER_REPLY_WAIT_MAX;
 use redoubt_types::{Setting, SettingName};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// The rights that the proxy's user needs to keep users.
-pub(super) const USER_RIGHTS: &str = "+acl|list +acl|setuser +acl|deluser";
+/// The rights that the proxy's user needs to keep users. Without the last two, each change makes the server list all users.
+pub(super) const USER_RIGHTS: &str = "+acl|list +acl|setuser +acl|deluser +acl|getuser +acl|users";
+
+/// The most commands that the proxy sends at once. The server serves its clients between two such batches.
+const BATCH_MAX: usize = 32;
+/// A rule that no server knows.
+const UNKNOWN_RULE: &str = "redoubt-check";
 
 /// The lowest `maxclients` that is applied. With fewer, one command could lock the proxies out of all servers.
 const MAXCLIENTS_MIN: &[u8] = b"100";
@@ -28,37 +36,136 @@ pub(crate) enum CallError {
 }
 
 /// Returns one reply for each command.
-async fn call(control: &mut Control, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, CallError> {
-    let commands = Vec::from_iter(commands.iter().map(Vec::as_slice));
-    let replies = control.call_all(&commands, BARRIER_REPLY_WAIT_MAX).await?;
-    match replies
-        .iter()
-        .filter_map(Value::as_error)
-        .find(|error| error.starts_with("BUSY "))
-    {
-        Some(busy) => Err(CallError::Busy(busy.to_owned())),
-        None if replies.len() < commands.len() => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-        None => Ok(replies),
+async fn call<A: AsRef<[u8]>>(control: &mut Control, commands: &[Vec<A>]) -> Result<Vec<Value>, CallError> {
+    let mut all = Vec::new();
+    for batch in commands.chunks(BATCH_MAX) {
+        let batch = Vec::from_iter(
+            batch
+                .iter()
+                .map(|args| Vec::from_iter(args.iter().map(A::as_ref))),
+        );
+        let batch = Vec::from_iter(batch.iter().map(Vec::as_slice));
+        let replies = control.call_all(&batch, BARRIER_REPLY_WAIT_MAX).await?;
+        let mut errors = replies.iter().filter_map(Value::as_error);
+        if let Some(busy) = errors.find(|error| error.starts_with("BUSY ")) {
+            return Err(CallError::Busy(busy.to_owned()));
+        }
+        if replies.len() < batch.len() {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+        all.extend(replies);
     }
+    Ok(all)
 }
 
-/// Reads all users. Returns `None` if the proxy lacks any of [`USER_RIGHTS`], because it must not record a user that it could not apply.
-pub(super) async fn read_users(control: &mut Control, own_user: &str) -> Result<Option<Values>, CallError> {
-    // The last two commands change nothing. No user has a space in its name.
-    let commands: [Vec<&[u8]>; 3] = [
-        vec![b"ACL", b"LIST"],
-        vec![b"ACL", b"SETUSER", own_user.as_bytes()],
-        vec![b"ACL", b"DELUSER", b"no user"],
+pub(super) async fn is_master(control: &mut Control) -> Result<bool, CallError> {
+    let replies = call(control, &[BARRIER.to_vec()]).await?;
+    let replication = parse_replication(replies[0].as_bytes().unwrap_or_default());
+    Ok(replication.map_err(io::Error::other)?.role == Role::Master)
+}
+
+/// Whether the proxy may read and write users. It must not record a user that it could not apply.
+pub(super) async fn has_user_rights(control: &mut Control, own_user: &str) -> Result<bool, CallError> {
+    // These commands change nothing. No user has a space in its name.
+    let commands = [
+        vec!["ACL", "SETUSER", own_user],
+        vec!["ACL", "DELUSER", "no user"],
     ];
-    let replies = call(control, &commands).await?;
+    let may_write = call(control, &commands)
+        .await?
+        .iter()
+        .all(|reply| reply.as_error().is_none());
+    let own_user = SettingName::User(own_user.into());
+    Ok(may_write && read_users(control, &[&own_user]).await?.is_some())
+}
+
+/// Reads all users at once. Returns `None` if the server refuses.
+pub(super) async fn list_users(control: &mut Control) -> Result<Option<Values>, CallError> {
+    let replies = call(control, &[vec!["ACL", "LIST"]]).await?;
     let user = |line: &Value| {
         let mut words = line.as_bytes()?.splitn(3, |b| *b == b' ');
         Some((SettingName::User(words.nth(1)?.into()), words.next()?.into()))
     };
-    let lines = replies[0]
+    Ok(replies[0]
         .as_array()
-        .filter(|_| replies.iter().all(|reply| reply.as_error().is_none()));
-    Ok(lines.map(|lines| lines.iter().filter_map(user).collect()))
+        .map(|lines| lines.iter().filter_map(user).collect()))
+}
+
+/// Returns the names of all users, or `None` if the server refuses.
+pub(super) async fn user_names(control: &mut Control) -> Result<Option<BTreeSet<SettingName>>, CallError> {
+    let replies = call(control, &[vec!["ACL", "USERS"]]).await?;
+    let name = |name: &Value| Some(SettingName::User(name.as_bytes()?.into()));
+    Ok(replies[0]
+        .as_array()
+        .map(|names| names.iter().filter_map(name).collect()))
+}
+
+/// Reads the users among `names` that exist. Returns `None` if the server refuses.
+pub(super) async fn read_users(
+    control: &mut Control,
+    names: &[&SettingName],
+) -> Result<Option<Values>, CallError> {
+    let commands = Vec::from_iter(
+        names
+            .iter()
+            .map(|name| vec![&b"ACL"[..], b"GETUSER", name.as_bytes()]),
+    );
+    let replies = call(control, &commands).await?;
+    let existing = names
+        .iter()
+        .zip(&replies)
+        .filter(|(_, reply)| **reply != Value::Null);
+    let users = existing.map(|(name, reply)| Some(((*name).clone(), rules::listing(reply.as_array()?)?)));
+    if let Some(users) = users.collect::<Option<Values>>() {
+        return Ok(Some(users));
+    }
+    let all = list_users(control).await?;
+    Ok(all.map(|mut all| names.iter().filter_map(|name| all.remove_entry(*name)).collect()))
+}
+
+/// Reads all users for which `is_known` is false. Returns `None` if the server refuses.
+pub(super) async fn read_users_except(
+    control: &mut Control,
+    is_known: impl Fn(&SettingName) -> bool,
+) -> Result<Option<Values>, CallError> {
+    match user_names(control).await? {
+        Some(names) if names.len() > FEW_USERS => {
+            let unknown = Vec::from_iter(names.iter().filter(|name| !is_known(name)));
+            read_users(control, &unknown).await
+        }
+        _ => {
+            let all = list_users(control).await?;
+            Ok(all.map(|all| all.into_iter().filter(|(name, _)| !is_known(name)).collect()))
+        }
+    }
+}
+
+/// Returns the first user whose definition the server would refuse, with the error. Each definition gets an unknown last rule. The server
+/// checks the rules in order, so it names that rule only if all others are valid. It then changes nothing.
+pub(super) async fn check_definitions(
+    control: &mut Control,
+    entries: &[Setting],
+) -> Result<Option<(SettingName, String)>, CallError> {
+    let users = Vec::from_iter(
+        entries
+            .iter()
+            .filter(|entry| entry.name.is_user() && entry.value.is_some()),
+    );
+    let check = |entry: &&Setting| [command(entry), vec![UNKNOWN_RULE.into()]].concat();
+    let replies = call(control, &Vec::from_iter(users.iter().map(check))).await?;
+    Ok(users.iter().zip(&replies).find_map(|(entry, reply)| {
+        let error = reply.as_error().filter(|error| !error.contains(UNKNOWN_RULE))?;
+        Some((entry.name.clone(), error.to_owned()))
+    }))
+}
+
+/// Closes the connections of `users`. The server refuses the name of a deleted user, whose connections are closed already.
+pub(super) async fn close_connections(
+    control: &mut Control,
+    users: impl Iterator<Item = &[u8]>,
+) -> Result<(), CallError> {
+    let commands = Vec::from_iter(users.map(|user| vec![&b"CLIENT"[..], b"KILL", b"USER", user]));
+    call(control, &commands).await.map(drop)
 }
 
 /// Reads the parameters that match `patterns`, except the local parameters. Returns `None` if the server refuses.
@@ -107,44 +214,26 @@ pub(super) async fn write(
     }))
 }
 
-fn command(entry: &Setting) -> Vec<&[u8]> {
+fn command(entry: &Setting) -> Vec<Vec<u8>> {
+    let words = |words: &[&[u8]]| Vec::from_iter(words.iter().map(|word| word.to_vec()));
     match (&entry.name, entry.value.as_deref()) {
         (SettingName::Parameter(name), Some(digits))
             if name == b"maxclients" && digits.len() < MAXCLIENTS_MIN.len() =>
         {
-            vec![b"CONFIG", b"SET", name, MAXCLIENTS_MIN]
+            words(&[b"CONFIG", b"SET", name, MAXCLIENTS_MIN])
         }
-        (SettingName::Parameter(name), value) => vec![b"CONFIG", b"SET", name, value.unwrap_or_default()],
-        (SettingName::User(name), None) => vec![b"ACL", b"DELUSER", name],
+        (SettingName::Parameter(name), value) => words(&[b"CONFIG", b"SET", name, value.unwrap_or_default()]),
+        (SettingName::User(name), None) => words(&[b"ACL", b"DELUSER", name]),
         // The server applies all rules or none, and keeps the user's clients connected.
-        (SettingName::User(name), Some(rules)) => {
-            [vec![&b"ACL"[..], b"SETUSER", name, b"reset"], split_rules(rules)].concat()
+        (SettingName::User(name), Some(listing)) => {
+            [words(&[b"ACL", b"SETUSER", name]), rules::definition(listing)].concat()
         }
     }
-}
-
-/// Splits a user's rules into arguments. The selectors come last, and each must stay one argument, because a pattern may end with `)`.
-fn split_rules(rules: &[u8]) -> Vec<&[u8]> {
-    let (mut args, mut start) = (Vec::new(), 0);
-    for (at, pair) in rules.windows(2).enumerate() {
-        if pair[0] == b' ' && (rules[start] != b'(' || pair[1] == b'(') {
-            args.push(&rules[start..at]);
-            start = at + 1;
-        }
-    }
-    args.push(&rules[start..]);
-    args
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_selector_stays_one_argument() {
-        let args = split_rules(b"on ~(a +get (~b) +set) (~c +del)");
-        assert_eq!(args.join(&b','), b"on,~(a,+get,(~b) +set),(~c +del)");
-    }
 
     #[test]
     fn maxclients_leaves_connections_for_the_proxy() {

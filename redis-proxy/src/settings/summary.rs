@@ -1,27 +1,55 @@
-//! Sums up a server's users for the cell's report, so that the verdict can compare the cells. This module is pure.
+//! Sums up a server's users for the cell's report, so that the verdict can compare the cells.
+
+use super::FEW_USERS;
+use super::server::{self, CallError, Values};
+use crate::upstream::{Control, DEFAULT_USER};
+use redoubt_types::SettingName;
 
 /// A report has little room. With longer names than this, the summary has their number instead.
 const NAMES_BYTES_MAX: usize = 900;
 
-/// Returns the setting `users` for the lines of `ACL LIST`. Its checksum shows whether two servers have the same permissions, without
-/// revealing them.
-pub(crate) fn user_summary(mut lines: Vec<&[u8]>, version: (u32, u32, u32)) -> String {
-    lines.sort_unstable();
-    let lines = Vec::from_iter(lines.into_iter().map(String::from_utf8_lossy));
-    let names = Vec::from_iter(
-        lines
-            .iter()
-            .map(|line| line.split(' ').nth(1).unwrap_or_default()),
-    );
-    let names = Some(names.join(",")).filter(|names| names.len() <= NAMES_BYTES_MAX);
-    let rules = lines.iter().map(|line| match version < (7, 2, 0) {
-        true => in_fixed_order(line),
-        false => line.to_string(),
+/// Returns the setting `users`, or `None` if the server refuses. Of many users, it covers only the names and the rules of `default`.
+pub(crate) async fn read(
+    control: &mut Control,
+    version: (u32, u32, u32),
+) -> Result<Option<String>, CallError> {
+    let default = SettingName::User(DEFAULT_USER.into());
+    let users = match server::user_names(control).await? {
+        Some(names) if names.len() > FEW_USERS => {
+            let names = names.into_iter().map(|name| (name, Vec::new()));
+            let read = server::read_users(control, &[&default]).await?;
+            read.map(|default| names.chain(default).collect())
+        }
+        _ => server::list_users(control).await?,
+    };
+    Ok(users.map(|mut users| {
+        if users.len() > FEW_USERS {
+            users
+                .iter_mut()
+                .filter(|(name, _)| **name != default)
+                .for_each(|(_, rules)| rules.clear());
+        }
+        user_summary(&users, version)
+    }))
+}
+
+/// The checksum shows whether two servers have the same permissions, without revealing them.
+fn user_summary(users: &Values, version: (u32, u32, u32)) -> String {
+    let text = String::from_utf8_lossy;
+    let names = Vec::from_iter(users.keys().map(|name| text(name.as_bytes()))).join(",");
+    let names = Some(names).filter(|names| names.len() <= NAMES_BYTES_MAX);
+    let lines = users.iter().map(|(name, rules)| {
+        let line = format!("user {} {}", text(name.as_bytes()), text(rules));
+        if version < (7, 2, 0) {
+            in_fixed_order(&line)
+        } else {
+            line
+        }
     });
     // Redis 7.0 lists the default rule `sanitize-payload` only for a user that was reset, as the journal's users are on a standby.
-    let rules = Vec::from_iter(rules).join("\n").replace(" sanitize-payload", "");
+    let rules = Vec::from_iter(lines).join("\n").replace(" sanitize-payload", "");
     let checksum = crc32fast::hash(rules.as_bytes());
-    let names = names.unwrap_or_else(|| format!("{} users", lines.len()));
+    let names = names.unwrap_or_else(|| format!("{} users", users.len()));
     format!("users={names} ({checksum:08x})")
 }
 
@@ -46,7 +74,10 @@ mod tests {
     use super::*;
 
     fn summary(rules: &str) -> String {
-        user_summary(vec![format!("user app {rules}").as_bytes()], (7, 0, 15))
+        user_summary(
+            &Values::from([(SettingName::User("app".into()), rules.into())]),
+            (7, 0, 15),
+        )
     }
 
     #[test]
@@ -59,8 +90,8 @@ mod tests {
 
     #[test]
     fn many_users_fit_into_a_report() {
-        let lines = Vec::from_iter((0..1000).map(|n| format!("user tenant-{n} on")));
-        let summary = user_summary(lines.iter().map(String::as_bytes).collect(), (8, 0, 0));
+        let user = |n| (SettingName::User(format!("tenant-{n}").into()), "on".into());
+        let summary = user_summary(&(0..1000).map(user).collect(), (8, 0, 0));
         assert!(summary.starts_with("users=1000 users ("), "{summary}");
     }
 }

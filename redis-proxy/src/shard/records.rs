@@ -2,7 +2,7 @@
 
 use super::{Failure, ShardCell, announced};
 use crate::service::remedy::REACH_THE_NODES;
-use crate::standby::report::REPORT_AGE_MAX;
+use crate::service::standbys::REPORT_AGE_MAX;
 use redoubt_client::{Freshness, WriterError};
 use redoubt_env::planted;
 use redoubt_shards::{Change, Master, SlotMap, SlotRecord};

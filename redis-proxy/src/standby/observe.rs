@@ -94,6 +94,8 @@ struct Checks {
     catch_up: CatchUp,
     progress: Progress,
     settings: Vec<String>,
+    /// Whether the last inspection has learned of a change.
+    has_changed: bool,
     /// The time from which `settings` are reported.
     settled_at: BootTime,
     /// The process and the settings with which the server has accepted the commands of a takeover.
@@ -192,17 +194,29 @@ impl Observer {
             !is_writer && unfit.is_none() && checks.stream.known == Some(state.replication.replid);
         if self.applier.refusal(run_id).is_some() || is_standby {
             unfit = match self.applier.follow(run_id, OBSERVE_EVERY).await {
-                Ok(()) => unfit,
-                Err(ApplyError::Refused(why)) => Some(why),
-                Err(error @ ApplyError::Server(_)) => Some(self.with_remedy(&error.to_string())),
-                Err(error @ ApplyError::Journal(_)) => {
+                Some(Ok(_)) => unfit,
+                Some(Err(ApplyError::Refused(why))) => Some(why),
+                Some(Err(error @ ApplyError::Server(_))) => Some(self.with_remedy(&error.to_string())),
+                Some(Err(error @ ApplyError::Journal(_))) => {
                     Some(with_remedy(&error.to_string(), remedy::REACH_THE_NODES))
                 }
+                None => Some(with_remedy(
+                    "its server has not got the journal's users and parameters yet",
+                    &format!("Wait a few seconds. If this lasts: {}", remedy::REACH_THE_NODES),
+                )),
             };
+        } else {
+            self.applier.stop_following();
         }
-        if self.applier.take_changed() || is_due {
+        // The summary costs time for each user. So it is made when the changes pause, and not after each.
+        let has_changed = self.applier.take_changed();
+        if has_changed && !checks.settings.is_empty() {
+            checks.settled_at = self.env.now().plus(CHANGE_SPREADS_FOR);
+        }
+        let has_paused = std::mem::replace(&mut checks.has_changed, has_changed) && !has_changed;
+        if has_paused || is_due || (has_changed && checks.settings.is_empty()) {
             let before = std::mem::replace(&mut checks.settings, self.server.settings(state).await);
-            if !before.is_empty() && before != checks.settings {
+            if !before.is_empty() && before != checks.settings && !has_paused {
                 checks.settled_at = self.env.now().plus(CHANGE_SPREADS_FOR);
             }
         }

@@ -8,46 +8,20 @@ use super::serving_cell::WriterLocation;
 use crate::accept::client_limit::ClientLimit;
 use crate::service::Service;
 use crate::service::remedy::REACH_THE_NODES;
+use crate::service::standbys::REPORT_AGE_MAX;
 use crate::session::Session;
 use redoubt_client::{Cell, CellResponse, Client, Upstream, WriterError};
 use redoubt_env::{Env, Retry};
 use redoubt_security::Reloads;
+use redoubt_types::Epoch;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::warning::{Topic, Warning, fit, with_remedy};
-use redoubt_types::{Epoch, HolderId};
+use redoubt_types::warning::{LOOPS_REPORTED_MAX, Topic, Warning, fit, with_remedy};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// The longest pause between two reports. Usually each observation causes a report sooner.
 const REPORT_PAUSE_MAX: Duration = OBSERVE_EVERY.saturating_mul(2);
-/// If a cell's last report is older than this limit, the cell may be dead. The same holds for the last observation of a server.
-pub(crate) const REPORT_AGE_MAX: Duration = Duration::from_millis(2500);
-
-/// Returns the leader's report of the cell `holder`, and its reports of the other cells that could take over now.
-pub(crate) async fn fit_standbys(client: &Client, holder: HolderId) -> Option<(Cell, Vec<Cell>)> {
-    let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
-    // Only this journal's leader has the report of this proxy.
-    statuses.rev().find_map(|status| {
-        let (own, _) = status
-            .cells
-            .iter()
-            .find(|(cell, _)| cell.holder == holder)?
-            .clone();
-        let is_fit = |(cell, age): &(Cell, Duration)| {
-            cell.holder != holder && cell.unfit.is_empty() && *age < REPORT_AGE_MAX
-        };
-        Some((
-            own,
-            status
-                .cells
-                .into_iter()
-                .filter(is_fit)
-                .map(|(cell, _)| cell)
-                .collect(),
-        ))
-    })
-}
 
 /// The task that reports this cell to the leader.
 pub(crate) struct Reporter {
@@ -192,7 +166,11 @@ impl Reporter {
         let loops = self.env.failing_loops().into_iter();
         let loops = loops
             .filter(|warning| warning.remedy != REACH_THE_NODES && Some(warning) != service.warning.as_ref());
-        let measured = service.warning.clone().into_iter().chain(loops);
+        let measured = service
+            .warning
+            .clone()
+            .into_iter()
+            .chain(loops.take(LOOPS_REPORTED_MAX));
         let measured = Vec::from_iter(measured.map(|warning| warning.to_string()));
         let expiring = self.reloads.certificate_warnings(&self.env);
         let warnings = [measured, seen.warnings.messages(), expiring].concat();

@@ -1,16 +1,18 @@
 //! The stale-reads port serves reads and subscriptions from a standby's server, to clients that accept data of a bounded age.
 //!
 //! A replica holds only committed data, so no read is dirty. `commands` decides which commands may pass. `freshness` decides whether the
-//! server's data is recent enough. `connection` serves one client, and `replies` picks that client's replies from the server's bytes.
+//! server's data is recent enough, and `logins` whether its users are. `connection` serves one client, and `replies` picks that client's replies from the server's bytes.
 
 mod commands;
 mod connection;
 mod freshness;
+mod logins;
 mod replies;
 
 use super::observe::ServerObservation;
 use super::port;
 use crate::session::Session;
+use crate::settings::apply::ApplyStatus;
 use crate::upstream::Upstream;
 use commands::fetch_read_commands;
 use freshness::{Freshness, RecentTails, SubscriberStatus, check_for_subscribers, follow_tails};
@@ -37,11 +39,13 @@ pub(crate) struct StaleReads {
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
     /// Shows whether the server is fit to take over as master. If it is not, its data can't be trusted for reads either.
     pub(crate) server: watch::Receiver<ServerObservation>,
+    pub(crate) settings: watch::Receiver<ApplyStatus>,
 }
 
 /// The state that all connections share.
 struct SharedState {
     env: Env,
+    client: Client,
     upstream: Upstream,
     serving: watch::Receiver<Option<Arc<Session>>>,
     freshness: Freshness,
@@ -62,6 +66,7 @@ impl StaleReads {
         let (reads_sender, reads) = watch::channel(BTreeSet::new());
         let common = Arc::new(SharedState {
             env: env.clone(),
+            client: self.client.clone(),
             upstream: self.upstream.clone(),
             serving: self.serving,
             freshness: Freshness {
@@ -69,6 +74,7 @@ impl StaleReads {
                 replay: self.replay,
                 age_max,
                 server: self.server,
+                settings: self.settings,
                 tails,
             },
             subscriber_status: watch::Sender::default(),

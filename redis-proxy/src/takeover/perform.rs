@@ -108,7 +108,10 @@ impl Performer {
         match action {
             Action::Look => self.look().await.unwrap_or_else(|event| event),
             Action::Describe => match self.client.describe(JOURNAL_DEADLINE).await {
-                Ok(journal) => self.described(journal.into()).await.unwrap_or_else(|event| event),
+                Ok(journal) => {
+                    self.applier.note_journal(journal.writer.session.is_some());
+                    self.described(journal.into()).await.unwrap_or_else(|event| event)
+                }
                 Err(e @ ClientError::Refused { reason, .. }) => self
                     .client
                     .why_gone(reason)
@@ -123,9 +126,7 @@ impl Performer {
                     .acquire_at(self.holder, cell, self.lease, JOURNAL_DEADLINE);
                 match acquired.await {
                     Ok(grant) => {
-                        if grant.session.is_none() {
-                            self.applier.note_new_journal();
-                        }
+                        self.applier.note_journal(grant.session.is_some());
                         if let Some(shard) = &mut self.shard {
                             shard.epoch = Some(grant.epoch);
                         }

@@ -20,7 +20,7 @@ impl Cell {
         &self,
         reloads: Reloads,
         client_limit: ClientLimit,
-    ) -> ([Task<()>; 5], CellStatus) {
+    ) -> ([Task<()>; 6], CellStatus) {
         let (env, config, client, location) = (&self.env, &self.config, &self.client, &self.writer_location);
         let responses = watch::Sender::default();
         let status = CellStatus {
@@ -29,6 +29,7 @@ impl Cell {
             server: self.server_observation.subscribe(),
             service: self.service.subscribe(),
             leader: responses.subscribe(),
+            settings: self.performer.applier.status(),
         };
         let observer = Observer {
             env: env.clone(),
@@ -71,6 +72,7 @@ impl Cell {
                 client.clone(),
                 location.clone(),
             )),
+            env.spawn(Arc::clone(&self.performer.applier).run()),
             env.spawn(observer.run(self.server_observation.clone())),
             env.spawn(replay_check::run(
                 env.clone(),

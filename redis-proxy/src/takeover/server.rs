@@ -5,7 +5,7 @@
 
 use super::compatibility::{Settings, why_not_compactable};
 use super::server_state::{Promotion, ServerState};
-use crate::settings::summary::user_summary;
+use crate::settings::summary;
 use crate::upstream::{Control, Upstream};
 use redoubt_env::Env;
 use redoubt_resp::info::{InfoError, parse_info, parse_replication, parse_server};
@@ -121,10 +121,11 @@ impl Server {
                 settings.push(format!("{name}={value}"));
             }
         }
-        let users = self.call("ACL LIST", &[b"ACL", b"LIST"]).await;
-        if let Ok(Value::Array(users)) = users {
-            let users = Vec::from_iter(users.iter().filter_map(Value::as_bytes));
-            settings.push(user_summary(users, state.server.version));
+        if let Ok(mut control) = self.take_control()
+            && let Ok(users) = summary::read(&mut control, state.server.version).await
+        {
+            self.control = Some(control);
+            settings.extend(users);
         }
         settings
     }

@@ -11,9 +11,9 @@
 //! that the server reports.
 
 use super::{OWN, prove};
+use crate::service::standbys::fit_standbys;
 use crate::session::{EndReason, Session};
 use crate::standby::observe::ServerObservation;
-use crate::standby::report::fit_standbys;
 use redoubt_client::Client;
 use redoubt_env::files::read_small;
 use redoubt_env::{Env, planted};

@@ -119,10 +119,10 @@ impl Trial {
             (self.upstreams, self.changed_at) = (upstreams, env.now());
         }
         if !self.upstreams.is_empty()
-            && let Ok(Some(settings)) = client.settings_newer_than(self.revision, RPC_DEADLINE).await
-            && settings.revision != self.revision
+            && let Ok(revision) = client.settings_revision(RPC_DEADLINE).await
+            && revision != self.revision
         {
-            (self.revision, self.changed_at) = (settings.revision, env.now());
+            (self.revision, self.changed_at) = (revision, env.now());
         }
         let is_current = |at: BootTime| at >= self.changed_at && env.now().since(at) < COMPACTION_CHECK_EVERY;
         // Without a quorum no compaction runs, so the former description stays.

@@ -330,6 +330,7 @@ async fn report(shared: Arc<Shared>, name: String) {
 /// Returns the warnings for a replay's report.
 pub(crate) fn warnings(env: &Env, reloads: &Reloads, exposures: &[String]) -> Vec<String> {
     let mut warnings = Vec::from_iter(env.failing_loops().iter().map(Warning::to_string));
+    warnings.truncate(redoubt_types::warning::LOOPS_REPORTED_MAX);
     warnings.extend_from_slice(exposures);
     warnings.extend(reloads.certificate_warnings(env));
     warnings.truncate(WARNINGS_REPORTED_MAX);

@@ -20,6 +20,7 @@ const NUMBERS: &[(&str, &str)] = &[
     ("repl-diskless-sync-delay", "5"),
     ("repl-ping-replica-period", "10"),
     ("repl-timeout", "60"),
+    ("slowlog-max-len", "128"),
 ];
 
 /// The other settings, with their defaults. Some have no effect on the model, and exist because Redoubt sets or reads them.

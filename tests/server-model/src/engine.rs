@@ -14,6 +14,7 @@ mod info;
 mod script;
 mod session;
 mod transaction;
+mod users;
 mod waiting;
 
 mod cluster;
@@ -82,6 +83,8 @@ pub(crate) struct Engine {
 
     clients: BTreeMap<ClientId, Client>,
     last_client: ClientId,
+    /// All users except `default`.
+    users: BTreeMap<bytes::Bytes, users::User>,
     /// The clients that wait for a key, for the end of a pause or for a `SAVE`, in the order in which they began to wait.
     waiting: Vec<ClientId>,
     /// The clients that have stopped waiting, and may have more commands.
@@ -128,6 +131,7 @@ impl Engine {
             now: Now::default(),
             actions: Vec::new(),
             woken: BTreeSet::new(),
+            users: BTreeMap::new(),
             faults: Vec::new(),
             clients: BTreeMap::new(),
             last_client: ClientId::default(),

@@ -8,6 +8,7 @@ pub(crate) mod clients;
 pub(crate) mod programs;
 mod readers;
 pub(crate) mod service;
+mod users;
 
 use crate::check::history::History;
 use crate::check::record::Record;
@@ -32,6 +33,7 @@ use tokio::sync::watch;
 
 pub(crate) const NODE_PORT: u16 = 7100;
 pub(crate) const PROXY_PORT: u16 = 7000;
+const STALE_READS_PORT: u16 = 7001;
 
 /// A value that tasks share. No task holds the lock across an await.
 #[derive(Default)]

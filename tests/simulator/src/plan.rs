@@ -62,6 +62,8 @@ pub(crate) struct Setup {
     pub(crate) loses_cell: bool,
     /// Whether the last check of the verdict waits for its whole bound. Otherwise the first `well` satisfies it.
     pub(crate) stays_well: bool,
+    /// Whether a client changes users and parameters, and the cells have a port for stale reads.
+    pub(crate) has_users: bool,
 }
 
 impl Setup {
@@ -111,6 +113,7 @@ impl Setup {
             is_sharded: false,
             loses_cell: false,
             stays_well: false,
+            has_users: false,
         }
     }
 }
@@ -350,7 +353,7 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
 pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
     let (mut random, (kinds, mut aims, script)) = (Random(seed), focus::split(focus));
     let mut setup = Setup::draw(&mut random);
-    setup.has_zones = seed % 3 == 1;
+    (setup.has_zones, setup.has_users) = (seed % 3 == 1, focus.is_empty() && seed % 4 >= 2);
     focus.iter().for_each(|focus| focus.adapt(&mut setup));
     if !script.is_empty() {
         let mut faults = script::faults(&mut random, &mut setup, &script);

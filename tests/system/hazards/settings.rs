@@ -1,10 +1,14 @@
 //! H32: users and parameters that clients change survive failovers, restarts, compaction and restores.
 
+mod like_stock;
+mod revocation;
+mod size;
+
 use redis::aio::MultiplexedConnection;
 use redoubt_client::{Client, ClientConfig, Reason, WriterError};
 use redoubt_tests::{
     DevCluster, Options, RawClient, assert_catches, assert_contains, connect, ensure, eventually, exec,
-    query, stock_server, succeeded, try_connect, try_connect_as, try_exec, try_query, words_of,
+    query, succeeded, try_connect, try_connect_as, try_exec, try_query, words_of,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -65,8 +69,22 @@ async fn wait_for_users(cluster: &DevCluster, server: &str, expected: &str) {
     .await;
 }
 
-async fn changes_survive_a_failover(options: Options) {
-    let cluster = DevCluster::start(options.flags("master", "--user configured on nopass")).await;
+async fn wait_until_well(cluster: &DevCluster) {
+    eventually("the verdict well", SOON, || async {
+        let (code, health, _) = cluster.admin(&["health"]).await;
+        ensure(code == 0, health)
+    })
+    .await;
+}
+
+async fn hand_over(cluster: &DevCluster) {
+    wait_until_well(cluster).await;
+    succeeded(cluster.admin(&["failover"]).await);
+}
+
+#[tokio::test]
+async fn h32_changes_survive_a_failover() {
+    let cluster = DevCluster::start(two_cells().flags("master", "--user configured on nopass")).await;
     let mut admin = client(&cluster).await;
     let (master, _) = servers(&cluster).await;
     run(
@@ -125,26 +143,7 @@ async fn changes_survive_a_failover(options: Options) {
     // The restarted server gets the same settings, and then a later change.
     run(&mut admin, &["ACL SETUSER bob on"]).await;
     wait_for_users(&cluster, servers(&cluster).await.1, "ann bob default").await;
-    eventually("equal settings", SOON, || async {
-        let (code, health, _) = cluster.admin(&["health"]).await;
-        ensure(code == 0, health)
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn h32_changes_survive_a_failover() {
-    changes_survive_a_failover(two_cells()).await;
-}
-
-#[tokio::test]
-async fn h32_the_newest_redis_keeps_its_changes() {
-    changes_survive_a_failover(two_cells().server(stock_server("redis-8.8.0"))).await;
-}
-
-#[tokio::test]
-async fn h32_the_newest_valkey_keeps_its_changes() {
-    changes_survive_a_failover(two_cells().server(stock_server("valkey-9.1.2"))).await;
+    wait_until_well(&cluster).await;
 }
 
 #[test]
@@ -193,19 +192,12 @@ fn catches_a_reply_before_the_commit() {
 async fn h32_a_change_that_cannot_be_committed_is_undone() {
     let cluster = DevCluster::start(Options::default().replicas(0)).await;
     let mut admin = client(&cluster).await;
-    let pattern = |kib: usize| format!("~{}", "k".repeat(kib * 1024));
-    let lost = try_exec(&mut admin, ("ACL", "SETUSER", "huge", pattern(200)))
+    let pattern = format!("~{}", "k".repeat(15 << 20));
+    let lost = try_exec(&mut admin, ("ACL", "SETUSER", "huge", pattern))
         .await
         .unwrap_err();
     assert!(lost.is_io_error(), "{lost}");
-    let mut admin = client(&cluster).await;
-    assert_eq!(answer(&mut admin, "ACL USERS").await, "default");
-
-    // Below that size, the client gets a refusal first.
-    exec(&mut admin, ("ACL", "SETUSER", "large", pattern(130))).await;
-    let refused = try_exec(&mut admin, words_of(CREATE_ANN)).await.unwrap_err();
-    assert_contains(&refused.to_string(), &["no space for more users"]);
-    run(&mut admin, &["ACL DELUSER large", CREATE_ANN]).await;
+    assert_eq!(answer(&mut client(&cluster).await, "ACL USERS").await, "default");
 }
 
 #[test]

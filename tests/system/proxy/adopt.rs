@@ -242,6 +242,40 @@ async fn h22_a_server_is_adopted_under_writes_and_is_not_durable_before() {
 }
 
 #[tokio::test]
+async fn h32_an_adopted_server_brings_its_users_and_parameters() {
+    let journal = Journal::start().await;
+    let server = Server::start(&words_of(
+        "--user app on >old ~* +@all --user gone on >old --maxmemory 100mb --repl-diskless-sync-delay 0",
+    ))
+    .await;
+    let adopting = journal.adopt(&server);
+    wait_for_log("the journal is level with the server", SOON, || adopting.log()).await;
+    // Clients can change the server until a proxy serves it.
+    run_commands(
+        &mut server.connect().await,
+        "ACL SETUSER app resetpass >new|ACL DELUSER gone",
+    )
+    .await;
+    let (proxy, _) = journal.proxy(&server, "cell-1");
+    wait_for_log("(users: 1, parameters: ", SOON, || adopting.log()).await;
+
+    let replay = journal.replay.split_once(':').unwrap();
+    let next = Server::start(&["--replicaof", replay.0, replay.1, "--hz", "20"]).await;
+    drop(server);
+    proxy.kill().await;
+    let (_proxy, port) = journal.proxy(&next, "cell-2");
+    let mut client = connect_when_serving(port).await;
+    for (line, expected) in [
+        ("ACL USERS", ["app", "default"]),
+        ("CONFIG GET maxmemory", ["maxmemory", "104857600"]),
+        ("CONFIG GET hz", ["hz", "20"]),
+    ] {
+        assert_eq!(query::<Vec<String>>(&mut client, words_of(line)).await, expected);
+    }
+    run_commands(&mut client, "AUTH app new").await;
+}
+
+#[tokio::test]
 async fn a_killed_adoption_resumes_and_the_journal_refuses_other_servers() {
     let journal = Journal::start().await;
     let server = Server::start(&[]).await;

@@ -7,12 +7,17 @@
 //! `stored/named-journals.tar.gz` has three nodes with a catalog of named journals. The journal `shop` has a quota, a base, and some writes
 //! after the base. The journal `gone` was deleted, and `blog` is empty. `default` was compacted before `blog` was created. The exported
 //! dataset in this tarball is that of `shop`.
+//!
+//! `stored/settings.tar.gz` has three nodes, an archive and an exported file with users and a parameter, from the last release that stored
+//! them only as a whole. The user `early` is in the state of a trimmed log, and `late` is in an entry after it. The server lists `late`
+//! with rules that it would refuse.
 
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
-    NodeSet, Program, client_config, contains, eventually, free_address, read_journal_bytes, redoubt,
-    redoubt_until_success, succeeded, summary, take_over_and_write, wait_until_confirmed,
+    Cell, NodeSet, Program, client_config, connect, contains, eventually, free_address, read_journal_bytes,
+    redoubt, redoubt_until_success, run_commands, succeeded, summary, take_over_and_write,
+    wait_until_confirmed,
 };
 use redoubt_types::HolderId;
 use std::path::Path;
@@ -148,4 +153,38 @@ async fn stored_named_journals_open_whole() {
     )
     .await;
     take_over_and_write(&nodes.client("blog"), b"key", b"value").await;
+}
+
+#[tokio::test]
+async fn stored_users_and_parameters_open_whole_and_take_edits() {
+    let mut nodes = open("settings");
+    let path = |name: &str| nodes.dir().join(name).display().to_string();
+    let (endpoints, archive, file) = (nodes.endpoints(), path("archive"), path("exported.settings"));
+    let expected = std::fs::read_to_string(path("list.txt")).unwrap();
+    nodes.create(&["copy"]).await;
+    nodes
+        .run(&["settings", "import", &file, "--journal", "copy"])
+        .await;
+    for source in [
+        &["--endpoints", &endpoints][..],
+        &["--endpoints", &endpoints, "--journal", "copy"],
+        &["--archive", &archive],
+    ] {
+        assert_eq!(
+            succeeded(redoubt(&[&["settings", "list"], source].concat()).await),
+            expected
+        );
+    }
+
+    let cell = Cell::start(&nodes, "default").await;
+    cell.wait_until_serving().await;
+    let commands = "AUTH late secret|SET any 1|AUTH default any|ACL SETUSER early off|CLIENT KILL USER early";
+    run_commands(&mut connect(cell.port).await, commands).await;
+    nodes.kill_all().await;
+    (0..3).for_each(|node| nodes.start_node(node));
+    let listed = succeeded(redoubt(&["settings", "list", "--endpoints", &endpoints]).await);
+    assert_eq!(
+        listed,
+        expected.replace("user early on", "user early off sanitize-payload")
+    );
 }

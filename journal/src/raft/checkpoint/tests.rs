@@ -338,7 +338,7 @@ proptest! {
     }
 
     #[test]
-    fn a_checkpoint_reads_back(steps in prop::collection::vec(step(), 1..60), cut in any::<usize>(), revision in 0..3u64) {
+    fn a_checkpoint_reads_back(steps in prop::collection::vec(step(), 1..60), cut in any::<usize>(), revision in 0..4u64) {
         let mut node = TestNode::new();
         for step in steps {
             node.step(step);
@@ -350,14 +350,14 @@ proptest! {
         shard.revision = revision / 2;
         let checkpoint = Checkpoint {
             shard: shard.into(),
-            settings: settings.into(),
+            settings: redoubt_types::SettingsTable::from(settings).with_edits(revision == 3).into(),
             applied: node.last(),
             membership: node.reference.membership.clone(),
             admission_state,
             catalog: Default::default(),
         };
         let bytes = checkpoint.encode();
-        prop_assert_eq!(bytes[0], [1, 3, 4][revision as usize]);
+        prop_assert_eq!(bytes[0], [1, 3, 4, 5][revision as usize]);
         prop_assert_eq!(Checkpoint::decode(&bytes), Some(checkpoint));
         prop_assert_eq!(Checkpoint::decode(&bytes[..cut % bytes.len()]), None);
     }

@@ -34,7 +34,7 @@ impl Router {
         if let Some(new) = new.filter(|_| !catalog.is_unused()) {
             self.check_catalog_support(&new.name, &new.address).await?;
         }
-        for feature in [Feature::Settings, Feature::Shards] {
+        for feature in [Feature::Settings, Feature::SettingsEdits, Feature::Shards] {
             if let Some(new) = new.filter(|_| self.uses(feature, true)) {
                 self.check_support(feature, &new.name, &new.address).await?;
             }

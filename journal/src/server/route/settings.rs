@@ -1,4 +1,4 @@
-//! Implements the gRPC service `redoubt.v1.Settings`, which keeps the users and parameters of a journal's servers.
+//! Implements the gRPC services `Settings` and `SettingsEdits`, which keep the users and parameters of a journal's servers.
 
 use super::support::Feature;
 use super::{Router, RpcResult};
@@ -7,10 +7,17 @@ use crate::raft::JournalCopy;
 use crate::server::authorize::Access;
 use crate::server::request::{check, meant};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
-use redoubt_proto::v1::{self, Reason, Refusal, settings_server};
+use redoubt_proto::settings::{edit_to_wire, to_wire};
+use redoubt_proto::v1::{self, Reason, Refusal, settings_edits_server, settings_server};
 use redoubt_security::Role;
 use redoubt_types::Settings;
+use std::time::Duration;
 use tonic::{Request, Response};
+
+/// Up to this size, an edit is stored as a whole entry. The nodes of such a journal can return to an earlier release.
+const WHOLE_BYTES_MAX: usize = 16 * 1024;
+/// The longest wait for a newer revision.
+const WATCH_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) fn require(access: &Access, role: Role, journal: &str) -> Result<(), Refusal> {
     match access.has_role(role, meant(journal)) {
@@ -34,7 +41,33 @@ async fn get(
         copy.confirm().await.map_err(proposal_refusal)?;
     }
     let settings = copy.state().settings.clone();
-    Ok((Some(settings.revision) > r.newer_than).then(|| redoubt_proto::settings::to_wire(&settings)))
+    Ok((Some(settings.revision()) > r.newer_than).then(|| to_wire(&settings.to_settings())))
+}
+
+fn check_watch(copy: &JournalCopy, access: &Access, r: &v1::WatchSettingsRequest) -> Result<(), Refusal> {
+    require(access, Role::Writer, &r.journal)?;
+    check(copy, &r.cluster_id, &r.journal)?;
+    copy.leads().map(drop).map_err(proposal_refusal)
+}
+
+/// Returns whether the change was stored.
+async fn store(copy: &JournalCopy, change: &SettingsChange) -> Result<bool, Refusal> {
+    if change.bytes_after(&copy.state().settings) > Settings::BYTES_MAX {
+        let why = format!(
+            "a journal keeps at most {} MiB of users and parameters",
+            Settings::BYTES_MAX >> 20
+        );
+        return Err(refusal(Reason::Invalid, why));
+    }
+    match copy
+        .proposer
+        .propose_settings(change)
+        .await
+        .map_err(proposal_refusal)?
+    {
+        AdmissionOutcome::Refused(refused) => Err(admission_refusal(&refused)),
+        outcome => Ok(outcome == AdmissionOutcome::Done),
+    }
 }
 
 impl Router {
@@ -51,23 +84,99 @@ impl Router {
         }
         check(copy, &r.cluster_id, &r.journal)?;
         copy.leads().map_err(proposal_refusal)?;
-        if change.settings.bytes() > Settings::BYTES_MAX {
-            let why = format!(
-                "a journal keeps at most {} KiB of users and parameters",
-                Settings::BYTES_MAX / 1024
-            );
-            return Err(refusal(Reason::Invalid, why));
+        match change.epoch {
+            Some(_) => self.check_running_members(Feature::Settings).await?,
+            None => self.check_first_use(Feature::Settings).await?,
         }
-        self.check_first_use(Feature::Settings).await?;
-        match copy
-            .proposer
-            .propose_settings(&change)
-            .await
-            .map_err(proposal_refusal)?
-        {
-            AdmissionOutcome::Refused(refused) => Err(admission_refusal(&refused)),
-            outcome => Ok(outcome == AdmissionOutcome::Done),
+        store(copy, &change).await
+    }
+
+    /// Returns whether the edit was stored.
+    async fn edit(&self, copy: &JournalCopy, r: v1::EditSettingsRequest) -> Result<bool, Refusal> {
+        let change = SettingsChange::from(r.edit.unwrap_or_default());
+        let revision = change.revision();
+        check(copy, &r.cluster_id, &r.journal)?;
+        if change.epoch.is_none() {
+            return Err(refusal(Reason::Invalid, "an edit needs the writer's epoch"));
         }
+        copy.leads().map_err(proposal_refusal)?;
+        let is_large = change.bytes_after(&copy.state().settings) > WHOLE_BYTES_MAX;
+        let wants_edit = is_large || change.closes_existing_user() || copy.state().settings.has_edits();
+        let is_edit = wants_edit && self.check_first_use(Feature::SettingsEdits).await.is_ok();
+        let (is_next, changes) = {
+            let current = &copy.state().settings;
+            let is_next = current.is_on() && revision == current.revision() + 1;
+            let changes = match is_next {
+                false => Vec::new(),
+                true if is_edit => vec![change],
+                true => change.into_whole(current),
+            };
+            (is_next, changes)
+        };
+        if changes.is_empty() {
+            // The caller may acknowledge its change without a record. So a former leader must not answer.
+            copy.confirm().await.map_err(proposal_refusal)?;
+            return Ok(is_next && copy.state().settings.revision() + 1 == revision);
+        }
+        for change in &changes {
+            if !store(copy, change).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+#[tonic::async_trait]
+impl settings_edits_server::SettingsEdits for Router {
+    async fn edit_settings(
+        &self,
+        request: Request<v1::EditSettingsRequest>,
+    ) -> RpcResult<v1::EditSettingsResponse> {
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        let stored = self.edit(&open.copy, request.into_inner()).await;
+        let state = open.copy.state();
+        Ok(Response::new(v1::EditSettingsResponse {
+            is_stored: stored == Ok(true),
+            refused: stored.err(),
+            revision: state.settings.revision(),
+            is_on: state.settings.is_on(),
+            bytes: state.settings.live_bytes() as u64,
+        }))
+    }
+
+    async fn watch_settings(
+        &self,
+        request: Request<v1::WatchSettingsRequest>,
+    ) -> RpcResult<v1::WatchSettingsResponse> {
+        let (access, r) = (Access::from_request(&request)?, request.get_ref());
+        let mut open = self.copy_for(&request, |r| &r.journal)?;
+        let mut checked = check_watch(&open.copy, &access, r);
+        if checked.is_ok() && r.wait_ms == 0 {
+            checked = open.copy.confirm().await.map(drop).map_err(proposal_refusal);
+        } else if checked.is_ok() {
+            let mut revisions = open.copy.consensus.machine.settings_revision.subscribe();
+            // The wait must not keep the copy from closing.
+            drop(open);
+            let wait = Duration::from_millis(r.wait_ms.into()).min(WATCH_WAIT_MAX);
+            let newer = async { drop(revisions.wait_for(|revision| *revision > r.revision).await) };
+            let _in_time = self.0.env.timeout(wait, newer).await;
+            open = self.copy_for(&request, |r| &r.journal)?;
+            checked = check_watch(&open.copy, &access, r);
+        }
+        let update = checked.map(|()| open.copy.state().settings.since(r.revision));
+        Ok(Response::new(match update {
+            Ok(update) => v1::WatchSettingsResponse {
+                refused: None,
+                edit: Some(edit_to_wire(0, update.revision, &update.edit)),
+                is_on: update.is_on,
+                is_whole: update.is_whole,
+            },
+            Err(refused) => v1::WatchSettingsResponse {
+                refused: Some(refused),
+                ..Default::default()
+            },
+        }))
     }
 }
 

@@ -3,8 +3,10 @@
 use super::Router;
 use crate::raft::describe_status;
 use crate::server::responses::refusal;
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use redoubt_proto::v1::settings_client::SettingsClient;
+use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
 use redoubt_proto::v1::shards_client::ShardsClient;
 use redoubt_proto::v1::{self, Reason, Refusal};
 use std::time::Duration;
@@ -17,6 +19,7 @@ const SUPPORT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(super) enum Feature {
     Settings,
+    SettingsEdits,
     Shards,
 }
 
@@ -26,7 +29,8 @@ impl Router {
         let mut handles = self.0.named().into_iter().chain([self.0.default.clone()]);
         handles.any(|handle| {
             handle.open_copy().map_or(if_closed, |open| match feature {
-                Feature::Settings => open.copy.state().settings.revision > 0,
+                Feature::Settings => open.copy.state().settings.revision() > 0,
+                Feature::SettingsEdits => open.copy.state().settings.has_edits(),
                 Feature::Shards => open.copy.state().shard.revision > 0,
             })
         })
@@ -49,6 +53,17 @@ impl Router {
                     };
                     SettingsClient::new(channel).get_settings(request).await.map(drop)
                 }
+                Feature::SettingsEdits => {
+                    let request = v1::WatchSettingsRequest {
+                        revision: u64::MAX,
+                        wait_ms: 1,
+                        ..Default::default()
+                    };
+                    SettingsEditsClient::new(channel)
+                        .watch_settings(request)
+                        .await
+                        .map(drop)
+                }
                 Feature::Shards => ShardsClient::new(channel)
                     .list_shards(v1::ListShardsRequest::default())
                     .await
@@ -57,6 +72,7 @@ impl Router {
         };
         let content = match feature {
             Feature::Settings => "users and parameters",
+            Feature::SettingsEdits => "single changes of users and parameters",
             Feature::Shards => "slot records",
         };
         let response = self.0.env.timeout(SUPPORT_TIMEOUT, call).await;
@@ -76,6 +92,17 @@ impl Router {
 
     /// Checks all other members, unless the feature is in use.
     pub(super) async fn check_first_use(&self, feature: Feature) -> Result<(), Refusal> {
+        self.check_members(feature, |_| false).await
+    }
+
+    /// Like `check_first_use`, but passes over a member that does not answer. Use it only for a request that shows a cell of a release with
+    /// the feature. An upgrade begins with the nodes, so they have the feature too.
+    pub(super) async fn check_running_members(&self, feature: Feature) -> Result<(), Refusal> {
+        self.check_members(feature, |refused| refused.reason() == Reason::NotReady)
+            .await
+    }
+
+    async fn check_members(&self, feature: Feature, excuses: fn(&Refusal) -> bool) -> Result<(), Refusal> {
         if self.uses(feature, false) {
             return Ok(());
         }
@@ -84,8 +111,12 @@ impl Router {
         let default = default.map_err(|status| refusal(Reason::NotReady, status.message()))?;
         let (own_id, members) = (default.copy.identity().node, default.copy.members());
         let others = members.iter().filter(|(id, _)| *id != own_id);
-        let checks = others.map(|(_, peer)| self.check_support(feature, &peer.name, &peer.address));
-        // The refusal is final, so that a journal's first cell does not wait for a node that is down.
+        let checks = others.map(|(_, peer)| {
+            let check = self.check_support(feature, &peer.name, &peer.address);
+            check
+                .map(move |checked| checked.or_else(|refused| excuses(&refused).then_some(()).ok_or(refused)))
+        });
+        // The refusal is final, so that the caller does not wait for a node that is down.
         try_join_all(checks)
             .await
             .map(drop)

@@ -44,6 +44,8 @@ const BEGINNING_SPARE: &str = "spare-beginning";
 /// The spare becomes the file that records where the log begins. That file also holds two copies of the journal's state. Each copy takes
 /// 100 KB if the state has a thousand events and the data that identifies retried appends.
 const BEGINNING_SPARE_BYTES: u64 = 512 * 1024;
+/// `BEGINNING_SPARE` has space for this much variable content of the state, and grows in such steps.
+const STATE_STEP_BYTES: u64 = 128 * 1024;
 /// How long a call that found no space waits before its retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The extra bytes that are preallocated for an editlog. They hold the marks, truncations and the seal that may follow the editlog's last
@@ -104,8 +106,10 @@ struct SpareState {
     active_left: u64,
     has_large_batches: bool,
     next_base: NextBase,
-    /// Whether the file `BEGINNING_SPARE` exists.
-    has_beginning_spare: bool,
+    /// If the file `BEGINNING_SPARE` exists, the `extra_state_bytes` that it has space for.
+    beginning_spare: Option<u64>,
+    /// How much larger than usual the journal's state can be.
+    extra_state_bytes: u64,
     /// Whether an essential call has found no space. All space that is free or can be freed goes to that call.
     is_claimed: bool,
     /// Whether an essential call is waiting for space.
@@ -116,6 +120,11 @@ struct SpareState {
 }
 
 impl SpareState {
+    /// Whether the file `BEGINNING_SPARE` is missing or too small.
+    fn lacks_beginning_spare(&self) -> bool {
+        self.beginning_spare < Some(self.extra_state_bytes)
+    }
+
     /// Returns an unused number for a spare.
     const fn allocate_number(&mut self) -> u32 {
         self.next += 1;
@@ -294,9 +303,22 @@ impl Space {
         lock(&self.state).next_base = next_base;
     }
 
+    /// Makes the file `BEGINNING_SPARE` large enough for a state with `bytes` of variable content. The file never shrinks, because a trim
+    /// stores an earlier state.
+    pub(crate) fn reserve_for_state(&self, bytes: u64) {
+        let extra = bytes
+            .saturating_sub(STATE_STEP_BYTES)
+            .next_multiple_of(STATE_STEP_BYTES);
+        let mut state = lock(&self.state);
+        if extra > state.extra_state_bytes {
+            state.extra_state_bytes = extra;
+            self.provider.wake();
+        }
+    }
+
     /// Takes the file `BEGINNING_SPARE`, if it exists.
     pub(crate) fn take_for_beginning(&self) -> Option<PathBuf> {
-        let had_spare = std::mem::take(&mut lock(&self.state).has_beginning_spare);
+        let had_spare = lock(&self.state).beginning_spare.take().is_some();
         self.provider.wake();
         had_spare.then(|| self.dir.join(BEGINNING_SPARE))
     }
@@ -304,7 +326,12 @@ impl Space {
     /// Makes the file `BEGINNING_SPARE`, if there is space.
     fn provide_for_beginning(&self) {
         let path = self.dir.join(BEGINNING_SPARE);
-        let bytes = BEGINNING_SPARE_BYTES.min(self.editlog_bytes);
+        // The writer must not take the file while it grows.
+        let (before, extra) = {
+            let mut state = lock(&self.state);
+            (state.beginning_spare.take(), state.extra_state_bytes)
+        };
+        let bytes = BEGINNING_SPARE_BYTES.min(self.editlog_bytes) + 2 * extra;
         let make = || {
             let file = match self.files.open(&path, Mode::Write) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -321,7 +348,10 @@ impl Space {
             self.files.sync_dir(&self.dir)
         };
         match make() {
-            Ok(()) => lock(&self.state).has_beginning_spare = true,
+            Ok(()) => lock(&self.state).beginning_spare = Some(extra),
+            Err(e) if before.is_some() && is_out_of_space(e.kind()) => {
+                lock(&self.state).beginning_spare = before
+            }
             // A later call makes the spare once there is more space.
             Err(_) => drop(self.files.remove(&path)),
         }

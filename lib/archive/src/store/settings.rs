@@ -41,7 +41,7 @@ impl JournalArchive {
         if revisions.last() >= Some(&settings.revision) {
             return Ok(());
         }
-        // All writers have the same bytes for a revision.
+        // All writers have the same users and parameters for a revision.
         let (path, object) = (self.settings_path(settings.revision), [to_file(settings).into()]);
         self.put(&path, &object, PutPolicy::Overwrite).await?;
         for older in revisions.into_iter().rev().skip(1) {

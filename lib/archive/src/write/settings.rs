@@ -5,6 +5,7 @@ use crate::limits::{CONFIRM_DEADLINE, TRIAL_RETRY_EVERY};
 use crate::store::JournalArchive;
 use redoubt_client::Client;
 use redoubt_env::Env;
+use redoubt_types::SettingsTable;
 use std::time::Duration;
 
 /// The bounds of the pause between two looks at the journal.
@@ -19,14 +20,15 @@ pub(super) async fn archive_settings(
     age_max: Duration,
     mut trouble: Trouble,
 ) {
-    let mut archived = 0;
+    let (mut table, mut archived) = (SettingsTable::default(), 0);
     loop {
         let mut pause = (age_max / 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        match client.settings_newer_than(archived, CONFIRM_DEADLINE).await {
-            Ok(None) => trouble.succeeded(),
-            Ok(Some(settings)) => match archive.put_settings(&settings).await {
+        let update = client.settings_since(table.revision(), CONFIRM_DEADLINE).await;
+        match update.map(|update| table.update(update)) {
+            Ok(()) if table.revision() == archived => trouble.succeeded(),
+            Ok(()) => match archive.put_settings(&table.to_settings()).await {
                 Ok(()) => {
-                    archived = settings.revision;
+                    archived = table.revision();
                     trouble.succeeded();
                 }
                 Err(error) => {

@@ -37,6 +37,9 @@ use redoubt_types::limits::{LINE_BYTES_MAX, REQUEST_HOLD_BYTES_MAX};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The most changes of users or parameters that one client sends between two barriers.
+const SETTINGS_PER_BARRIER: usize = 32;
+
 /// The treatment of the bytes of the command in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
@@ -148,6 +151,8 @@ pub struct Requests {
     setting_changes: Vec<Forwarded>,
     /// Whether the open transaction has such a command.
     has_queued_setting: bool,
+    /// The number of such commands since the client last waited for a barrier.
+    uncommitted_settings: usize,
 }
 
 impl Requests {
@@ -185,6 +190,7 @@ impl Requests {
             changes_functions: false,
             setting_changes: Vec::new(),
             has_queued_setting: false,
+            uncommitted_settings: 0,
         }
     }
 
@@ -333,6 +339,17 @@ impl Requests {
         std::mem::take(&mut self.changes_functions)
     }
 
+    /// Whether the client has sent so many changes of settings that its next command must wait for a barrier. Each barrier reads and commits
+    /// all of them, and the replies of other clients wait for it too. A transaction can't be divided.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        self.uncommitted_settings >= SETTINGS_PER_BARRIER && self.multi.is_none()
+    }
+
+    /// Ends [`Requests::awaits_commit`].
+    pub(crate) fn on_settings_committed(&mut self) {
+        self.uncommitted_settings = 0;
+    }
+
     pub(crate) fn take_setting_changes(&mut self) -> Vec<Forwarded> {
         std::mem::take(&mut self.setting_changes)
     }
@@ -354,7 +371,7 @@ impl Requests {
         // The first bytes of a command arrive with its head and wait in the scanner. So the loop always takes these bytes, even if `output`
         // is full.
         while !self.failed && self.paused.is_none() {
-            if !self.body_due && (passed.asked || output.len() >= output_bytes_max) {
+            if !self.body_due && (passed.asked || output.len() >= output_bytes_max || self.awaits_commit()) {
                 break;
             }
             let event = match self.first.take() {
@@ -569,10 +586,13 @@ impl Requests {
         let step = match (names.is_empty(), self.multi.is_some()) {
             (false, false) => Step::Changes(names),
             (false, true) => Step::Queues(names),
-            (true, false) if self.has_queued_setting => Step::EndsTransaction,
+            (true, false) if self.has_queued_setting => Step::EndsTransaction {
+                executes: head.is(0, "exec"),
+            },
             (true, _) => return,
         };
         self.has_queued_setting = self.multi.is_some();
+        self.uncommitted_settings += 1;
         let number = (!self.uncountable).then_some(self.commands);
         self.setting_changes.push(Forwarded { number, step });
     }

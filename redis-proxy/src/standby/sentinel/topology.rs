@@ -16,7 +16,7 @@ pub(crate) mod tests;
 
 use super::view::{Address, Instance, PortKind, View};
 use crate::service::is_outage;
-use crate::standby::report::REPORT_AGE_MAX;
+use crate::service::standbys::REPORT_AGE_MAX;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
 use redoubt_types::{BootTime, HolderId, NodeId};

@@ -2,7 +2,8 @@
 
 use super::SharedState;
 use super::commands::Kind;
-use super::freshness::{IS_MASTER, SubscriberStatus};
+use super::freshness::{IS_MASTER, LACKS_USERS, SubscriberStatus};
+use super::logins;
 use super::replies::{Awaited, Replies};
 use crate::upstream::Control;
 use bytes::BytesMut;
@@ -82,6 +83,8 @@ enum Command {
 struct Server {
     conn: Box<dyn Conn>,
     run_id: RunId,
+    /// The round of settings in which the client has logged in.
+    round: Option<u64>,
     input: BytesMut,
 }
 
@@ -93,7 +96,12 @@ impl Server {
             control.reset(PROVE_DEADLINE).await?;
         }
         let (conn, input) = control.into_conn()?;
-        Ok(Server { conn, run_id, input })
+        Ok(Server {
+            conn,
+            run_id,
+            round: None,
+            input,
+        })
     }
 }
 
@@ -138,12 +146,13 @@ impl Connection<'_> {
             Kind::Subscribe => self.wait_until_fresh().await.map(|why| format!("-{why}")),
             Kind::Read | Kind::Connection | Kind::Unsubscribe => None,
         };
+        let own_reply = match own_reply {
+            None => self.prepare_server(logins::is_login(head)).await?,
+            line => line,
+        };
         if let Some(line) = own_reply {
             self.client.write_all(format!("{line}\r\n").as_bytes()).await?;
             return Ok(Command::Dropped);
-        }
-        if self.server.is_none() {
-            self.server = Some(Server::connect(self.common).await?);
         }
         let mut prefix = BytesMut::new();
         self.replies.awaited = match kind {
@@ -155,6 +164,30 @@ impl Connection<'_> {
             _ => Awaited::Marker,
         };
         Ok(Command::Forwarded(prefix))
+    }
+
+    /// Connects to the server, and lets a login wait for the journal's users. Returns the error line if the server lacks them.
+    async fn prepare_server(&mut self, is_login: bool) -> io::Result<Option<String>> {
+        let common = self.common;
+        let run_id = match &self.server {
+            Some(_) if !is_login => return Ok(None),
+            Some(server) => server.run_id,
+            None => connect_as_proxy(common).await?.1,
+        };
+        if !logins::wait_for_users(common, run_id, is_login).await {
+            let unfit = common.freshness.unfit_reason(run_id);
+            return Ok(Some(format!("-{}", unfit.as_deref().unwrap_or(LACKS_USERS))));
+        }
+        if self.server.is_none() {
+            // The server logs a connection in as `default` when it accepts it. So this connection is opened after the wait.
+            let round = logins::round(common, run_id);
+            let server = Server::connect(common).await?;
+            if server.run_id != run_id {
+                return Err(io::Error::other("the server has restarted"));
+            }
+            self.server = Some(Server { round, ..server });
+        }
+        Ok(None)
     }
 
     /// Waits until the server has caught up. If the server does not catch up, returns the reason. Waiting is better than an error, because
@@ -210,6 +243,16 @@ impl Connection<'_> {
             self.command.is_some() || self.replies.is_idle() || self.input.len() < REQUEST_HOLD_BYTES_MAX;
         let may_read = self.is_sending && has_space;
         self.input.reserve(CLIENT_READ_BYTES_MIN);
+        let (common, login) = (
+            self.common,
+            self.server.as_ref().and_then(|it| Some((it.run_id, it.round?))),
+        );
+        let revoked = async {
+            match login {
+                Some((run_id, round)) => logins::round_ends(common, run_id, round).await,
+                None => pending().await,
+            }
+        };
         let from_server = async {
             let Some(server) = &mut self.server else {
                 return pending().await;
@@ -233,6 +276,7 @@ impl Connection<'_> {
         tokio::select! {
             biased;
             () = closing => return Ok(false),
+            () = revoked => return Ok(false),
             server = from_server => {
                 let Some(Server { input, run_id, .. }) = server else { return Ok(false) };
                 let mut output = BytesMut::new();

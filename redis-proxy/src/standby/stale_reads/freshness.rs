@@ -10,6 +10,7 @@
 
 use super::SharedState;
 use super::connection::connect_as_proxy;
+use crate::settings::apply::{ApplyStatus, WATCH_WAIT, applied_on};
 use crate::standby::observe::ServerObservation;
 use crate::upstream::barrier::BARRIER;
 use redoubt_client::Client;
@@ -34,7 +35,11 @@ const STATUS_EVERY: Duration = Duration::from_millis(50);
 /// How long the server may be stale before its subscribers are disconnected. An election or a takeover takes less time, so it does not
 /// disconnect them.
 const SUBSCRIBER_GRACE: Duration = Duration::from_secs(5);
+/// How much older than its data the server's users may be. A change usually arrives at once, but the proxy notices a silent leader late.
+const USERS_GRACE: Duration = WATCH_WAIT.saturating_mul(4);
 pub(super) const IS_MASTER: &str = "STALE this cell's server is the master: connect to the proxy's own port";
+
+pub(super) const LACKS_USERS: &str = "STALE this replica may lack a change of its users: try again";
 
 /// The journal's recent responses.
 #[derive(Default)]
@@ -51,6 +56,7 @@ pub(super) struct Freshness {
     pub(super) replay: String,
     pub(super) age_max: Duration,
     pub(super) server: watch::Receiver<ServerObservation>,
+    pub(super) settings: watch::Receiver<ApplyStatus>,
     pub(super) tails: watch::Receiver<RecentTails>,
 }
 
@@ -64,6 +70,17 @@ pub(super) struct SubscriberStatus {
 }
 
 impl Freshness {
+    /// Returns the error that a client gets unless the last inspection has found the process `run_id` fit.
+    pub(super) fn unfit_reason(&self, run_id: RunId) -> Option<String> {
+        let server = self.server.borrow();
+        let why = match &*server.unfit {
+            "" if server.run_id == Some(run_id) => return None,
+            "" => "it was just started",
+            why => why,
+        };
+        Some(format!("STALE the server's data may not be the journal's: {why}"))
+    }
+
     /// Returns the error that a client gets if it may not read from the server process `run_id`. `reply` is that server's reply to `INFO
     /// replication`.
     pub(super) fn refusal_reason(&self, run_id: RunId, reply: &Value) -> Option<String> {
@@ -81,12 +98,8 @@ impl Freshness {
         if !replication.link_up || master.as_ref() != Some(&self.replay) {
             return Some("STALE the server is not fed by this cell's replay now".to_owned());
         }
-        let server = self.server.borrow();
-        if server.run_id != Some(run_id) || !server.unfit.is_empty() {
-            let why = Some(&*server.unfit)
-                .filter(|why| !why.is_empty())
-                .unwrap_or("it was just started");
-            return Some(format!("STALE the server's data may not be the journal's: {why}"));
+        if let Some(why) = self.unfit_reason(run_id) {
+            return Some(why);
         }
         let tails = self.tails.borrow();
         let is_foreign = |lineage: &Lineage| lineage.steps().all(|step| step.replid != replication.replid);
@@ -96,7 +109,15 @@ impl Freshness {
         let reached = tails.recent.iter().rfind(|(_, tail)| *tail <= replication.offset);
         let is_recent = reached.is_some_and(|(asked_at, _)| self.env.now().since(*asked_at) <= self.age_max);
         let age = self.age_max;
-        (!is_recent).then(|| format!("STALE this replica may lack what was written more than {age:?} ago"))
+        if !is_recent {
+            return Some(format!(
+                "STALE this replica may lack what was written more than {age:?} ago"
+            ));
+        }
+        let applied = applied_on(&self.settings.borrow(), run_id);
+        let has_users =
+            applied.is_some_and(|applied| self.env.now().since(applied.asked_at) <= age + USERS_GRACE);
+        (!has_users).then(|| LACKS_USERS.to_owned())
     }
 }
 

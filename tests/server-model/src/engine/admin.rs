@@ -22,7 +22,7 @@ impl Engine {
     pub(super) fn describe_client(&self, id: ClientId) -> String {
         let (client, now_s) = (&self.clients[&id], self.now.wall_s());
         format!(
-            "id={} addr={} laddr={} name={} age={} idle={} flags={} db={} sub={} psub=0 multi={} omem={} cmd={} user=default resp=2\n",
+            "id={} addr={} laddr={} name={} age={} idle={} flags={} db={} sub={} psub=0 multi={} omem={} cmd={} user={} resp=2\n",
             id.0,
             client.address,
             client.local_address,
@@ -38,6 +38,7 @@ impl Engine {
                 .map_or(-1, |open| open.queued.len() as i64),
             client.output.len(),
             client.last_command,
+            text(client.user.as_deref().unwrap_or(b"default")),
         )
     }
 
@@ -51,6 +52,11 @@ impl Engine {
                     let wanted = ClientId(integer(value)?);
                     ids.retain(|id| *id == wanted);
                 }
+                "user" if *value == "default" => ids.retain(|id| self.clients[id].user.is_none()),
+                "user" if self.users.contains_key(value) => {
+                    ids.retain(|id| self.clients[id].user.as_ref() == Some(value))
+                }
+                "user" => return Err(format!("ERR No such user '{}'", text(value))),
                 "addr" => ids.retain(|id| *value == self.clients[id].address),
                 "type" => {
                     let wanted = lowercase(value).replace("slave", "replica");
@@ -94,16 +100,6 @@ impl Engine {
         }
         self.config = config;
         Ok(OK)
-    }
-
-    pub(super) fn list_users(&mut self, _: ClientId, _: &[Bytes]) -> Outcome {
-        let password = match self.config.text("requirepass") {
-            "" => "nopass",
-            _ => "#hidden",
-        };
-        Ok(Reply::bulks([
-            format!("user default on {password} ~* &* +@all").into()
-        ]))
     }
 
     pub(super) fn debug(&mut self, _: ClientId, args: &[Bytes]) -> Outcome {

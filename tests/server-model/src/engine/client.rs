@@ -40,6 +40,8 @@ pub(super) struct Client {
     pub(super) last_command: &'static str,
 
     pub(super) is_authenticated: bool,
+    /// `None` for the user `default`.
+    pub(super) user: Option<Bytes>,
     pub(super) name: Option<Bytes>,
     pub(super) db: u32,
     pub(super) channels: BTreeSet<Bytes>,

@@ -104,6 +104,13 @@ impl Engine {
         if !client.is_authenticated && flags & flag::NO_AUTH == 0 {
             return Some("NOAUTH Authentication required.".to_owned());
         }
+        let user = client.user.as_ref().and_then(|name| self.users.get(name));
+        if user.is_some_and(|user| !user.has_commands) && flags & flag::NO_AUTH == 0 {
+            return Some(format!(
+                "NOPERM this user has no permissions to run the '{}' command",
+                command.name
+            ));
+        }
         if client.transaction.is_some() && flags & flag::NO_MULTI != 0 {
             return Some("ERR Command not allowed inside a transaction".to_owned());
         }

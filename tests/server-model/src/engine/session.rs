@@ -44,10 +44,15 @@ impl Engine {
 
     fn log_in(&mut self, id: ClientId, user: &[u8], password: &[u8]) -> Outcome {
         let wanted = self.config.text("requirepass").as_bytes();
-        if user != b"default" || !(wanted.is_empty() || wanted == password) {
+        let is_accepted = match self.users.get(user) {
+            Some(user) => user.accepts(password),
+            None => user == b"default" && (wanted.is_empty() || wanted == password),
+        };
+        if !is_accepted {
             return Err("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
         }
         self.client(id).is_authenticated = true;
+        self.client(id).user = (user != b"default").then(|| Bytes::copy_from_slice(user));
         Ok(OK)
     }
 
@@ -100,6 +105,7 @@ impl Engine {
         let client = self.client(id);
         (client.db, client.name, client.is_authenticated) = (0, None, needs_no_password);
         client.channels.clear();
+        client.user = None;
         Ok(Reply::Status("RESET"))
     }
 

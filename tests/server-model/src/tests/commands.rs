@@ -48,7 +48,8 @@ fn fixed_commands_agree() {
          MULTI; SET a 1; SELECT 2; SET a 2; LPOP a; BLPOP z 0; PUBLISH c m; EXEC; MULTI; SELECT 3; SET a 1; SET b 1; EXEC; \
          FLUSHDB; FLUSHDB; FLUSHALL x; flushall async; CLIENT SETNAME n; CLIENT GETNAME; RESET; CLIENT GETNAME; \
          CLIENT KILL TYPE marker; CLIENT NO-EVICT on; AUTH a; AUTH a b; AUTH default b; HELLO 4; MODULE LIST; FUNCTION LIST; \
-         FUNCTION DUMP; SCRIPT KILL; FUNCTION KILL; ACL LIST; INFO reset redoubt; CONFIG SET a b; CONFIG GET nope; \
+         FUNCTION DUMP; SCRIPT KILL; FUNCTION KILL; ACL SETUSER a on ~* +@all; ACL SETUSER b reset &*; ACL SETUSER a off odd; ACL GETUSER a; ACL GETUSER c; \
+         ACL LIST; ACL USERS; CLIENT KILL USER a; CLIENT KILL USER c; AUTH a b; ACL DELUSER a b c; INFO reset redoubt; CONFIG SET a b; CONFIG GET nope; \
          CONFIG SET repl-backlog-size 2mb; CONFIG GET repl-backlog-size; CONFIG GET client-output-buffer-limit; \
          REPLCONF a b; REPLCONF a; REPLICAOF NO ONE; REPLICAOF 127.0.0.1 x; \
          CONFIG SET min-replicas-to-write 2; SET a 1; GET a; MULTI; SET a 1; EXEC; CONFIG SET min-replicas-to-write 1; SET a 1; \

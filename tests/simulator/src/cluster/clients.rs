@@ -4,6 +4,7 @@
 
 use super::programs::BUSY_AFTER_MILLIS;
 use super::readers::Reader;
+use super::users::UserAdmin;
 use super::{Cell, Cluster, Journal, PROXY_PORT, Stage};
 use crate::check::durable;
 use crate::check::history::{LISTS_PER_DB, List, Outcome, Token};
@@ -35,6 +36,10 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
             }
             .run()
         });
+    }
+    if cluster.setup.has_users {
+        let random = Random(random::draw(Random::next));
+        start(cluster, "users", |env| UserAdmin::new(env, journal, random).run());
     }
     let cells = journal.cells.get();
     let readers = cells.iter().map(|cell| (*cell, false));
@@ -72,7 +77,11 @@ pub(crate) fn start<F: Future<Output = ()> + Send + 'static>(
 }
 
 pub(crate) async fn connect(env: &Env, cell: &Cell) -> Option<Connection> {
-    let address = format!("{}:{PROXY_PORT}", cell.host.ip());
+    connect_to(env, cell, PROXY_PORT).await
+}
+
+pub(super) async fn connect_to(env: &Env, cell: &Cell, port: u16) -> Option<Connection> {
+    let address = format!("{}:{port}", cell.host.ip());
     let connected = env.timeout(Duration::from_millis(500), env.net().connect(&address));
     let conn = connected.await.ok()?.ok()?;
     (cell.strangers.get() == 0).then(|| Connection::new(conn, 4096))

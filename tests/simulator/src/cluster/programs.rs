@@ -279,6 +279,9 @@ impl Cluster {
         arguments.config = redoubt_proxy::config::Config {
             cluster: setup.pins_cluster.then_some(journal.id),
             threads: Some(setup.threads),
+            stale_reads: setup
+                .has_users
+                .then(|| format!("{ip}:{}", super::STALE_READS_PORT)),
             clean_reads: setup.clean_reads,
             shared_upstream: setup.shared_upstream,
             uncommitted_bytes_max: setup.uncommitted_bytes_max,

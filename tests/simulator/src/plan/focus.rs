@@ -37,6 +37,7 @@ pub(crate) enum Setting {
     DedicatedConnections,
     Shards,
     LoseCell,
+    Users,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {
@@ -79,7 +80,7 @@ impl Focus {
         if matches!(
             self,
             Focus::Kind(HandOver | Partition | FailedAof | OutOfMemory)
-                | Focus::Setting(Setting::LoseCell)
+                | Focus::Setting(Setting::LoseCell | Setting::Users)
                 | Focus::Aim(Aim::Proxies | Aim::Servers | Aim::Replays)
         ) {
             setup.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells));
@@ -94,6 +95,7 @@ impl Focus {
             Focus::Setting(Setting::DedicatedConnections) => setup.shared_upstream = false,
             Focus::Setting(Setting::Shards) | Focus::Kind(LateCopies | ResetLinks) => setup.is_sharded = true,
             Focus::Setting(Setting::LoseCell) => setup.loses_cell = true,
+            Focus::Setting(Setting::Users) => setup.has_users = true,
             Focus::Kind(Corrupt) => setup.value_bytes_max = setup.value_bytes_max.max(100 * KIB),
             // Most editlogs then begin inside a transaction, and each base allows a trim.
             Focus::Kind(Compact) => {

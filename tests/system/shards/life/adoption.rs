@@ -58,6 +58,8 @@ async fn s17_a_cluster_is_adopted_under_load_and_its_servers_lose_their_slots() 
         .await;
     load.acknowledged.push((SLOTS[2], 0));
     for shard in 1..=2 {
+        let user = words_of("ACL SETUSER app on >secret +ping");
+        exec(&mut connect(stock.ports[shard - 1]).await, user).await;
         dataset.add_cell(shard).start_before(stock.ports[shard - 1]);
     }
     let adopt = format!(
@@ -96,6 +98,9 @@ async fn s17_a_cluster_is_adopted_under_load_and_its_servers_lose_their_slots() 
     drop(stock);
 
     dataset.wait_until_serving().await;
+    for cell in &dataset.cells {
+        exec(&mut connect(cell.port).await, ("AUTH", "app", "secret")).await;
+    }
     assert_eq!(
         load.during(dataset.client(), &SLOTS, dataset.move_slots(1, 2, "0-99"))
             .await,

@@ -18,13 +18,13 @@ impl Space {
     pub(crate) fn allocate_step(&self) -> io::Result<bool> {
         let state = lock(&self.state);
         let is_missing = state.spares.len() < self.spares_wanted();
-        let (used, has_beginning_spare, is_claimed) =
-            (state.recycling, state.has_beginning_spare, state.is_claimed);
+        let (used, lacks_beginning_spare, is_claimed) =
+            (state.recycling, state.lacks_beginning_spare(), state.is_claimed);
         drop(state);
         if is_claimed {
             return self.remove_recycled(used);
         }
-        if self.has_provider_thread && !has_beginning_spare {
+        if self.has_provider_thread && lacks_beginning_spare {
             self.provide_for_beginning();
         }
         let has_progressed = match used {
@@ -112,7 +112,7 @@ impl Space {
     pub(crate) fn needs_more_space(&self) -> bool {
         let state = lock(&self.state);
         state.spares.len() < self.spares_wanted()
-            || !state.has_beginning_spare
+            || state.lacks_beginning_spare()
             || state.is_claimed
             || state.is_starved
     }

@@ -71,6 +71,12 @@ impl Connection {
             }
             return step;
         }
+        if self.requests.awaits_commit() {
+            if self.poll_next_barrier(cx).is_pending() {
+                return self.read_ahead(cx);
+            }
+            self.requests.on_settings_committed();
+        }
         let waited_since = self.waiting_since.take();
         self.requests.hold_writes(self.paused.held_writes(paused));
         let has_barrier_reply = std::mem::take(&mut self.has_barrier_reply);
@@ -90,12 +96,8 @@ impl Connection {
                 Some(busy) if reason == NotForwarded::Refusable => return self.refuse_next(&busy, cx),
                 _ => {}
             }
-            let session = Arc::clone(&self.session);
-            let next_barrier = self
-                .next_barrier
-                .get_or_insert_with(|| Box::pin(async move { session.next_barrier().await }));
-            if next_barrier.as_mut().poll(cx).is_ready() {
-                (self.next_barrier, self.has_barrier_reply) = (None, reason == NotForwarded::Unasked);
+            if self.poll_next_barrier(cx).is_ready() {
+                self.has_barrier_reply = reason == NotForwarded::Unasked;
                 return Step::Progress;
             }
             self.waiting_since = waited_since.or_else(|| Some(self.env.now()));
@@ -121,6 +123,17 @@ impl Connection {
             Poll::Ready(Err(_)) => Step::Close(ConnectionEnd::Dropped("the client is gone")),
             Poll::Pending => Step::Idle,
         }
+    }
+
+    /// Requests a barrier, and is ready once the server has answered it.
+    fn poll_next_barrier(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let session = Arc::clone(&self.session);
+        let next_barrier = self
+            .next_barrier
+            .get_or_insert_with(|| Box::pin(async move { session.next_barrier().await }));
+        std::task::ready!(next_barrier.as_mut().poll(cx));
+        self.next_barrier = None;
+        Poll::Ready(())
     }
 
     /// Reads as many of the client's bytes as fit into `input`.

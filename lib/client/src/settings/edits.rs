@@ -1,0 +1,168 @@
+//! Changes and follows a journal's settings at the cost of each change. With a leader of an earlier release, it transfers all settings.
+
+use super::if_known;
+use crate::client::{Client, NodeResponse};
+use crate::error::WriterError;
+use redoubt_proto::settings::{edit_from_wire, edit_to_wire};
+use redoubt_proto::v1;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsUpdate};
+use std::time::Duration;
+
+/// The pause between two requests to a leader that can't wait for a change.
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// The journal's settings without their entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SettingsState {
+    /// How often the journal has stored its settings.
+    pub revision: u64,
+    /// Whether the journal keeps changes.
+    pub is_on: bool,
+    /// The size that counts towards [`Settings::BYTES_FULL`].
+    pub bytes: usize,
+}
+
+impl Client {
+    /// Stores `edit`, unless the returned state says that the journal keeps no changes. `revision` is the last that the caller knows. An
+    /// outdated one costs a second request.
+    ///
+    /// # Errors
+    /// When the epoch is fenced, or the leader refuses a request or does not respond to it within `deadline`.
+    pub async fn edit_settings(
+        &self,
+        epoch: Epoch,
+        mut revision: u64,
+        edit: &SettingsEdit,
+        deadline: Duration,
+    ) -> Result<SettingsState, WriterError> {
+        let nodes = &self.inner.nodes;
+        loop {
+            let send = move |node, cluster_id, timeout| async move {
+                let mut service = nodes.settings_edits(node)?;
+                let request = v1::EditSettingsRequest {
+                    cluster_id,
+                    journal: self.inner.journal.clone(),
+                    edit: Some(edit_to_wire(epoch.get(), revision + 1, edit)),
+                };
+                let response = nodes
+                    .call(timeout, if_known(service.edit_settings(request)))
+                    .await?;
+                Ok(
+                    match response.as_ref().and_then(|response| response.refused.as_ref()) {
+                        Some(refused) => NodeResponse::refused(refused),
+                        None => NodeResponse::Done(response),
+                    },
+                )
+            };
+            let Some(response) = self.call_leader(deadline, send).await? else {
+                return self.edit_whole_settings(epoch, edit, deadline).await;
+            };
+            revision = response.revision;
+            if response.is_stored || !response.is_on {
+                let (is_on, bytes) = (response.is_on, response.bytes as usize);
+                return Ok(SettingsState {
+                    revision,
+                    is_on,
+                    bytes,
+                });
+            }
+        }
+    }
+
+    async fn edit_whole_settings(
+        &self,
+        epoch: Epoch,
+        edit: &SettingsEdit,
+        deadline: Duration,
+    ) -> Result<SettingsState, WriterError> {
+        let mut changes = Settings::default();
+        changes.entries.clone_from(&edit.entries);
+        let record = |settings: &mut Settings| {
+            if settings.is_on {
+                settings.import(&changes);
+            }
+            settings.is_on
+        };
+        let settings = self.change_settings(Some(epoch), deadline, record).await?;
+        Ok(SettingsState {
+            revision: settings.revision,
+            is_on: settings.is_on,
+            bytes: settings.bytes(),
+        })
+    }
+
+    /// Returns the changes after `revision`, as a quorum confirms them.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn settings_since(
+        &self,
+        revision: u64,
+        deadline: Duration,
+    ) -> Result<SettingsUpdate, WriterError> {
+        self.watch(revision, Duration::ZERO, deadline).await
+    }
+
+    /// Returns the revision of the settings, as a quorum confirms it.
+    ///
+    /// # Errors
+    /// The same as for [`Client::settings_since`].
+    pub async fn settings_revision(&self, deadline: Duration) -> Result<u64, WriterError> {
+        Ok(self.settings_since(u64::MAX, deadline).await?.revision)
+    }
+
+    /// Returns the changes after `revision` as soon as there is one, or after `wait`. The leader asks no quorum, so the result may be
+    /// outdated.
+    ///
+    /// # Errors
+    /// When the leader refuses, or no leader responds.
+    pub async fn watch_settings(&self, revision: u64, wait: Duration) -> Result<SettingsUpdate, WriterError> {
+        // A search for the leader must leave time for one whole wait.
+        self.watch(revision, wait, 2 * wait + RPC_DEADLINE).await
+    }
+
+    async fn watch(
+        &self,
+        revision: u64,
+        wait: Duration,
+        deadline: Duration,
+    ) -> Result<SettingsUpdate, WriterError> {
+        let nodes = &self.inner.nodes;
+        let send = |node, cluster_id, timeout: Duration| async move {
+            let mut service = nodes.settings_edits(node)?;
+            let wait_ms = wait.min(timeout.saturating_sub(RPC_DEADLINE)).as_millis();
+            let request = v1::WatchSettingsRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                revision,
+                wait_ms: wait_ms.try_into().unwrap_or(u32::MAX),
+            };
+            let response = nodes
+                .call(timeout, if_known(service.watch_settings(request)))
+                .await?;
+            Ok(
+                match response.as_ref().and_then(|response| response.refused.as_ref()) {
+                    Some(refused) => NodeResponse::refused(refused),
+                    None => NodeResponse::Done(response),
+                },
+            )
+        };
+        let Some(response) = self
+            .call_leader_within(wait + RPC_DEADLINE, deadline, send)
+            .await?
+        else {
+            self.inner.env.sleep(wait.min(POLL_EVERY)).await;
+            let mut update = SettingsUpdate::from(self.settings(deadline).await?);
+            if update.revision <= revision {
+                (update.is_whole, update.edit) = (false, SettingsEdit::default());
+            }
+            return Ok(update);
+        };
+        let (edit, mut update) = (response.edit.unwrap_or_default(), SettingsUpdate::default());
+        (update.revision, update.is_on, update.is_whole) = (edit.revision, response.is_on, response.is_whole);
+        update.edit = edit_from_wire(edit);
+        Ok(update)
+    }
+}

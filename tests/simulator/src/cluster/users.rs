@@ -1,0 +1,194 @@
+//! Runs a client that changes users and a parameter, and then logs in at every port (H32).
+//!
+//! It checks that no acknowledged change is lost, that no revoked password reads, and that a standby closes the connections that the master
+//! has closed. A command without a reply may take effect at any later time. So the client then leaves that user alone, and goes on with a
+//! new one.
+
+use super::clients::connect_to;
+use super::{Journal, PROXY_PORT, STALE_READS_PORT};
+use crate::machine::clock;
+use crate::machine::random::Random;
+use crate::simulation::fail;
+use redoubt_env::{Env, Task};
+use redoubt_resp::reply::Value;
+use redoubt_resp_client::Connection;
+use std::time::Duration;
+
+const PARAMETER: &str = "slowlog-max-len";
+const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a standby that hears nothing from the journal may still serve a closed user. The manual gives this bound.
+const CLOSES_WITHIN: Duration = Duration::from_secs(14);
+
+#[derive(Clone, Debug)]
+struct Login {
+    user: String,
+    password: String,
+}
+
+pub(super) struct UserAdmin {
+    env: Env,
+    journal: &'static Journal,
+    random: Random,
+    /// The number of changes so far. It makes each password and each value unique.
+    changes: u64,
+    user: String,
+    /// The login that must work.
+    valid: Option<Login>,
+    revoked: Vec<Login>,
+    /// The parameter's last acknowledged value, and the values whose commands got no reply.
+    acknowledged: Option<String>,
+    unanswered: Vec<String>,
+    closed_readers: Vec<Task<()>>,
+}
+
+/// Returns the reply, unless it is an error.
+async fn call(env: &Env, connection: &mut Connection, line: &str) -> Option<Result<Value, String>> {
+    let args = Vec::from_iter(line.split(' '));
+    let reply = env.timeout(PATIENCE, connection.call(&args)).await.ok()?.ok()?;
+    Some(reply.as_error().map(str::to_owned).map_or(Ok(reply), Err))
+}
+
+async fn reads(env: &Env, connection: &mut Connection) -> Option<bool> {
+    Some(call(env, connection, "GET unused").await?.is_ok())
+}
+
+impl UserAdmin {
+    pub(super) fn new(env: Env, journal: &'static Journal, random: Random) -> Self {
+        UserAdmin {
+            env,
+            journal,
+            random,
+            changes: 0,
+            user: "user-0".to_owned(),
+            valid: None,
+            revoked: Vec::new(),
+            acknowledged: None,
+            unanswered: Vec::new(),
+            closed_readers: Vec::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        loop {
+            self.changes += 1;
+            match self.random.one_in(4) {
+                true => self.set_parameter().await,
+                false => self.change_user().await,
+            };
+            for _ in 0..3 {
+                self.try_revoked_login().await;
+                self.env.sleep(self.random.millis(1..=255)).await;
+            }
+            self.check_kept().await;
+        }
+    }
+
+    async fn connect(&mut self, port: u16) -> Option<Connection> {
+        let cell = self.random.pick(&self.journal.cells.get());
+        connect_to(&self.env, cell, port).await
+    }
+
+    /// Returns the logged-in connection, or the server's error.
+    async fn log_in(&mut self, port: u16, login: &Login) -> Option<Result<Connection, String>> {
+        let mut connection = self.connect(port).await?;
+        let line = format!("AUTH {} {}", login.user, login.password);
+        Some(call(&self.env, &mut connection, &line).await?.map(|_| connection))
+    }
+
+    /// Returns a connection that a master has answered on.
+    async fn admin(&mut self) -> Option<Connection> {
+        let mut admin = self.connect(PROXY_PORT).await?;
+        reads(&self.env, &mut admin).await?.then_some(admin)
+    }
+
+    async fn set_parameter(&mut self) -> Option<()> {
+        let (mut admin, value) = (self.admin().await?, self.changes.to_string());
+        match call(&self.env, &mut admin, &format!("CONFIG SET {PARAMETER} {value}")).await {
+            Some(Ok(_)) => self.acknowledged = Some(value),
+            _ => self.unanswered.push(value),
+        }
+        Some(())
+    }
+
+    async fn change_user(&mut self) -> Option<()> {
+        let reader = match self.valid.clone() {
+            Some(login) => self.log_in(STALE_READS_PORT, &login).await.and_then(Result::ok),
+            None => None,
+        };
+        let (mut admin, user, password) = (
+            self.admin().await?,
+            self.user.clone(),
+            format!("secret-{}", self.changes),
+        );
+        let set = format!("ACL SETUSER {user} reset on >{password} ~* &* +@all");
+        let closes = self.valid.is_some() && self.random.one_in(2);
+        let lines = match closes {
+            true if self.random.one_in(2) => vec![format!("ACL DELUSER {user}"), set],
+            true => vec![set, format!("CLIENT KILL USER {user}")],
+            false => vec![set],
+        };
+        let former = self.valid.take();
+        for line in lines {
+            if !matches!(call(&self.env, &mut admin, &line).await, Some(Ok(_))) {
+                self.user = format!("user-{}", self.changes);
+                return None;
+            }
+        }
+        self.revoked.extend(former);
+        self.valid = Some(Login { user, password });
+        let (mut reader, env, until) = (
+            reader.filter(|_| closes)?,
+            self.env.clone(),
+            clock::now() + CLOSES_WITHIN,
+        );
+        self.closed_readers.push(self.env.spawn(async move {
+            while let (began, Some(has_read)) = (clock::now(), reads(&env, &mut reader).await) {
+                if has_read && began > until {
+                    fail("a standby keeps a connection that the master has closed");
+                }
+                env.sleep(Duration::from_millis(500)).await;
+            }
+        }));
+        Some(())
+    }
+
+    async fn try_revoked_login(&mut self) -> Option<()> {
+        let newest = self.revoked.last()?.clone();
+        let login = match self.random.one_in(3) {
+            true => self.revoked[self.random.below(self.revoked.len())].clone(),
+            false => newest,
+        };
+        let port = self
+            .random
+            .pick(&[PROXY_PORT, STALE_READS_PORT, STALE_READS_PORT]);
+        let mut connection = self.log_in(port, &login).await?.ok()?;
+        // A standby may refuse the first reads for other reasons.
+        for _ in 0..10 {
+            if reads(&self.env, &mut connection).await? {
+                fail(&format!("a revoked login reads: {login:?} at port {port}"));
+            }
+            self.env.sleep(Duration::from_millis(200)).await;
+        }
+        Some(())
+    }
+
+    async fn check_kept(&mut self) -> Option<()> {
+        if let Some(login) = self.valid.clone()
+            && let Some(Err(error)) = self.log_in(PROXY_PORT, &login).await
+            && error.starts_with("WRONGPASS")
+        {
+            fail(&format!("an acknowledged setting is lost: {login:?}"));
+        }
+        let (expected, mut admin) = (self.acknowledged.clone()?, self.admin().await?);
+        let reply = call(&self.env, &mut admin, &format!("CONFIG GET {PARAMETER}"))
+            .await?
+            .ok()?;
+        let value = reply.field(PARAMETER)?.as_str()?;
+        if value != expected && self.unanswered.iter().all(|unanswered| unanswered != value) {
+            fail(&format!(
+                "an acknowledged setting is lost: {PARAMETER} is {value}, not {expected}"
+            ));
+        }
+        Some(())
+    }
+}

@@ -79,7 +79,7 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
 pub(crate) async fn describe_adopted(client: &Client) -> String {
     match client.settings(REQUEST_TIMEOUT).await {
         Ok(settings) if settings.is_on => format!(
-            "the journal keeps the server's users, if the proxy may read them, and its changed parameters ({}): see `redoubt settings list`",
+            "the journal keeps the server's users and its changed parameters ({}): see `redoubt settings list`",
             counts(&settings)
         ),
         Ok(_) => "warning: the journal keeps none of the server's users and parameters: put them into every server's configuration".to_owned(),

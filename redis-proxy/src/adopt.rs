@@ -388,7 +388,7 @@ impl Adopter<'_> {
                 .release(grant.epoch, self.holder, JOURNAL_DEADLINE)
                 .await?;
             self.report_progress(
-                "the journal is level with the server; a proxy in front of it can serve now".to_owned(),
+                "the journal is level with the server; a proxy in front of it can serve now, or `redoubt status` says why not".to_owned(),
             );
             if let Some(adopted) = follower.spool_until(self.wait_for_successor()).await? {
                 return Ok(adopted);

@@ -58,8 +58,10 @@ pub struct RefusalCode(u8);
 impl RefusalCode {
     /// The code for a command whose deciding argument lies beyond the bytes that the proxy buffers.
     const UNSEEN: RefusalCode = RefusalCode(RULES.len() as u8);
+    /// The code for a transaction's change of a user or parameter, after too many others.
+    pub(crate) const MANY_SETTINGS: RefusalCode = RefusalCode(Self::UNSEEN.0 + 1);
     /// The code for a command with a NUL in a word that a rule may depend on.
-    const NUL: RefusalCode = RefusalCode(Self::UNSEEN.0 + 1);
+    const NUL: RefusalCode = RefusalCode(Self::UNSEEN.0 + 2);
 
     /// Returns the code as a number below 100.
     pub const fn get(self) -> u8 {
@@ -75,6 +77,10 @@ impl RefusalCode {
     pub fn text(self) -> String {
         let (label, why) = match RULES.get(usize::from(self.0)) {
             Some(rule) => (rule.label, rule.why),
+            None if self == Self::MANY_SETTINGS => (
+                "a transaction with more than 1,000 changes of users or parameters",
+                "its commit would delay all clients, send the changes as a pipeline",
+            ),
             None if self == Self::NUL => (
                 "a name or an option with a NUL byte",
                 "the server may ignore the rest of the word",

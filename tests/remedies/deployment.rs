@@ -128,14 +128,17 @@ impl Deployment {
     }
 
     pub(crate) async fn wait_within(&self, within: Duration, kind: &str, words: &str) -> Problem {
-        eventually(&format!("{kind} with {words:?}"), within, || async {
+        let began = std::time::Instant::now();
+        let problem = eventually(&format!("{kind} with {words:?}"), within, || async {
             let problems = self.problems().await;
             let found = problems
                 .iter()
                 .find(|it| it.kind == kind && it.message.contains(words));
             found.cloned().ok_or(format!("{problems:#?}"))
         })
-        .await
+        .await;
+        println!("{kind} with {words:?} is named after {:.1?}", began.elapsed());
+        problem
     }
 
     pub(crate) async fn wait_until_well(&self) {

@@ -7,18 +7,16 @@ use crate::upstream::{Control, DEFAULT_USER};
 use redoubt_types::{Setting, SettingName, SettingsTable};
 
 const DEFAULTS: &str = include_str!("defaults.txt");
+/// A parameter of Valkey 8 and later, which have other defaults than Redis.
+const ONLY_IN_VALKEY: &str = "dual-channel-replication-enabled";
 
-/// Returns the entries that make `kept` equal to the server. They include no users unless `has_rights` is set.
-pub(super) async fn read(
-    control: &mut Control,
-    kept: &SettingsTable,
-    has_rights: bool,
-) -> Result<Vec<Setting>, CallError> {
+/// Returns the entries that make `kept` equal to the server.
+pub(super) async fn read(control: &mut Control, kept: &SettingsTable) -> Result<Vec<Setting>, CallError> {
     let mut values = server::read_parameters(control, &[b"*"])
         .await?
         .unwrap_or_default();
     let mut deleted = Vec::new();
-    if has_rights && let Some(users) = server::read_users_except(control, |_| false).await? {
+    if let Some(users) = server::read_all_users(control).await? {
         let kept_users = kept.entries().filter(|entry| entry.name.is_user());
         deleted.extend(
             kept_users
@@ -37,19 +35,23 @@ pub(super) async fn read(
 }
 
 fn chosen(values: Values, kept: &SettingsTable) -> impl Iterator<Item = (SettingName, Vec<u8>)> {
-    values.into_iter().filter(|(name, value)| {
+    let is_valkey = values.contains_key(&SettingName::Parameter(ONLY_IN_VALKEY.into()));
+    values.into_iter().filter(move |(name, value)| {
         let value = String::from_utf8_lossy(value);
         let is_chosen = match name {
             SettingName::User(user) => {
                 user != DEFAULT_USER.as_bytes()
                     || value.replace(" sanitize-payload", "") != "on nopass ~* &* +@all"
             }
-            SettingName::Parameter(parameter) => DEFAULTS
-                .lines()
-                .filter_map(|line| line.split_once('='))
-                .any(|(known, defaults)| {
-                    known.as_bytes() == parameter && defaults.split('|').all(|it| it != value)
-                }),
+            SettingName::Parameter(parameter) => {
+                let mut lines = DEFAULTS.lines().filter_map(|line| line.split_once('='));
+                lines
+                    .find(|(known, _)| known.as_bytes() == parameter)
+                    .is_some_and(|(_, defaults)| {
+                        let (of_redis, of_valkey) = defaults.split_once('|').unwrap_or((defaults, defaults));
+                        value != if is_valkey { of_valkey } else { of_redis }
+                    })
+            }
         };
         is_chosen || kept.get(name).is_some()
     })
@@ -65,12 +67,13 @@ mod tests {
         let user = |name: &str, rules: &str| (SettingName::User(name.into()), rules.into());
         let adopted = [
             user("app", "on nopass ~* &* +@all"),
+            parameter("lazyfree-lazy-expire", "yes"),
             parameter("maxmemory", "1000"),
         ];
         let others = [
             user("default", "on nopass sanitize-payload ~* &* +@all"),
             parameter("hz", "10"),
-            parameter("lazyfree-lazy-expire", "yes"),
+            parameter("lazyfree-lazy-eviction", "no"),
             parameter("databases", "4"),
             parameter("repl-timeout", "5"),
         ];

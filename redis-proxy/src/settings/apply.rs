@@ -282,7 +282,15 @@ impl Applier {
             && server::is_master(&mut control).await?
         {
             // Only an adopted server is a master before the journal's first session.
-            self.adopt(&mut state, update, &mut control, (epoch, run_id), has_rights)
+            if !has_rights {
+                let cause = "the proxy may not read the adopted server's users, so a failover would lose them and their passwords";
+                let remedy = format!(
+                    "Send `ACL SETUSER {} {USER_RIGHTS}` to that server. To keep no users, run `redoubt settings off`.",
+                    self.upstream.own_user()
+                );
+                return Err(ApplyError::Refused(with_remedy(cause, &remedy)));
+            }
+            self.adopt(&mut state, update, &mut control, (epoch, run_id))
                 .await?;
         } else {
             // Somebody may have changed the server directly. With many users, only the parameters are worth the time.
@@ -321,7 +329,7 @@ impl Applier {
         let mut journal = SettingsState::default();
         (journal.revision, journal.is_on, journal.bytes) =
             (table.revision(), table.is_on(), table.live_bytes());
-        let changes = Changes::new(known, table);
+        let changes = Changes::new(known, table, server::count_executed(&mut control).await?);
         let parts = (
             self.env.clone(),
             self.client.clone(),
@@ -338,13 +346,12 @@ impl Applier {
         update: SettingsUpdate,
         control: &mut Control,
         (epoch, run_id): (Epoch, RunId),
-        has_rights: bool,
     ) -> Result<(), ApplyError> {
         state.table.update(update);
         // Many users can take longer than one attempt to serve may take. The next attempt must then go on.
         if state.complete != Some(run_id) || state.has_few_users() {
             let mut edit = SettingsEdit::default();
-            edit.entries = adopt::read(control, &state.table, has_rights).await?;
+            edit.entries = adopt::read(control, &state.table).await?;
             if !edit.entries.is_empty() {
                 let revision = state.table.revision();
                 self.client

@@ -5,6 +5,10 @@
 //! - **The server has accepted a command for it.** The value may be unchanged here, and still differ on a standby.
 //! - **It is watched, and its value has changed.** Another client can see a change before the proxy has read the command's reply.
 //!
+//! The proxy can't always see a command's reply: the connection may close, or its replies can't be counted. If the command closes
+//! connections, or changes a user whose earlier rules are unknown, no value shows its effect. It then counts as accepted once the server's
+//! count of such commands changes. A client without the right to those commands can't change that count.
+//!
 //! A refused command changes no value. At most, it makes the proxy record a change that an admin has made directly on the server.
 
 use super::names::{Change, EVENTS, unlisted_events};
@@ -15,6 +19,8 @@ use std::time::Duration;
 
 /// How long a closed connection's names stay watched. The server may still execute the commands that it has received.
 const WATCH_AFTER_CLOSE: Duration = Duration::from_secs(5);
+/// How long a command without a known reply may still close connections.
+const DOUBT_FOR: Duration = Duration::from_secs(30);
 /// The most memory for the watched names of one connection, and the memory that each name needs besides its bytes.
 const WATCHED_BYTES_MAX: usize = 4 * 1024 * 1024;
 const NAME_OVERHEAD: usize = 128;
@@ -51,6 +57,7 @@ fn names_in(changes: &[Change]) -> impl Iterator<Item = &SettingName> {
 fn bytes_of(change: &Change) -> usize {
     let (Change::Value(SettingName::User(bytes) | SettingName::Parameter(bytes))
     | Change::Closes(bytes)
+    | Change::ResetsChannels(bytes, _)
     | Change::UnlistedEvents(bytes)) = change;
     NAME_OVERHEAD + bytes.len()
 }
@@ -71,17 +78,22 @@ pub(crate) struct Changes {
     /// The users whose connections the server has closed: since the last check began, and before.
     closed: BTreeSet<Vec<u8>>,
     checking_closed: BTreeSet<Vec<u8>>,
+    /// The users that commands without a known reply may have closed, and until when each counts. The next check sets that time.
+    maybe_closed: BTreeMap<Vec<u8>, Option<BootTime>>,
+    /// The server's last count of executed commands.
+    executed: u64,
     /// The classes of events that the server has, but may not list.
     unlisted_events: Vec<u8>,
 }
 
 impl Changes {
     /// `known` are the values of a server that has all of `kept`.
-    pub(super) fn new(known: Values, kept: &SettingsTable) -> Self {
+    pub(super) fn new(known: Values, kept: &SettingsTable, executed: u64) -> Self {
         let events = SettingName::Parameter(EVENTS.into());
         let kept_events = kept.get(&events).and_then(|entry| entry.value.as_deref());
         let mut changes = Changes {
             known,
+            executed,
             unlisted_events: unlisted_events(kept_events.unwrap_or_default()),
             ..Changes::default()
         };
@@ -113,12 +125,58 @@ impl Changes {
             .max(self.accepted.len() + self.checking.len())
     }
 
+    /// Returns the watched users whose earlier rules are unknown.
+    fn unread(&self) -> impl Iterator<Item = &SettingName> {
+        let watched = self.in_flight.keys().chain(self.lingering.keys());
+        watched.filter(|name| name.is_user() && self.known.get(name).is_some_and(Vec::is_empty))
+    }
+
+    /// Whether the next check needs [`Changes::on_count`] first.
+    pub(super) fn needs_count(&self) -> bool {
+        !self.maybe_closed.is_empty() || self.unread().next().is_some()
+    }
+
+    /// Takes the server's count of the commands that have changed a user or closed connections.
+    pub(super) fn on_count(&mut self, executed: u64) {
+        if std::mem::replace(&mut self.executed, executed) != executed {
+            let unread = Vec::from_iter(self.unread().cloned());
+            self.accepted.extend(unread);
+            self.closed
+                .extend(std::mem::take(&mut self.maybe_closed).into_keys());
+        }
+    }
+
+    /// Notes a change whose reply the proxy will not see.
+    fn doubt(&mut self, change: &Change) {
+        if let Change::Closes(user) = change
+            && self.maybe_closed.len() < UNCOUNTED_MAX
+        {
+            self.maybe_closed.insert(user.clone(), None);
+        }
+    }
+
+    /// Replaces a reset of channels by a closing, if the user loses a channel. A standby may get only the user's later rules, which could
+    /// have the channel again.
+    fn resolve(&self, change: Change) -> Option<Change> {
+        let Change::ResetsChannels(user, kept) = change else {
+            return Some(change);
+        };
+        let mut rules = self
+            .known
+            .get(&SettingName::User(user.clone()))?
+            .split(|b| b" ()".contains(b));
+        let is_lost =
+            |rule: &[u8]| rule.starts_with(b"&") && kept.iter().all(|kept| kept != rule && kept != b"&*");
+        rules.any(is_lost).then_some(Change::Closes(user))
+    }
+
     /// Notes that the server has executed `changes`.
     fn accept(&mut self, changes: &[Change]) {
         for change in changes {
             match change.clone() {
                 Change::Value(name) => drop(self.accepted.insert(name)),
                 Change::Closes(user) => drop(self.closed.insert(user)),
+                Change::ResetsChannels(..) => {}
                 Change::UnlistedEvents(classes) => self.unlisted_events = classes,
             }
         }
@@ -136,6 +194,8 @@ impl Changes {
                 .into_iter()
                 .map(|name| (name, true)),
         );
+        self.maybe_closed
+            .retain(|_, until| now < *until.get_or_insert(now.plus(DOUBT_FOR)));
         self.checking_closed.append(&mut self.closed);
         self.checking.keys().cloned().collect()
     }
@@ -148,7 +208,10 @@ impl Changes {
             let value =
                 values.map(|values| Some(whole_value(name, values.get(name)?, &self.unlisted_events)));
             let known = self.known.get(name);
-            *must_record |= value.as_ref().is_some_and(|value| value.as_ref() != known);
+            let is_unread = name.is_user() && known.is_some_and(Vec::is_empty);
+            let has_changed =
+                |value: &Option<Vec<u8>>| value.as_ref() != known && (value.is_none() || !is_unread);
+            *must_record |= value.as_ref().is_some_and(has_changed);
             let is_unknown_parameter = value == Some(None) && !name.is_user();
             if *must_record && !is_unknown_parameter {
                 edit.entries.push(Setting {
@@ -184,7 +247,10 @@ impl Changes {
             is_created: false,
         });
         entries
-            .filter(|entry| entry.value.is_some() || (entry.name.is_user() && knows_users))
+            .filter(|entry| match &entry.value {
+                Some(value) => !entry.name.is_user() || !value.is_empty(),
+                None => entry.name.is_user() && knows_users,
+            })
             .collect()
     }
 }
@@ -201,8 +267,9 @@ fn whole_value(name: &SettingName, listed: &[u8], unlisted_events: &[u8]) -> Vec
 /// The commands in flight of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionChanges {
-    unanswered: VecDeque<(u64, Step)>,
-    /// The changes that wait for the end of a transaction.
+    /// Each command's number, its changes, and whether it only queues them.
+    unanswered: VecDeque<(u64, Vec<Change>, bool)>,
+    /// The changes of the open transaction. They are watched again from its `EXEC` on.
     queued: Vec<Change>,
     /// The names whose replies can't be recognised. They stay watched while the connection lasts.
     uncounted: BTreeSet<SettingName>,
@@ -212,19 +279,33 @@ pub(crate) struct ConnectionChanges {
 impl ConnectionChanges {
     /// Watches a command's names. Call it before the server can receive the command.
     pub(crate) fn on_forward(&mut self, changes: &mut Changes, command: Forwarded) {
-        if let Step::Changes(all) | Step::Queues(all) = &command.step {
-            for change in all {
-                let name = names_in(std::slice::from_ref(change)).next();
-                if command.number.is_some() || name.is_some_and(|name| self.uncounted.insert(name.clone())) {
-                    self.bytes += bytes_of(change);
-                    if let Some(name) = name {
-                        *changes.in_flight.entry(name.clone()).or_default() += 1;
-                    }
+        let (all, is_queued) = match command.step {
+            Step::Changes(all) => (all, false),
+            Step::Queues(all) => {
+                self.bytes += all.iter().map(bytes_of).sum::<usize>();
+                self.queued.extend(all.clone());
+                (all, true)
+            }
+            Step::EndsTransaction { executes } => {
+                let all = std::mem::take(&mut self.queued);
+                self.bytes -= all.iter().map(bytes_of).sum::<usize>();
+                (if executes { all } else { Vec::new() }, false)
+            }
+        };
+        let all = Vec::from_iter(all.into_iter().filter_map(|change| changes.resolve(change)));
+        for change in &all {
+            let name = names_in(std::slice::from_ref(change)).next();
+            if command.number.is_some() || name.is_some_and(|name| self.uncounted.insert(name.clone())) {
+                self.bytes += bytes_of(change);
+                if let Some(name) = name {
+                    *changes.in_flight.entry(name.clone()).or_default() += 1;
                 }
+            } else if !is_queued {
+                changes.doubt(change);
             }
         }
         self.unanswered
-            .extend(command.number.map(|number| (number, command.step)));
+            .extend(command.number.map(|number| (number, all, is_queued)));
     }
 
     /// Whether the client has too many changes in flight, and must be closed.
@@ -233,43 +314,24 @@ impl ConnectionChanges {
     }
 
     pub(crate) fn on_reply(&mut self, changes: &mut Changes, number: u64, is_error: bool) {
-        let awaited = self
-            .unanswered
-            .front()
-            .map(|(awaited, _)| *awaited)
-            .filter(|awaited| *awaited == number);
-        let Some((_, step)) = awaited.and_then(|_| self.unanswered.pop_front()) else {
+        let awaited = self.unanswered.front().filter(|(awaited, ..)| *awaited == number);
+        let Some((_, all, is_queued)) = awaited.is_some().then(|| self.unanswered.pop_front()).flatten()
+        else {
             return;
         };
-        match step {
-            Step::Changes(all) | Step::Queues(all) if is_error => self.finish(changes, all, None),
-            Step::Changes(all) => {
-                changes.accept(&all);
-                self.finish(changes, all, None);
-            }
-            // The server queues a command only for a client that has the right to it.
-            Step::Queues(all) => {
-                changes.accepted.extend(names_in(&all).cloned());
-                self.queued.extend(all);
-            }
-            Step::EndsTransaction { executes } => {
-                let all = std::mem::take(&mut self.queued);
-                if executes && !is_error {
-                    changes.accept(&all);
-                }
-                self.finish(changes, all, Some(BootTime::default()));
-            }
+        match (is_error, is_queued) {
+            (true, _) => {}
+            // The server may have refused `MULTI`, and then has executed the command.
+            (false, true) => changes.accepted.extend(names_in(&all).cloned()),
+            (false, false) => changes.accept(&all),
         }
+        self.finish(changes, all, None);
     }
 
     pub(crate) fn on_close(&mut self, changes: &mut Changes, now: BootTime) {
-        let mut all = std::mem::take(&mut self.queued);
-        all.extend(std::mem::take(&mut self.uncounted).into_iter().map(Change::Value));
-        for (_, step) in self.unanswered.drain(..) {
-            if let Step::Changes(more) | Step::Queues(more) = step {
-                all.extend(more);
-            }
-        }
+        let mut all = Vec::from_iter(std::mem::take(&mut self.uncounted).into_iter().map(Change::Value));
+        all.extend(self.unanswered.drain(..).flat_map(|(_, more, _)| more));
+        all.iter().for_each(|change| changes.doubt(change));
         self.finish(changes, all, Some(now.plus(WATCH_AFTER_CLOSE)));
     }
 

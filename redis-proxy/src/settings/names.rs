@@ -17,12 +17,17 @@ pub(super) const EVENTS: &[u8] = b"notify-keyspace-events";
 /// The classes of events that `A` does not include, and that a server still omits when it lists `A`.
 const UNLISTED_EVENTS: &[u8] = b"noc";
 
+/// Stands for all subscribers among the closed users. No user has a space in its name.
+pub(super) const SUBSCRIBERS: &[u8] = b"all subscribers";
+
 /// One effect of a command, if the server accepts it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Value(SettingName),
     /// The server closes the connections of this user.
     Closes(Vec<u8>),
+    /// The user keeps only these channels, as rules such as `&news`. The server closes its subscribers of the others.
+    ResetsChannels(Vec<u8>, Vec<Vec<u8>>),
     /// The new value of [`EVENTS`] has these unlisted classes.
     UnlistedEvents(Vec<u8>),
 }
@@ -59,8 +64,19 @@ pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<Requ
     match () {
         // An id or an address names a connection of this server alone.
         () if is_kill && filter("id").or(filter("addr")).is_some() => Vec::new(),
-        () if is_kill => Vec::from_iter(filter("user").map(|pair| Change::Closes(pair[1].to_vec()))),
-        () if head.is(1, "setuser") => args.iter().take(1).map(user).collect(),
+        () if is_kill => {
+            let subscribers = filter("type").filter(|pair| pair[1].eq_ignore_ascii_case(b"pubsub"));
+            let closed = filter("user")
+                .map(|pair| &pair[1][..])
+                .or(subscribers.map(|_| SUBSCRIBERS));
+            Vec::from_iter(closed.map(|user| Change::Closes(user.to_vec())))
+        }
+        () if head.is(1, "setuser") => args
+            .first()
+            .map(user)
+            .into_iter()
+            .chain(reset_channels(args))
+            .collect(),
         () if head.is(1, "deluser") => args
             .iter()
             .flat_map(|name| [user(name), Change::Closes(name.to_vec())])
@@ -68,6 +84,21 @@ pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<Requ
         () if head.is(1, "set") => args.chunks(2).flat_map(set).collect(),
         () => Vec::new(),
     }
+}
+
+/// `args` are a user's name and rules.
+fn reset_channels(args: &[Bytes]) -> Option<Change> {
+    let (user, rules) = args.split_first()?;
+    let is = |rule: &[u8], word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
+    let reset = rules
+        .iter()
+        .rposition(|rule| is(rule, "reset") || is(rule, "resetchannels"))?;
+    let words = rules[reset..]
+        .iter()
+        .flat_map(|rule| rule.split(|b| b" ()".contains(b)));
+    let words = words.map(|word| if is(word, "allchannels") { b"&*" } else { word });
+    let channels = words.filter(|word| word.starts_with(b"&")).map(Vec::from);
+    Some(Change::ResetsChannels(user.to_vec(), channels.collect()))
 }
 
 /// Returns the name under which the journal keeps a parameter, or `None` if the parameter stays local.
@@ -100,6 +131,7 @@ mod tests {
         let describe = |change: &Change| match change {
             Change::Value(name) => name.to_string(),
             Change::Closes(user) => format!("closes {}", user.escape_ascii()),
+            Change::ResetsChannels(_, kept) => format!("keeps {}", kept.concat().escape_ascii()),
             Change::UnlistedEvents(classes) => format!("events {}", classes.escape_ascii()),
         };
         Vec::from_iter(changed_by(&head, || None).iter().map(describe)).join(", ")
@@ -109,6 +141,8 @@ mod tests {
     fn a_command_names_its_users_and_parameters() {
         assert_eq!(changed("acl SETUSER Ann on >secret"), "user Ann");
         assert_eq!(changed("ACL DELUSER a b"), "user a, closes a, user b, closes b");
+        assert_eq!(changed("ACL SETUSER a &x reset &y (&z)"), "user a, keeps &y&z");
+        assert_eq!(changed("CLIENT KILL TYPE pubsub"), "closes all subscribers");
         assert_eq!(changed("CLIENT KILL TYPE pubsub USER a"), "closes a");
         assert_eq!(
             changed("CONFIG SET notify-keyspace-events KEAn"),

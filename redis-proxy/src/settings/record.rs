@@ -182,6 +182,9 @@ impl Recorder {
         session: &Session,
         control: &mut Control,
     ) -> Result<(), BarrierResult> {
+        if self.changes().needs_count() {
+            self.count_executed(control).await?;
+        }
         let names = self.changes().begin_check(self.env.now());
         let (users, parameters): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.is_user());
         let users = match !users.is_empty() && self.has_rights.load(Ordering::Relaxed) {
@@ -212,8 +215,17 @@ impl Recorder {
                 .await
                 .map_err(BarrierResult::Changed)?;
             self.has_changed.store(true, Ordering::Relaxed);
+            self.changes().end_check(edit);
+            // These commands must not confirm a later command of another client.
+            return Ok(self.count_executed(control).await?);
         }
         self.changes().end_check(edit);
+        Ok(())
+    }
+
+    async fn count_executed(&self, control: &mut Control) -> Result<(), CallError> {
+        let executed = server::count_executed(control).await?;
+        self.changes().on_count(executed);
         Ok(())
     }
 

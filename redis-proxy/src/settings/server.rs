@@ -1,10 +1,10 @@
 //! Reads and writes a server's users and parameters.
 
-use super::names::parameter;
+use super::names::{SUBSCRIBERS, parameter};
 use super::{FEW_USERS, rules};
-use crate::upstream::Control;
 use crate::upstream::barrier::BARRIER;
-use redoubt_resp::info::{Role, parse_replication};
+use crate::upstream::{Control, OWN};
+use redoubt_resp::info::{Role, parse_info, parse_replication};
 use redoubt_resp::reply::Value;
 use redoubt_types::limits::BARRIER_REPLY_WAIT_MAX;
 use redoubt_types::{Setting, SettingName};
@@ -22,7 +22,7 @@ const UNKNOWN_RULE: &str = "redoubt-check";
 /// The lowest `maxclients` that is applied. With fewer, one command could lock the proxies out of all servers.
 const MAXCLIENTS_MIN: &[u8] = b"100";
 
-/// Users and parameters, with their values on the server.
+/// Users and parameters, with their values on the server. A user that exists, but was not read, has an empty value.
 pub(super) type Values = BTreeMap<SettingName, Vec<u8>>;
 
 /// Why the server gave no result.
@@ -123,21 +123,48 @@ pub(super) async fn read_users(
     Ok(all.map(|mut all| names.iter().filter_map(|name| all.remove_entry(*name)).collect()))
 }
 
-/// Reads all users for which `is_known` is false. Returns `None` if the server refuses.
+/// Reads all users. Returns `None` if the server refuses.
+pub(super) async fn read_all_users(control: &mut Control) -> Result<Option<Values>, CallError> {
+    match user_names(control).await? {
+        Some(names) => read_users(control, &Vec::from_iter(&names)).await,
+        None => list_users(control).await,
+    }
+}
+
+/// Returns the users for which `is_known` is false, or `None` if the server refuses. Of many such users, it reads only the names.
 pub(super) async fn read_users_except(
     control: &mut Control,
     is_known: impl Fn(&SettingName) -> bool,
 ) -> Result<Option<Values>, CallError> {
-    match user_names(control).await? {
-        Some(names) if names.len() > FEW_USERS => {
-            let unknown = Vec::from_iter(names.iter().filter(|name| !is_known(name)));
-            read_users(control, &unknown).await
-        }
-        _ => {
-            let all = list_users(control).await?;
-            Ok(all.map(|all| all.into_iter().filter(|(name, _)| !is_known(name)).collect()))
-        }
+    let Some(mut names) = user_names(control).await?.filter(|names| names.len() > FEW_USERS) else {
+        let all = list_users(control).await?;
+        return Ok(all.map(|all| all.into_iter().filter(|(name, _)| !is_known(name)).collect()));
+    };
+    names.retain(|name| !is_known(name));
+    if names.len() > FEW_USERS {
+        return Ok(Some(names.into_iter().map(|name| (name, Vec::new())).collect()));
     }
+    read_users(control, &Vec::from_iter(&names)).await
+}
+
+/// Returns how many commands have changed a user or closed connections. The server counts no command that it has refused.
+pub(super) async fn count_executed(control: &mut Control) -> Result<u64, CallError> {
+    let replies = call(control, &[vec![&b"INFO"[..], b"commandstats", OWN]]).await?;
+    let executed = |command: &str| {
+        let stats = parse_info(replies[0].as_bytes()?).get(command)?;
+        let number = |name: &str| {
+            stats
+                .split(',')
+                .find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok())
+        };
+        number("calls=")?.checked_sub(number("failed_calls=")?)
+    };
+    let commands = [
+        "cmdstat_acl|setuser",
+        "cmdstat_acl|deluser",
+        "cmdstat_client|kill",
+    ];
+    Ok(commands.into_iter().filter_map(executed).sum())
 }
 
 /// Returns the first user whose definition the server would refuse, with the error. Each definition gets an unknown last rule. The server
@@ -164,8 +191,11 @@ pub(super) async fn close_connections(
     control: &mut Control,
     users: impl Iterator<Item = &[u8]>,
 ) -> Result<(), CallError> {
-    let commands = Vec::from_iter(users.map(|user| vec![&b"CLIENT"[..], b"KILL", b"USER", user]));
-    call(control, &commands).await.map(drop)
+    let kill = |user| match user {
+        SUBSCRIBERS => vec![&b"CLIENT"[..], b"KILL", b"TYPE", b"pubsub"],
+        user => vec![&b"CLIENT"[..], b"KILL", b"USER", user],
+    };
+    call(control, &Vec::from_iter(users.map(kill))).await.map(drop)
 }
 
 /// Reads the parameters that match `patterns`, except the local parameters. Returns `None` if the server refuses.

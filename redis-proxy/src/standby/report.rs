@@ -114,10 +114,10 @@ impl Reporter {
         if self.has_session() || !self.is_writer() {
             return retry.succeeded();
         }
-        let cause = format!(
-            "the cell has not finished its takeover: {}",
-            self.standby_reason.borrow().why
-        );
+        let cause = match &*self.standby_reason.borrow().why {
+            "" => "the cell has not finished its takeover".to_owned(),
+            why => format!("the cell has not finished its takeover: {why}"),
+        };
         let remedy = "If the clocks differ, run NTP on all hosts, and wait for up to 30 s. Otherwise mend the cell's other problems, or \
                       stop its `redoubt-proxy` so that a standby takes over.";
         retry.failed(self.env.now(), Warning::new(Topic::Outage, cause, remedy));

@@ -276,6 +276,27 @@ async fn h32_an_adopted_server_brings_its_users_and_parameters() {
 }
 
 #[tokio::test]
+async fn h32_a_proxy_serves_no_adopted_server_whose_users_it_may_not_read() {
+    let journal = Journal::start().await;
+    let flags = "--user default on nopass ~* &* +@all -acl|deluser --repl-diskless-sync-delay 0";
+    let server = Server::start(&words_of(flags)).await;
+    let adopting = journal.adopt(&server);
+    wait_for_log("the journal is level with the server", SOON, || adopting.log()).await;
+    let (_proxy, port) = journal.proxy(&server, "cell-1");
+    let remedy = eventually("the remedy", SOON, || async {
+        let status = journal.status().await;
+        let remedy = status
+            .split('`')
+            .find(|part| part.starts_with("ACL SETUSER default"));
+        remedy.map(str::to_owned).ok_or(status)
+    })
+    .await;
+    query::<()>(&mut server.connect().await, words_of(&remedy)).await;
+    connect_when_serving(port).await;
+    assert!(adopting.wait_for_exit(ADOPT_TIMEOUT).await.success());
+}
+
+#[tokio::test]
 async fn a_killed_adoption_resumes_and_the_journal_refuses_other_servers() {
     let journal = Journal::start().await;
     let server = Server::start(&[]).await;

@@ -12,6 +12,9 @@ use std::time::Duration;
 /// The pause between two requests to a leader that can't wait for a change.
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
+/// The space for users with a leader that knows no edits.
+const EARLIER_BYTES_FULL: usize = 128 * 1024;
+
 /// The journal's settings without their entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -20,7 +23,7 @@ pub struct SettingsState {
     pub revision: u64,
     /// Whether the journal keeps changes.
     pub is_on: bool,
-    /// The size that counts towards [`Settings::BYTES_FULL`].
+    /// The size that counts towards [`Settings::BYTES_FULL`]. The space that an earlier release lacks counts as used.
     pub bytes: usize,
 }
 
@@ -89,7 +92,7 @@ impl Client {
         Ok(SettingsState {
             revision: settings.revision,
             is_on: settings.is_on,
-            bytes: settings.bytes(),
+            bytes: settings.bytes() + Settings::BYTES_FULL - EARLIER_BYTES_FULL,
         })
     }
 

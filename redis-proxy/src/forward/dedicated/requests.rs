@@ -39,6 +39,8 @@ use std::time::Duration;
 
 /// The most changes of users or parameters that one client sends between two barriers.
 const SETTINGS_PER_BARRIER: usize = 32;
+/// The most such changes in one transaction. One barrier must read and commit them all.
+const SETTINGS_PER_TRANSACTION: usize = 1000;
 
 /// The treatment of the bytes of the command in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,8 +151,8 @@ pub struct Requests {
     changes_functions: bool,
     /// The commands since the last `take_setting_changes` that may change users or parameters.
     setting_changes: Vec<Forwarded>,
-    /// Whether the open transaction has such a command.
-    has_queued_setting: bool,
+    /// The number of such commands in the open transaction.
+    queued_settings: usize,
     /// The number of such commands since the client last waited for a barrier.
     uncommitted_settings: usize,
 }
@@ -189,7 +191,7 @@ impl Requests {
             has_subscribed: false,
             changes_functions: false,
             setting_changes: Vec::new(),
-            has_queued_setting: false,
+            queued_settings: 0,
             uncommitted_settings: 0,
         }
     }
@@ -434,10 +436,10 @@ impl Requests {
                             encode_command(ASKING_REPLACEMENT, output);
                             Route::Drop
                         }
-                        CommandAction::Forward => {
-                            self.track_settings(&head);
-                            self.redact(&head, output, &mut passed)
-                        }
+                        CommandAction::Forward => match self.track_settings(&head) {
+                            Ok(()) => self.redact(&head, output, &mut passed),
+                            Err(code) => self.refuse(code, output, &mut passed),
+                        },
                         CommandAction::ForwardMonitor => {
                             passed.monitor = true;
                             Route::Forward
@@ -581,20 +583,27 @@ impl Requests {
     }
 
     /// Notes a forwarded command that may change users or parameters.
-    fn track_settings(&mut self, head: &RequestHead) {
-        let names = changed_by(head, || self.scanner.whole_head());
-        let step = match (names.is_empty(), self.multi.is_some()) {
-            (false, false) => Step::Changes(names),
-            (false, true) => Step::Queues(names),
-            (true, false) if self.has_queued_setting => Step::EndsTransaction {
+    ///
+    /// # Errors
+    /// When the command must be refused instead.
+    fn track_settings(&mut self, head: &RequestHead) -> Result<(), RefusalCode> {
+        let changes = changed_by(head, || self.scanner.whole_head());
+        let step = match (changes.is_empty(), self.multi.is_some()) {
+            (false, false) => Step::Changes(changes),
+            (false, true) if self.queued_settings >= SETTINGS_PER_TRANSACTION => {
+                return Err(RefusalCode::MANY_SETTINGS);
+            }
+            (false, true) => Step::Queues(changes),
+            (true, false) if self.queued_settings > 0 => Step::EndsTransaction {
                 executes: head.is(0, "exec"),
             },
-            (true, _) => return,
+            (true, _) => return Ok(()),
         };
-        self.has_queued_setting = self.multi.is_some();
+        self.queued_settings = self.multi.map_or(0, |_| self.queued_settings + 1);
         self.uncommitted_settings += 1;
         let number = (!self.uncountable).then_some(self.commands);
         self.setting_changes.push(Forwarded { number, step });
+        Ok(())
     }
 
     /// Records that the server gets another command in place of the client's last one.

@@ -11,7 +11,7 @@ fn server_with(value: &str) -> Values {
 /// Returns a session whose server has `hz 10`, and a connection that has forwarded `steps`.
 fn forwarded(steps: impl IntoIterator<Item = Step>) -> (Changes, ConnectionChanges) {
     let (mut changes, mut connection) = (
-        Changes::new(server_with("10"), &SettingsTable::default()),
+        Changes::new(server_with("10"), &SettingsTable::default(), 0),
         ConnectionChanges::default(),
     );
     for (number, step) in (1..).map(Some).zip(steps) {
@@ -129,4 +129,61 @@ fn h32_only_an_executed_command_closes_connections_or_adds_unlisted_events() {
         );
         assert_eq!(connection.bytes, 0);
     }
+}
+
+/// Returns a session whose server has the user `ann` with these rules, after it has forwarded `all`.
+fn with_ann(rules: &str, number: Option<u64>, all: Vec<Change>) -> (Changes, ConnectionChanges) {
+    let known = Values::from([(SettingName::User("ann".into()), rules.into())]);
+    let mut changes = Changes::new(known, &SettingsTable::default(), 0);
+    let (mut connection, step) = (ConnectionChanges::default(), Step::Changes(all));
+    connection.on_forward(&mut changes, Forwarded { number, step });
+    (changes, connection)
+}
+
+/// Returns the numbers of entries and closings that a check commits.
+fn check_ann(changes: &mut Changes) -> (usize, usize) {
+    changes.begin_check(BootTime::default());
+    let edit = changes.compare(
+        Some(&Values::from([(SettingName::User("ann".into()), "on".into())])),
+        None,
+    );
+    (edit.entries.len(), edit.closed_users.len())
+}
+
+#[test]
+fn h32_a_command_without_a_known_reply_counts_once_the_server_has_executed_one() {
+    let all = vec![
+        Change::Value(SettingName::User("ann".into())),
+        Change::Closes("ann".into()),
+    ];
+    let (mut changes, _connection) = with_ann("", None, all);
+    assert!(changes.needs_count());
+    changes.on_count(0);
+    assert_eq!(check_ann(&mut changes), (0, 0));
+    changes.on_count(1);
+    assert_eq!(check_ann(&mut changes), (1, 1));
+    assert_eq!(changes.undo(), [], "the earlier rules are unknown");
+}
+
+#[test]
+fn h32_a_reset_closes_a_user_only_if_it_loses_a_channel() {
+    for (rules, kept, closings) in [
+        ("on &a", "&b", 1),
+        ("on &a", "&a", 0),
+        ("on (&a)", "&*", 0),
+        ("on", "&b", 0),
+    ] {
+        let reset = Change::ResetsChannels("ann".into(), vec![kept.into()]);
+        let (mut changes, mut connection) = with_ann(rules, Some(1), vec![reset]);
+        connection.on_reply(&mut changes, 1, false);
+        assert_eq!(check_ann(&mut changes).1, closings, "{rules} {kept}");
+    }
+}
+
+#[test]
+fn a_queued_name_is_not_read_at_every_barrier() {
+    let (mut changes, mut connection) = forwarded([Step::Queues(hz())]);
+    connection.on_reply(&mut changes, 1, false);
+    commits(&mut changes, 0, "10");
+    assert_eq!(changes.begin_check(BootTime::default()), []);
 }

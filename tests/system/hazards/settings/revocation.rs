@@ -3,7 +3,8 @@
 use super::{SOON, client, run, servers, two_cells, wait_until_well};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    Cell, DevCluster, NodeSet, connect, ensure, eventually, redoubt_until_success, try_connect_as, try_exec,
+    Cell, DevCluster, NodeSet, RawClient, connect, ensure, eventually, redoubt_until_success, try_connect_as,
+    try_exec,
 };
 
 /// Returns the standby's port for stale reads.
@@ -17,6 +18,14 @@ async fn reader(port: u16, user: &str, password: &str) -> MultiplexedConnection 
         try_exec(&mut reader, ("GET", "k")).await.map(|()| reader)
     })
     .await
+}
+
+async fn wait_until_closed(reader: &MultiplexedConnection) {
+    eventually("a closed connection", SOON, || async {
+        let read = try_exec(&mut reader.clone(), ("GET", "k")).await;
+        ensure(read.is_err_and(|error| error.is_io_error()), "it is open")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -90,11 +99,30 @@ async fn h32_a_standby_closes_the_connections_that_the_master_closes() {
     ] {
         let reader = reader(port, user, "secret").await;
         run(&mut admin, lines).await;
-        eventually("a closed connection", SOON, || async {
-            let read = try_exec(&mut reader.clone(), ("GET", "k")).await;
-            ensure(read.is_err_and(|error| error.is_io_error()), user)
-        })
-        .await;
+        wait_until_closed(&reader).await;
     }
     run(&mut bystander, &["PING"]).await;
+
+    // The proxy sees no reply to these commands.
+    let mut silent = RawClient::connect(cluster.port("proxy-1")).await;
+    silent
+        .send_bytes(b"CLIENT REPLY OFF\r\nCLIENT KILL USER bystander\r\n")
+        .await;
+    wait_until_closed(&bystander).await;
+
+    for commands in [
+        &[
+            "ACL SETUSER bystander reset",
+            "ACL SETUSER bystander on >secret ~* &news +@all",
+        ][..],
+        &["CLIENT KILL TYPE pubsub"],
+    ] {
+        let mut subscriber = RawClient::connect(port).await;
+        subscriber
+            .exchange(&[b"AUTH", b"bystander", b"secret"], "+OK\r\n", SOON)
+            .await;
+        subscriber.subscribe("news", SOON).await;
+        run(&mut admin, &[&["MULTI"], commands, &["EXEC"]].concat()).await;
+        subscriber.assert_closed_without_data(SOON, commands[0]).await;
+    }
 }

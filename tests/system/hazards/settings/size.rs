@@ -22,6 +22,15 @@ async fn h32_a_pipeline_of_a_thousand_users_is_kept_and_handed_over() {
     )
     .await;
 
+    // One barrier would have to commit a whole transaction.
+    pipeline.atomic().cmd("ACL").arg(&["DELUSER", "tenant-999"]);
+    assert!(
+        pipeline
+            .exec_async(&mut admin)
+            .await
+            .is_err_and(|error| !error.is_io_error())
+    );
+
     // The second master has had its users as changes. The third has them from its own session, and from the second.
     for change in ["ACL SETUSER tenant-3 off", "ACL DELUSER tenant-4"] {
         hand_over(&cluster).await;

@@ -136,6 +136,10 @@ impl UserAdmin {
         }
         self.revoked.extend(former);
         self.valid = Some(Login { user, password });
+        if closes && self.random.one_in(2) {
+            // A later deletion would close the reader anyway.
+            (self.user, self.valid) = (format!("user-{}", self.changes), None);
+        }
         let (mut reader, env, until) = (
             reader.filter(|_| closes)?,
             self.env.clone(),

@@ -279,8 +279,7 @@ impl Cluster {
         arguments.config = redoubt_proxy::config::Config {
             cluster: setup.pins_cluster.then_some(journal.id),
             threads: Some(setup.threads),
-            stale_reads: setup
-                .has_users
+            stale_reads: (setup.has_users && !setup.is_sharded)
                 .then(|| format!("{ip}:{}", super::STALE_READS_PORT)),
             clean_reads: setup.clean_reads,
             shared_upstream: setup.shared_upstream,

@@ -25,6 +25,12 @@ struct Login {
     password: String,
 }
 
+impl Login {
+    fn command(&self) -> String {
+        format!("AUTH {} {}", self.user, self.password)
+    }
+}
+
 pub(super) struct UserAdmin {
     env: Env,
     journal: &'static Journal,
@@ -91,7 +97,7 @@ impl UserAdmin {
     /// Returns the logged-in connection, or the server's error.
     async fn log_in(&mut self, port: u16, login: &Login) -> Option<Result<Connection, String>> {
         let mut connection = self.connect(port).await?;
-        let line = format!("AUTH {} {}", login.user, login.password);
+        let line = login.command();
         Some(call(&self.env, &mut connection, &line).await?.map(|_| connection))
     }
 
@@ -177,9 +183,12 @@ impl UserAdmin {
     }
 
     async fn check_kept(&mut self) -> Option<()> {
+        // A former master answers AUTH while a script keeps it busy. Only a read shows that the answer came from the current master.
         if let Some(login) = self.valid.clone()
-            && let Some(Err(error)) = self.log_in(PROXY_PORT, &login).await
+            && let Some(mut connection) = self.connect(PROXY_PORT).await
+            && let Some(Err(error)) = call(&self.env, &mut connection, &login.command()).await
             && error.starts_with("WRONGPASS")
+            && reads(&self.env, &mut connection).await == Some(true)
         {
             fail(&format!("an acknowledged setting is lost: {login:?}"));
         }

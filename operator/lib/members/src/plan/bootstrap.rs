@@ -104,10 +104,9 @@ impl Planner<'_> {
         }
         // A node formats its directory before it tries to listen, so a node with a bad address seems to have data. Correcting the address
         // is safe: the node keeps its identity.
-        let failed_on_address =
-            |p: &Process| p.has_ended() && self.observed.failure_reason(&p.address).contains(&p.address);
+        let gets_new_address = |process: &Process| process.has_ended() && process.address != listed.address;
         match processes().find(|process| process.has_host_and_name_of(listed)) {
-            Some(process) if self.may_have_data(process) && !failed_on_address(process) => None,
+            Some(process) if self.may_have_data(process) && !gets_new_address(process) => None,
             Some(process) => self.update(listed, process),
             None => Some(host_step(
                 HostAction::Start,

@@ -30,20 +30,18 @@ pub const ENDPOINT: &str = "archive:1";
 /// # Errors
 /// When the archive is empty or can't be read.
 pub fn serve(env: &Env, archive: JournalArchive) -> BoxFuture<'_, Result<Env, ArchiveError>> {
-    Box::pin(serve_archive(env, archive))
-}
-
-async fn serve_archive(env: &Env, archive: JournalArchive) -> Result<Env, ArchiveError> {
-    let (contents, refresh_task) = Contents::follow(env, &archive).await?;
-    let view = Arc::new(ArchiveView {
-        env: env.clone(),
-        contents,
-        recent: RecentDownloads::default(),
-        open: OpenObjects::new(),
-        archive,
-    });
-    let pipe = Pipe::open(env, service::ArchiveService { view }, refresh_task);
-    Ok(env.clone().with_net(Arc::new(pipe)))
+    Box::pin(async move {
+        let (contents, refresh_task) = Contents::follow(env, &archive).await?;
+        let view = Arc::new(ArchiveView {
+            env: env.clone(),
+            contents,
+            recent: RecentDownloads::default(),
+            open: OpenObjects::new(),
+            archive,
+        });
+        let pipe = Pipe::open(env, service::ArchiveService { view }, refresh_task);
+        Ok(env.clone().with_net(Arc::new(pipe)))
+    })
 }
 
 #[cfg(test)]

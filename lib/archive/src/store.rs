@@ -13,7 +13,7 @@ mod settings;
 use crate::format::{self, FormatError, StreamChunk};
 use crate::limits::{HEADER_BYTES, PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, READ_BYTES};
 use crate::span::{Piece, Span};
-use crate::url::StoreLocation;
+use crate::url::parse_location;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use object_store::path::Path;
@@ -104,7 +104,7 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Url`] when the URL or the store's configuration is invalid.
     pub fn at(url: &str) -> Result<Self, ArchiveError> {
-        let StoreLocation { store, root } = StoreLocation::parse(url).map_err(|why| ArchiveError::Url {
+        let (store, root) = parse_location(url).map_err(|why| ArchiveError::Url {
             url: redact(url),
             why: redact(&why),
         })?;
@@ -315,12 +315,11 @@ impl JournalArchive {
 
     /// Whether the store honours [`PutPolicy::CreateOnly`]. Finds out by trying to create an object that already exists.
     pub(crate) async fn can_put_once(&self) -> Result<bool, ArchiveError> {
-        let put = |policy| self.put_probe(policy);
-        if put(PutPolicy::CreateOnly).await.is_err() {
+        if self.put_probe(PutPolicy::CreateOnly).await.is_err() {
             // Some stores refuse conditional writes but accept all others.
-            return put(PutPolicy::Overwrite).await.map(|_| false);
+            return self.put_probe(PutPolicy::Overwrite).await.map(|_| false);
         }
-        Ok(!put(PutPolicy::CreateOnly).await?)
+        Ok(!self.put_probe(PutPolicy::CreateOnly).await?)
     }
 
     /// Tries whether the store accepts a write. It writes only the object of [`JournalArchive::can_put_once`]. A store checks the right

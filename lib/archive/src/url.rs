@@ -39,43 +39,34 @@ macro_rules! store {
     }};
 }
 
-/// A store and a path in it.
-pub(crate) struct StoreLocation {
-    pub(crate) store: Arc<dyn ObjectStore>,
-    pub(crate) root: Path,
-}
-
-impl StoreLocation {
-    /// Parses `text`, which is a URL or the path of a directory.
-    ///
-    /// # Errors
-    /// When `text` or the store's configuration is invalid.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let url = if text.contains("://") {
-            Url::parse(text).map_err(|e| e.to_string())?
-        } else {
-            let path = std::path::absolute(text).map_err(|e| e.to_string())?;
-            Url::from_file_path(path).map_err(|()| "it is not a valid path".to_owned())?
-        };
-        let (scheme, root) = ObjectStoreScheme::parse(&url).map_err(|e| e.to_string())?;
-        if scheme == ObjectStoreScheme::Local {
-            // A write that is reported as done must survive a power cut.
-            let store = Arc::new(LocalFileSystem::new().with_fsync(true));
-            return Ok(StoreLocation { store, root });
-        }
-        let variables = std::env::vars_os().filter_map(|(name, value)| {
-            let (name, value) = (name.into_string().ok()?, value.into_string().ok()?);
-            let known = VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-            known.then_some((name, value))
-        });
-        let connector = TimeoutConnector {
-            silence_max: RESPONSE_SILENCE_MAX,
-            upload_grace: UPLOAD_GRACE,
-            bytes_per_second_min: BYTES_PER_SECOND_MIN,
-        };
-        let store = store_at(&url, &scheme, variables.collect(), connector)?;
-        Ok(StoreLocation { store, root })
+/// Returns the store that `text` names, and the path in that store. `text` is a URL or the path of a directory.
+///
+/// # Errors
+/// When `text` or the store's configuration is invalid.
+pub(crate) fn parse_location(text: &str) -> Result<(Arc<dyn ObjectStore>, Path), String> {
+    let url = if text.contains("://") {
+        Url::parse(text).map_err(|e| e.to_string())?
+    } else {
+        let path = std::path::absolute(text).map_err(|e| e.to_string())?;
+        Url::from_file_path(path).map_err(|()| "it is not a valid path".to_owned())?
+    };
+    let (scheme, root) = ObjectStoreScheme::parse(&url).map_err(|e| e.to_string())?;
+    if scheme == ObjectStoreScheme::Local {
+        // A write that is reported as done must survive a power cut.
+        let store: Arc<dyn ObjectStore> = Arc::new(LocalFileSystem::new().with_fsync(true));
+        return Ok((store, root));
     }
+    let variables = std::env::vars_os().filter_map(|(name, value)| {
+        let (name, value) = (name.into_string().ok()?, value.into_string().ok()?);
+        let known = VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        known.then_some((name, value))
+    });
+    let connector = TimeoutConnector {
+        silence_max: RESPONSE_SILENCE_MAX,
+        upload_grace: UPLOAD_GRACE,
+        bytes_per_second_min: BYTES_PER_SECOND_MIN,
+    };
+    Ok((store_at(&url, &scheme, variables.collect(), connector)?, root))
 }
 
 /// Builds the cloud store at `url`, configured by `variables`.
@@ -105,7 +96,7 @@ mod tests {
 
     #[test]
     fn paths_and_urls_are_parsed_into_store_locations() {
-        let root = |text: &str| StoreLocation::parse(text).map(|located| located.root.to_string());
+        let root = |text: &str| parse_location(text).map(|(_, root)| root.to_string());
         assert_eq!(root("/backup/redis"), Ok("backup/redis".to_owned()));
         assert_eq!(root("file:///backup/redis"), Ok("backup/redis".to_owned()));
         assert!(root("backup").unwrap().ends_with("/backup"), "from where we are");

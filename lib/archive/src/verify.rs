@@ -11,7 +11,7 @@
 use crate::format::StreamChunk;
 use crate::span::{Gap, Place};
 use crate::store::{ArchiveError, JournalArchive};
-use futures_util::StreamExt;
+use futures_util::TryStreamExt;
 use redoubt_env::{Env, RateLimit};
 use redoubt_proto::v1;
 use redoubt_rdb::RdbReader;
@@ -257,8 +257,7 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
     async fn check_rdb(&mut self, base: &Base) -> Result<Option<String>, ArchiveError> {
         let mut chunks = self.archive.rdb(&base.name, 0).await?;
         let (mut reader, mut checksum) = (RdbReader::new(), BaseChecksum::default());
-        while let Some(chunk) = chunks.next().await {
-            let chunk = chunk?;
+        while let Some(chunk) = chunks.try_next().await? {
             checksum = checksum.extend(&chunk);
             self.found.bytes += chunk.len() as u64;
             if let Err(e) = reader.feed(&chunk) {

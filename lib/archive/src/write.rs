@@ -171,7 +171,7 @@ impl ArchiveWriter {
                 WriteError::Journal(_) | WriteError::SlotRecord(_) => {}
                 _ => {
                     self.state.send_modify(|state| state.failing = true);
-                    self.trouble.journal_failed(&self.job.client, text).await;
+                    self.trouble.journal_failed(text).await;
                 }
             }
             self.job.env.sleep(RETRY_PAUSE).await;

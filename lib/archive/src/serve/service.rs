@@ -16,6 +16,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 pub(super) type RpcResult<T> = Result<Response<T>, Status>;
 
+const NO_CELLS: &str = "this address serves a read-only archive, which has no cells and can't fail over";
+
 /// Returns the refusal for any request that would change the journal.
 pub(super) fn read_only_refusal() -> v1::Refusal {
     refusal(
@@ -89,8 +91,10 @@ struct RdbChunker {
 }
 
 impl RdbChunker {
-    async fn open(view: &ArchiveView, name: Option<&v1::BaseName>, from: u64) -> Result<Self, v1::Refusal> {
-        let name = required("name", name).map_err(|e| refusal(Reason::Invalid, e.to_string()))?;
+    async fn open(service: &ArchiveService, r: &v1::GetBaseRequest) -> Result<Self, v1::Refusal> {
+        service.check_target(&r.cluster_id, &r.journal)?;
+        let (view, from) = (&service.view, r.start.unwrap_or(r.from));
+        let name = required("name", r.name.as_ref()).map_err(|e| refusal(Reason::Invalid, e.to_string()))?;
         let name = redoubt_proto::base_name_from(name);
         if !view.contents().bases.iter().any(|base| base.name == name) {
             return Err(refusal(Reason::NoBase, format!("the archive has no base {name}")));
@@ -172,28 +176,19 @@ impl Journal for ArchiveService {
 
     async fn tail(&self, request: Request<v1::TailRequest>) -> RpcResult<TailStream> {
         let r = request.into_inner();
-        let events = match self.check_target(&r.cluster_id, &r.journal) {
-            Ok(()) => tail(
-                self.view.clone(),
-                Offset::new(r.start.unwrap_or(r.from)),
-                r.follow,
-            ),
-            Err(refused) => {
-                let event = Some(v1::tail_response::Event::Refused(refused));
-                stream::iter([Ok(v1::TailResponse { event })]).boxed()
-            }
-        };
+        let from = Offset::new(r.start.unwrap_or(r.from));
+        let checked = self.check_target(&r.cluster_id, &r.journal);
+        let opened = checked.and_then(|()| tail(self.view.clone(), from, r.follow));
+        let events = opened.unwrap_or_else(|refused| {
+            let event = Some(v1::tail_response::Event::Refused(refused));
+            stream::iter([Ok(v1::TailResponse { event })]).boxed()
+        });
         Ok(Response::new(events))
     }
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> RpcResult<Self::GetBaseStream> {
         use v1::get_base_response::Event;
-        let r = request.into_inner();
-        let opened = match self.check_target(&r.cluster_id, &r.journal) {
-            Ok(()) => RdbChunker::open(&self.view, r.name.as_ref(), r.start.unwrap_or(r.from)).await,
-            Err(refused) => Err(refused),
-        };
-        let rdb = match opened {
+        let rdb = match RdbChunker::open(self, request.get_ref()).await {
             Ok(rdb) => rdb,
             Err(refused) => {
                 let event = base_event(Event::Refused(refused));
@@ -287,27 +282,19 @@ impl Journal for ArchiveService {
     }
 
     async fn watch_writer(&self, _: Request<v1::WatchWriterRequest>) -> RpcResult<Self::WatchWriterStream> {
-        Err(Status::unimplemented(
-            "this address serves a read-only archive, which has no cells and can't fail over",
-        ))
+        Err(Status::unimplemented(NO_CELLS))
     }
 
     async fn watch_events(&self, _: Request<v1::WatchEventsRequest>) -> RpcResult<Self::WatchEventsStream> {
-        Err(Status::unimplemented(
-            "this address serves a read-only archive, which has no cells and can't fail over",
-        ))
+        Err(Status::unimplemented(NO_CELLS))
     }
 
     async fn report_cell(&self, _: Request<v1::ReportCellRequest>) -> RpcResult<v1::ReportCellResponse> {
-        Err(Status::unimplemented(
-            "this address serves a read-only archive, which has no cells and can't fail over",
-        ))
+        Err(Status::unimplemented(NO_CELLS))
     }
 
     async fn hand_over(&self, _: Request<v1::HandOverRequest>) -> RpcResult<v1::HandOverResponse> {
-        Err(Status::unimplemented(
-            "this address serves a read-only archive, which has no cells and can't fail over",
-        ))
+        Err(Status::unimplemented(NO_CELLS))
     }
 
     async fn compact(&self, _: Request<v1::CompactRequest>) -> RpcResult<v1::CompactResponse> {

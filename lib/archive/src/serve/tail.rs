@@ -21,20 +21,16 @@ fn response(event: Event) -> Result<v1::TailResponse, Status> {
 
 /// Streams entries, starting with the entry that holds the byte after `from`. With `follow`, it also streams entries that are archived
 /// later.
-pub(super) fn tail(view: Arc<ArchiveView>, from: Offset, follow: bool) -> TailStream {
+pub(super) fn tail(view: Arc<ArchiveView>, from: Offset, follow: bool) -> Result<TailStream, v1::Refusal> {
     let contents = view.contents();
     let (beginning, tail) = (contents.beginning.at, contents.last.end.at);
-    let refused = if from > tail {
+    if from > tail {
         let why = format!("offset {from} lies beyond the archive's end {tail}");
-        Some(refusal(Reason::BeyondEnd, why))
-    } else if from < beginning {
+        return Err(refusal(Reason::BeyondEnd, why));
+    }
+    if from < beginning {
         let why = format!("offset {from} lies before the archive's beginning {beginning}");
-        Some(refusal(Reason::BeforeBeginning, why))
-    } else {
-        None
-    };
-    if let Some(refused) = refused {
-        return stream::iter([response(Event::Refused(refused))]).boxed();
+        return Err(refusal(Reason::BeforeBeginning, why));
     }
     let start = v1::TailStart {
         cluster_id: contents.last.cluster.to_string(),
@@ -59,7 +55,7 @@ pub(super) fn tail(view: Arc<ArchiveView>, from: Offset, follow: bool) -> TailSt
         }
     });
     let start = response(Event::Start(start));
-    stream::iter([start]).chain(events).boxed()
+    Ok(stream::iter([start]).chain(events).boxed())
 }
 
 /// One reader's position.

@@ -52,12 +52,8 @@ impl Archive {
                 }
             }
         }
-        found.sort_by_key(|span| {
-            (
-                split_shard_name(&span.journal).map(|(_, number)| number),
-                span.captured,
-            )
-        });
+        let shard_number = |span: &Span| split_shard_name(&span.journal).map(|(_, number)| number);
+        found.sort_by_key(|span| (shard_number(span), span.captured));
         Ok(found)
     }
 

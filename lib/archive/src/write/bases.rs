@@ -48,7 +48,7 @@ pub(super) async fn archive_bases(job: Job, mut state: watch::Receiver<WriterPro
             match archiver.update(&last).await {
                 Ok(()) => trouble.succeeded(),
                 Err(BaseArchiverError::Archive(error)) => trouble.store_failed(error),
-                Err(error) => trouble.journal_failed(&job.client, error.to_string()).await,
+                Err(error) => trouble.journal_failed(error.to_string()).await,
             }
         }
         // Check again even if no object was written, because the journal may have a new base.
@@ -118,16 +118,13 @@ impl BaseArchiver {
         // Each object is named after its start offset, so an object ends where the next object begins. Remove the oldest object first, so
         // that a crash leaves a contiguous stream.
         let spans: Vec<_> = self.job.archive.spans(None).await?.into_iter().collect();
-        let old = spans.windows(2).filter(|pair| pair[1] <= from);
-        let mut removed = 0;
-        for pair in old {
-            self.job.archive.remove_span(pair[0]).await?;
-            removed += 1;
+        let removed = spans.iter().skip(1).take_while(|end| **end <= from).count();
+        for name in &spans[..removed] {
+            self.job.archive.remove_span(*name).await?;
         }
         // A large span of the stream is stored in several objects, called pieces. Remove only the pieces of the spans that were just
         // removed. The first remaining span still needs its pieces.
-        let first_kept = spans.windows(2).find(|pair| pair[1] > from).map(|pair| pair[0]);
-        let Some(first) = first_kept.or(spans.last().copied()) else {
+        let Some(&first) = spans.get(removed) else {
             return Ok(());
         };
         for (_, pieces) in self.job.archive.pieces(Offset::ZERO).await?.range(..first) {

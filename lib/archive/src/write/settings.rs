@@ -34,7 +34,7 @@ pub(super) async fn archive_settings(job: Job) {
             },
             Err(error) => {
                 let why = format!("can't read the ACL users and CONFIG parameters from the journal: {error}");
-                trouble.journal_failed(&job.client, why).await;
+                trouble.journal_failed(why).await;
             }
         }
         job.env.sleep(pause).await;

@@ -2,8 +2,7 @@
 
 use super::job::Job;
 use crate::limits::{FIRST_TRIAL_DEADLINE, TRIAL_DIRECTORY_EVERY, TRIAL_RETRY_EVERY, TRIAL_STORE_EVERY};
-use redoubt_client::Client;
-use redoubt_env::{Env, Retry};
+use redoubt_env::Retry;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
 use std::fmt::Display;
@@ -11,35 +10,33 @@ use std::pin::pin;
 
 /// The failures of one loop that writes the archive.
 pub(super) struct Trouble {
-    env: Env,
-    url: String,
+    job: Job,
     retry: Retry,
 }
 
 impl Trouble {
     pub(super) fn new(job: &Job) -> Self {
         Trouble {
-            env: job.env.clone(),
-            url: job.url.clone(),
+            job: job.clone(),
             retry: job.env.retry(),
         }
     }
 
     /// Records a failure of the store.
     pub(super) fn store_failed(&mut self, error: impl Display) {
-        self.retry.failed(self.env.now(), self.store_warning(error));
+        self.retry.failed(self.job.env.now(), self.store_warning(error));
     }
 
     /// Records that the journal could not be read. This counts only if the journal has a quorum, because an election is no fault of the
     /// archive.
-    pub(super) async fn journal_failed(&mut self, client: &Client, error: String) {
-        if client.describe(RPC_DEADLINE).await.is_err() {
+    pub(super) async fn journal_failed(&mut self, error: String) {
+        if self.job.client.describe(RPC_DEADLINE).await.is_err() {
             tracing::debug!("archiving waits until a majority of the journal nodes answers: {error}");
             return self.succeeded();
         }
         let remedy = "Start each journal node that `redoubt status` shows as down, and list all nodes in `endpoints` of redoubt-replay.";
         self.retry
-            .failed(self.env.now(), Warning::new(Topic::Archive, error, remedy));
+            .failed(self.job.env.now(), Warning::new(Topic::Archive, error, remedy));
     }
 
     pub(super) fn succeeded(&mut self) {
@@ -47,8 +44,8 @@ impl Trouble {
     }
 
     fn store_warning(&self, error: impl Display) -> Warning {
-        let mend = match self.url.split_once("://").map(|(scheme, _)| scheme) {
-            _ if is_directory(&self.url) => {
+        let mend = match self.job.url.split_once("://").map(|(scheme, _)| scheme) {
+            _ if is_directory(&self.job.url) => {
                 "Allow the system user that runs redoubt-replay to write that directory, and free space on its disk."
             }
             Some("gs") => {
@@ -64,7 +61,7 @@ impl Trouble {
             }
         };
         let remedy = format!("{mend} Or set the replay's `archive` to another place, and restart it.");
-        Warning::new(Topic::Archive, format!("{}: {error}", self.url), remedy)
+        Warning::new(Topic::Archive, format!("{}: {error}", self.job.url), remedy)
     }
 }
 

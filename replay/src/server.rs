@@ -215,13 +215,15 @@ impl ServerConnection {
     }
 }
 
+/// Returns a server's error reply without the arguments that the server quotes for an unknown command. They may be keys, values or a
+/// password.
+pub(crate) fn without_arguments(error: &str) -> &str {
+    error.split(", with args").next().unwrap_or_default()
+}
+
 fn unexpected(command: &str, reply: &Value) -> ServerError {
-    let mut text = format!("{reply:?}");
-    if let Some((end, _)) = text.char_indices().nth(200) {
-        text.truncate(end);
-    }
     ServerError::Refused {
         command: command.to_owned(),
-        reply: text,
+        reply: format!("{reply:?}").chars().take(200).collect(),
     }
 }

@@ -22,8 +22,8 @@ impl Follower {
         self.check_databases(&batch).await?;
         (self.own_position.stage, self.own_position.place) = match after {
             TargetState::At(place) => (Stage::Following, place.clone()),
-            TargetState::Loading(loading) => (Stage::Loading(*loading), Place::beginning()),
-            TargetState::Empty => (Stage::Following, Place::beginning()),
+            TargetState::Loading(loading) => (Stage::Loading(*loading), Place::default()),
+            TargetState::Empty => (Stage::Following, Place::default()),
         };
         let value = self.own_position.to_string();
         if planted::on("position_apart_from_the_data") {
@@ -93,7 +93,6 @@ impl Follower {
             let opened = Target::open(&self.env, &self.net, &self.config.into).await;
             let mut target = opened.map_err(failed)?;
             target.watch(key).await.map_err(failed)?;
-            target.multi().await.map_err(failed)?;
             write_position(&mut target, &self.config.into, key, &broken).await
         };
         if let Err(error) = marked.await {

@@ -6,6 +6,7 @@
 
 use super::position::Place;
 use super::translate::{Effect, POSITION_DB};
+use crate::server::without_arguments;
 use bytes::BytesMut;
 use redoubt_resp::reply::Value;
 use redoubt_resp::stream::encode_command;
@@ -179,8 +180,7 @@ pub(crate) fn outcome_of(batch: &Batch, queued: &[Value], exec: &Value) -> Outco
         Outcome::Failed(Failure {
             command,
             offset,
-            // A server quotes the arguments of an unknown command, which are keys and values.
-            error: error.split(", with args").next().unwrap_or_default().to_owned(),
+            error: without_arguments(error).to_owned(),
             applied,
         })
     };

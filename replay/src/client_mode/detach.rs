@@ -64,7 +64,6 @@ pub async fn detach(
     }
     position.writer = env.random_nonzero();
     position.stage = Stage::Detaching;
-    target.multi().await.map_err(failed)?;
     write_position(&mut target, endpoint, key, &position).await?;
     // Open a new connection. After a write, `write_position` leaves the old connection inside a new MULTI, and the following commands must
     // not run inside a transaction.
@@ -75,19 +74,19 @@ pub async fn detach(
     }
     let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
     target.watch(key).await.map_err(failed)?;
-    target.multi().await.map_err(failed)?;
     position.stage = Stage::Detached;
     write_position(&mut target, endpoint, key, &position).await?;
     Ok(report)
 }
 
-/// Writes only the position. The connection must already have sent WATCH and MULTI.
+/// Writes only the position. The connection must already have sent WATCH.
 pub(crate) async fn write_position(
     target: &mut Target,
     endpoint: &Endpoint,
     key: &str,
     position: &Position,
 ) -> Result<(), SinkError> {
+    target.multi().await.map_err(|e| refused(endpoint, &e))?;
     let mut batch = Batch::new(position.place.clone());
     let value = position.to_string();
     batch.finish(key, &value);
@@ -185,13 +184,11 @@ async fn restore_fields(
 
 /// Reads the reply to `HPEXPIRETIME`. Returns `None` if the server lacks the command and so has no field expiry, or if the hash has expired.
 fn expiry_times(reply: Value) -> Result<Option<Vec<Value>>, TargetError> {
-    if reply
-        .as_error()
-        .is_some_and(|error| error.starts_with("ERR unknown command"))
-    {
-        return Ok(None);
+    match reply {
+        Value::Array(times) => Ok(Some(times)),
+        Value::Error(error) if error.starts_with(b"ERR unknown command") => Ok(None),
+        other => accepted("HPEXPIRETIME", other).map(|_| None),
     }
-    Ok(accepted("HPEXPIRETIME", reply)?.as_array().map(<[Value]>::to_vec))
 }
 
 #[cfg(test)]

@@ -55,18 +55,16 @@ impl FromStr for Endpoint {
         let is_unix = scheme == "unix";
         let (login, location) = match rest.rsplit_once('@') {
             // A path begins with a slash and may contain any character, including @.
-            Some((login, location)) if !(is_unix && rest.starts_with('/')) => (Some(login), location),
-            _ => (None, rest),
+            Some((login, location)) if !(is_unix && rest.starts_with('/')) => (login, location),
+            _ => ("", rest),
         };
-        let (user, password) = match login.map(|l| l.split_once(':').unwrap_or((l, ""))) {
-            Some((user, password)) => (Some(percent_decode(user)?), Some(percent_decode(password)?)),
-            None => (None, None),
-        };
+        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        let (user, password) = (percent_decode(user)?, percent_decode(password)?);
         let endpoint = |address: String| Endpoint {
             address,
             tls: scheme == "rediss",
-            user: user.filter(|u| !u.is_empty()),
-            password: password.filter(|p| !p.is_empty()),
+            user: Some(user).filter(|u| !u.is_empty()),
+            password: Some(password).filter(|p| !p.is_empty()),
         };
         if is_unix {
             return if location.is_empty() {

@@ -69,15 +69,11 @@ impl fmt::Display for Filter {
 /// Escapes a name so that it has no spaces or commas. Different names stay different.
 fn word(name: &[u8]) -> String {
     let is_safe = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'%');
-    let mut word = String::with_capacity(name.len());
-    for byte in name {
-        if is_safe(byte) {
-            word.push(char::from(*byte));
-        } else {
-            word.push_str(&format!("%{byte:02x}"));
-        }
-    }
-    word
+    let escaped = |byte: &u8| match is_safe(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02x}"),
+    };
+    name.iter().map(escaped).collect()
 }
 
 #[cfg(test)]

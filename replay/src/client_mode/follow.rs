@@ -148,7 +148,7 @@ async fn follow_for_ever(
     let own_position = Position {
         cluster: journal.cluster,
         journal: config.journal.clone(),
-        place: Place::beginning(),
+        place: Place::default(),
         stage: Stage::Following,
         filter: config.filter.to_string(),
         writer: env.random_nonzero(),
@@ -255,27 +255,22 @@ impl Follower {
             ended: false,
         };
         // A target that has nothing to apply is not failing. `next_batch` waits only while its batch is empty, so it may be cancelled.
-        let mut first = self
-            .env
-            .timeout(IDLE_AFTER, self.next_batch(&mut source, &place))
-            .await
-            .ok();
-        if first.is_none() {
-            self.retry.succeeded();
-        }
-        loop {
-            let batch = match first.take() {
-                Some(batch) => batch?,
-                None => self.next_batch(&mut source, &place).await?,
-            };
-            if batch.is_empty() {
-                return Err(DisconnectReason::Done(place.offset));
+        let waiting = self.next_batch(&mut source, &place);
+        let first = self.env.timeout(IDLE_AFTER, waiting).await;
+        let mut batch = match first {
+            Ok(batch) => batch?,
+            Err(_idle) => {
+                self.retry.succeeded();
+                self.next_batch(&mut source, &place).await?
             }
-            let after = TargetState::At(batch.end().clone());
-            self.commit(&mut target, batch, &TargetState::At(place), &after)
-                .await?;
+        };
+        while !batch.is_empty() {
+            let (before, after) = (TargetState::At(place), TargetState::At(batch.end().clone()));
+            self.commit(&mut target, batch, &before, &after).await?;
             place = self.own_position.place.clone();
+            batch = self.next_batch(&mut source, &place).await?;
         }
+        Err(DisconnectReason::Done(place.offset))
     }
 
     /// Watches the position key, and returns how much of the journal the target holds.
@@ -381,13 +376,11 @@ impl Follower {
                     ));
                 }
                 Err(TailError::BeforeBeginning { beginning }) => {
-                    let (target, at) = (self.config.into.address().to_owned(), place.offset);
-                    return Err(SinkError::NeedsBase {
-                        target,
-                        at,
+                    return Err(DisconnectReason::Fatal(SinkError::NeedsBase {
+                        target: self.config.into.address().to_owned(),
+                        at: place.offset,
                         beginning,
-                    }
-                    .into());
+                    }));
                 }
                 Err(error) => {
                     let at = place.offset;

@@ -73,7 +73,7 @@ impl Follower {
         };
         let Some(base) = self.choose_base(loaded).await? else {
             target.multi().await?;
-            return Ok(Place::beginning());
+            return Ok(Place::default());
         };
         let position_key = &self.config.position_key;
         if !target.reads_rdb_version(position_key, base.rdb_version).await? {
@@ -112,10 +112,9 @@ impl Follower {
             ];
             batch.push(&flush_commands, &end, base.captured);
         }
-        while source.fill().await? {
-            let Some(effect) = source.effects.next() else {
-                break;
-            };
+        while source.fill().await?
+            && let Some(effect) = source.effects.next()
+        {
             let effect = slice::from_ref(effect);
             if !batch.has_space_for(effect, self.rate_limit.batch_max(BATCH_COMMANDS_MAX)) {
                 let after = if planted::on("a_part_of_a_base_looks_whole") {

@@ -86,8 +86,8 @@ impl Loading {
     }
 }
 
-/// A place in one journal.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A place in one journal. The default is the journal's start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
     /// The target has applied the stream up to this offset.
     pub(crate) offset: Offset,
@@ -98,15 +98,6 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Returns the start of a journal.
-    pub(crate) fn beginning() -> Self {
-        Place {
-            offset: Offset::ZERO,
-            chain: Chain::EMPTY,
-            db: Db::default(),
-        }
-    }
-
     /// Returns the place of `base`.
     pub(crate) fn of_base(base: &Base) -> Self {
         Place {

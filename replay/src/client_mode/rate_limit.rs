@@ -16,10 +16,8 @@ pub(crate) struct CommandRate(RateLimit);
 impl CommandRate {
     /// Creates a limit of `per_second` commands. `None` and 0 mean no limit.
     pub(crate) fn new(per_second: Option<u32>, now: BootTime) -> Self {
-        CommandRate(RateLimit::new(
-            per_second.and_then(|n| NonZeroU64::new(n.into())),
-            now,
-        ))
+        let per_second = per_second.and_then(|n| NonZeroU64::new(n.into()));
+        CommandRate(RateLimit::new(per_second, now))
     }
 
     /// Returns the maximum number of commands in one batch. The result is at most `max`, and equals `max` if there is no rate limit.

@@ -206,7 +206,7 @@ mod tests {
         let bytes = stream(&["SELECT 0", "SET k v"]);
         let mut splitter = TransactionSplitter::new(Place {
             chain: Chain::from_u64(1),
-            ..Place::beginning()
+            ..Place::default()
         });
         let pushed = splitter.push(
             Offset::ZERO,
@@ -217,7 +217,7 @@ mod tests {
         assert!(matches!(pushed, Err(TransactionError::OtherHistory { .. })));
         assert_eq!(splitter.next(), None);
         assert!(splitter.check_mark(Offset::ZERO, Chain::EMPTY).is_err());
-        let mut splitter = TransactionSplitter::new(Place::beginning());
+        let mut splitter = TransactionSplitter::new(Place::default());
         assert!(splitter.check_mark(Offset::ZERO, Chain::EMPTY).is_ok());
         let pushed = splitter.push(Offset::new(1), &bytes, Chain::EMPTY, WallTime::default());
         assert!(matches!(pushed, Err(TransactionError::Gap { .. })));
@@ -227,12 +227,12 @@ mod tests {
         #[test]
         fn transactions_do_not_depend_on_entry_boundaries(cuts in prop::collection::vec(1usize..40, 0..30)) {
             let bytes = stream(&["SELECT 3", "SET k v", "MULTI", "SELECT 2", "INCR n", "EXEC", "PING", "DEL k"]);
-            let mut whole = TransactionSplitter::new(Place::beginning());
+            let mut whole = TransactionSplitter::new(Place::default());
             whole.push(Offset::ZERO, &bytes, Chain::EMPTY.extend(&bytes), WallTime::default()).unwrap();
             let expected = drain_all(&mut whole);
             prop_assert_eq!(expected.len(), 5);
             prop_assert_eq!(expected.iter().map(|g| g.db.get()).collect::<Vec<_>>(), vec![0, 3, 3, 2, 2]);
-            let mut splitter = TransactionSplitter::new(Place::beginning());
+            let mut splitter = TransactionSplitter::new(Place::default());
             let (mut at, mut cuts) = (0, cuts.into_iter());
             while at < bytes.len() {
                 let end = (at + cuts.next().unwrap_or(bytes.len())).min(bytes.len());

@@ -276,12 +276,9 @@ impl Translator {
 
     fn swap(&self, command: &Command<'_>, db: Db, first: Db, other: Db, out: &mut Vec<Effect>) {
         out.push(effect(&command.args, db));
-        let carried_to = match (first, other) {
-            (POSITION_DB, POSITION_DB) => None,
-            (POSITION_DB, to) | (to, POSITION_DB) => Some(to),
-            _ => None,
-        };
-        if let Some(to) = carried_to {
+        if first != other
+            && let (POSITION_DB, to) | (to, POSITION_DB) = (first, other)
+        {
             out.push(effect(&[b"DEL", self.position_key.as_bytes()], to));
         }
     }
@@ -342,7 +339,7 @@ mod tests {
             encode_command(&args, &mut bytes);
         }
         let bytes = bytes.freeze();
-        let mut splitter = TransactionSplitter::new(Place::beginning());
+        let mut splitter = TransactionSplitter::new(Place::default());
         let (chain, captured) = (Chain::EMPTY.extend(&bytes), WallTime::default());
         splitter.push(Offset::ZERO, &bytes, chain, captured).unwrap();
         let translator = Translator {
@@ -504,7 +501,7 @@ mod tests {
             Transaction {
                 bytes: bytes.freeze(),
                 db: Db::new(300),
-                end: Place::beginning(),
+                end: Place::default(),
                 captured: WallTime::default(),
             }
         };

@@ -7,6 +7,7 @@ use crate::config::{
     COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, CompactionConfig, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT,
 };
 use crate::master::Shared;
+use crate::server::without_arguments;
 use bytes::Bytes;
 use redoubt_client::Description;
 use redoubt_env::Env;
@@ -73,10 +74,7 @@ pub(super) fn live_error(shared: &Shared, server: &Candidate, error: LiveError) 
         LiveError::Refused(why) if is_withheld && why.starts_with("NOAUTH") => {
             return CompactionError::Untrusted(server.to_string());
         }
-        // A server quotes the arguments of an unknown command, which may be the password.
-        LiveError::Refused(why) => {
-            LiveError::Refused(why.split(", with args").next().unwrap_or_default().to_owned())
-        }
+        LiveError::Refused(why) => LiveError::Refused(without_arguments(&why).to_owned()),
         other => other,
     };
     let server = server.to_string();

@@ -6,7 +6,7 @@
 
 use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
-use crate::master::{Shared, Span, accept, listen_on};
+use crate::master::{Shared, Span, accept, host_and_port, listen_on};
 use crate::server::{ServerConnection, ServerError};
 use redoubt_client::Client;
 use redoubt_env::{Env, Task, planted};
@@ -50,7 +50,7 @@ impl Feed {
         base: Option<Base>,
         goal: Offset,
     ) -> Result<Self, Error> {
-        let listener = listen_on(env, &format!("{}:0", bracket_ipv6(host)), &PortOptions::default()).await?;
+        let listener = listen_on(env, &host_and_port(host, "0"), &PortOptions::default()).await?;
         let address = listener.local_addr();
         let port = address.rsplit(':').next().unwrap_or_default().to_owned();
         let span = Span { base, end: goal };
@@ -127,14 +127,6 @@ fn has_reached_goal(replication: &ReplicationInfo, replid: ReplId, goal: Offset)
         && replication.slave_repl_offset == Some(goal)
         && replication.offset == goal
         && replication.replid == replid
-}
-
-fn bracket_ipv6(ip: &str) -> String {
-    if ip.contains(':') {
-        format!("[{ip}]")
-    } else {
-        ip.to_owned()
-    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ mod shared;
 pub(crate) use accept::accept;
 pub(crate) use link::handshake;
 pub(crate) use ports::listen_on;
-pub(crate) use registry::Follower;
+pub(crate) use registry::{Follower, host_and_port};
 pub use serve::Replay;
 pub(crate) use serve::warnings;
 pub(crate) use shared::{Shared, Span};

@@ -12,7 +12,7 @@ pub use checks::Unfit;
 use crate::error::Error;
 use crate::feed::{Feed, Progress};
 use crate::restore::point::{MomentError, resolve};
-use crate::server::{ServerConnection, ServerError};
+use crate::server::{ServerConnection, ServerError, ServerState};
 use crate::source::Moment;
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -94,7 +94,7 @@ pub async fn rebuild(
         why: e.to_string(),
     };
     let mut target = ServerConnection::connect(&env, into).await.map_err(unreachable)?;
-    check_target(&mut target, into).await?;
+    check_target(target.state().await.map_err(unreachable)?, into)?;
     // Resolve the moment first, so that the server stays untouched if the journal has no quorum.
     let place = resolve(&env, &client, moment).await?;
     let goal = place.position.at;
@@ -112,7 +112,7 @@ pub async fn rebuild(
     let password = original_password.as_ref().map(|_| Feed::new_password(&env));
     let feed = Feed::listen(&env, client, &local_host, password.clone(), place.base, goal).await?;
     // Check again. A client may have written to the server while we waited for the quorum, and the rebuild would erase that data.
-    check_target(&mut target, into).await?;
+    check_target(target.state().await.map_err(unreachable)?, into)?;
 
     let fed = async {
         if let Some(password) = &password {
@@ -135,37 +135,31 @@ pub async fn rebuild(
             keys: state.keys,
         })
     };
-    match fed.await {
-        Ok(report) => Ok(report),
-        Err(why) => {
-            // Use a new connection, because the first connection may be broken.
-            let detached = async {
-                let mut target = ServerConnection::connect(&env, into).await?;
-                target.detach(original_password.as_deref()).await
-            };
-            let left = match detached.await {
-                Ok(()) => "the server was sent REPLICAOF NO ONE".to_owned(),
-                Err(e) => format!(
-                    "the server may still be a replica of the closed port {}:{}: send it REPLICAOF NO ONE ({e})",
-                    feed.host, feed.port
-                ),
-            };
-            Err(RebuildError::Midway {
-                target: into.to_owned(),
-                why: why.to_string(),
-                left,
-            })
-        }
-    }
+    let why = match fed.await {
+        Ok(report) => return Ok(report),
+        Err(why) => why,
+    };
+    // Use a new connection, because the first connection may be broken.
+    let detached = async {
+        let mut target = ServerConnection::connect(&env, into).await?;
+        target.detach(original_password.as_deref()).await
+    };
+    let left = match detached.await {
+        Ok(()) => "the server was sent REPLICAOF NO ONE".to_owned(),
+        Err(e) => format!(
+            "the server may still be a replica of the closed port {}:{}: send it REPLICAOF NO ONE ({e})",
+            feed.host, feed.port
+        ),
+    };
+    Err(RebuildError::Midway {
+        target: into.to_owned(),
+        why: why.to_string(),
+        left,
+    })
 }
 
 /// Checks that the server is a valid target.
-async fn check_target(target: &mut ServerConnection, into: &str) -> Result<(), RebuildError> {
-    let state = target.state().await;
-    let state = state.map_err(|e| RebuildError::Unreachable {
-        target: into.to_owned(),
-        why: e.to_string(),
-    })?;
+fn check_target(state: ServerState, into: &str) -> Result<(), RebuildError> {
     checks::check_target(&state.server, &state.replication, state.keys, state.functions).map_err(|why| {
         RebuildError::Unfit {
             target: into.to_owned(),

@@ -28,7 +28,6 @@ use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_resp::info::ServerInfo;
 use redoubt_types::{Base, Offset, ReplId};
 use rustix::process::{Pid, Signal, kill_process};
-use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use tokio::process::Command;

@@ -97,13 +97,11 @@ impl KnownServers<'_> {
         // differs from the journal and could be promoted.
         let listed: Vec<String> = all.iter().map(|listed| listed.address.clone()).collect();
         let links_of = |standby: &Upstream| {
-            let mut same_port = listed.clone();
-            same_port.retain(|address| port_of(address) == port_of(&standby.address));
-            let mut links = if same_port.is_empty() {
-                listed.clone()
-            } else {
-                same_port
-            };
+            let has_same_port = |address: &String| port_of(address) == port_of(&standby.address);
+            let mut links = listed.clone();
+            if links.iter().any(has_same_port) {
+                links.retain(has_same_port);
+            }
             // Another replay may feed the standby under this address.
             links.extend((!is_local(&standby.address)).then(|| standby.address.clone()));
             links

@@ -59,17 +59,14 @@ impl CompactionFlags {
         if self.compact == Switch::Off {
             return Ok(None);
         }
-        let auth = match self.replica_password_file {
-            None => None,
-            Some(file) => {
-                let password = read_password(env.files().as_ref(), &file);
-                Some(Auth {
-                    user: self.replica_user,
-                    password: password
-                        .map_err(|e| format!("--replica-password-file {}: {e}", file.display()))?,
-                })
-            }
-        };
+        let mut auth = None;
+        if let Some(file) = self.replica_password_file {
+            let password = read_password(env.files().as_ref(), &file);
+            let password =
+                password.map_err(|e| format!("--replica-password-file {}: {e}", file.display()))?;
+            let user = self.replica_user;
+            auth = Some(Auth { user, password });
+        }
         Ok(Some(CompactionConfig {
             scratch: ScratchConfig {
                 server: self.redis_server,

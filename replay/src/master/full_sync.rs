@@ -70,10 +70,9 @@ impl FullSync {
         let mut reader = client.read_base(&base, 0, BASE_CHUNK_DEADLINE);
         let first = env.timeout(BASE_BEGIN_DEADLINE, reader.next()).await;
         let first = first.map_err(|e| ClientError::Unavailable(format!("base {}: {e}", base.name)))??;
-        let first = first.unwrap_or_default();
         Ok(FullSync {
             bytes: base.bytes,
-            first,
+            first: first.unwrap_or_default(),
             reader: Some(reader),
         })
     }

@@ -22,7 +22,7 @@ use redoubt_resp::psync::{
 };
 use redoubt_types::limits::{HANDSHAKE_REQUEST_BYTES_MAX, RPC_DEADLINE};
 use redoubt_types::{Lineage, LineageStep, Offset};
-use std::future::{Future, pending};
+use std::future::pending;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -282,19 +282,14 @@ async fn reply_to_psync<'a>(
     } else {
         request.ask
     };
-    let Description {
-        lineage,
-        position,
-        beginning,
-        base,
-        ..
-    } = description;
+    let (lineage, tail) = (description.lineage, description.position.tail);
     // For a rebuild or a compaction, the replay sends only a fixed range of the journal, called a span. The code that created the span has
     // already chosen the base, and at least one journal node has the stream that follows that base.
-    let base = shared.span.as_ref().map_or(base, |span| span.base.clone());
+    let span = shared.span.as_ref();
+    let base = span.map_or(description.base, |span| span.base.clone());
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
-    let beginning = if shared.span.is_some() { base_at } else { beginning };
-    let reply = answer(&lineage, position.tail, beginning, base_at, &ask);
+    let beginning = span.map_or(description.beginning, |_| base_at);
+    let reply = answer(&lineage, tail, beginning, base_at, &ask);
     let sends_base = base.is_some() && matches!(reply, PsyncAnswer::FullResync { .. });
     let Some(share) = shared.budget.reserve(replica.id, sends_base, shared.env.now()) else {
         let remedy = "Start another redoubt-replay for this journal, and run `REPLICAOF HOST PORT` with its address on that replica.";
@@ -337,7 +332,7 @@ async fn reply_to_psync<'a>(
         shared
             .registry()
             .record_reply(&replica.address, replica.id, replid, from, full.is_some());
-    let (address, offset, tail) = (&replica.address, from.get(), position.tail.get());
+    let (address, offset, tail) = (&replica.address, from.get(), tail.get());
     match &full {
         // With a span, the receiver is a scratch server or a rebuild target, so the full sync does not overwrite a real replica's data.
         Some(full) if shared.span.is_some() => {
@@ -352,7 +347,7 @@ async fn reply_to_psync<'a>(
         }
     }
     conn.write_all(&out).await?;
-    let limit = shared.span.as_ref().map(|span| span.end);
+    let limit = span.map(|span| span.end);
     Ok((LinkPlan::new(lineage, from, limit), full, share))
 }
 

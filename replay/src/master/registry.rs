@@ -17,6 +17,11 @@ pub(crate) fn address(peer: &str, ip: Option<&str>, port: Option<u16>) -> String
     let plain = |ip: &&str| (1..=255).contains(&ip.len()) && ip.bytes().all(|b| b.is_ascii_graphic());
     let ip = ip.filter(plain).unwrap_or(peer_ip);
     let port = port.map_or(peer_port.to_owned(), |p| p.to_string());
+    host_and_port(ip, &port)
+}
+
+/// Returns `ip:port`, with an IPv6 address in brackets.
+pub(crate) fn host_and_port(ip: &str, port: &str) -> String {
     if ip.contains(':') && !ip.starts_with('[') {
         format!("[{ip}]:{port}")
     } else {
@@ -30,9 +35,10 @@ fn first_reportable(addresses: &BTreeSet<String>) -> Vec<String> {
 }
 
 /// The state of a link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkState {
     /// The replica has sent PSYNC, and the reply waits for a quorum-confirmed tail.
+    #[default]
     Waiting,
     /// The replica gets a base, and has not acknowledged anything yet.
     Sync,
@@ -53,7 +59,7 @@ impl LinkState {
 }
 
 /// The last known state of one link.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Link {
     /// The connection's id. A newer connection from the same address replaces this link.
     id: u64,
@@ -101,11 +107,7 @@ impl Registry {
     pub(crate) fn record_psync(&mut self, address: &str, id: u64) {
         let link = Link {
             id,
-            state: LinkState::Waiting,
-            acked: Offset::ZERO,
-            sent: Offset::ZERO,
-            replid: None,
-            showed_password: false,
+            ..Link::default()
         };
         self.links.insert(address.to_owned(), link);
     }

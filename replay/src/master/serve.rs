@@ -32,18 +32,7 @@ impl Replay {
     /// When no endpoint or port is configured, an address can't be bound, or a password or TLS file can't be used.
     pub async fn bind(config: Config, env: Env) -> Result<Self, Error> {
         let exposures = exposures(&config);
-        let Config {
-            access,
-            listen,
-            tls,
-            endpoints,
-            journal,
-            cluster,
-            name,
-            metrics,
-            fold: compaction,
-            ports,
-        } = config;
+        let (access, endpoints, ports) = (config.access, config.endpoints, config.ports);
         if endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
@@ -55,12 +44,12 @@ impl Replay {
             .map(|file| PortPassword::read(&env, file, &ports.reloads));
         let password = password.transpose().map_err(Error::Password)?;
         let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
-        if listen != "none" {
-            listeners.push(listen_on(&env, &listen, &ports).await?);
+        if config.listen != "none" {
+            listeners.push(listen_on(&env, &config.listen, &ports).await?);
         }
-        if let Some((listen, files)) = tls {
-            listeners
-                .push(listen_with_tls(&env, &listen, files, access.roles, journal.clone(), &ports).await?);
+        if let Some((listen, files)) = config.tls {
+            let journal = config.journal.clone();
+            listeners.push(listen_with_tls(&env, &listen, files, access.roles, journal, &ports).await?);
         }
         if listeners.is_empty() {
             return Err(Error::Nowhere);
@@ -68,16 +57,17 @@ impl Replay {
         let listener: Box<dyn Listener> = Box::new(Listeners::new(listeners));
         let client = ClientConfig {
             endpoints: endpoints.clone(),
-            journal,
-            cluster,
+            journal: config.journal,
+            cluster: config.cluster,
         };
         let client = Client::new(env.clone(), client);
         tracing::info!(
             listen = listener.local_addr(),
             ?endpoints,
-            name,
+            name = config.name,
             "serving the journal as a master: replicas can connect"
         );
+        let compaction = config.fold;
         let shared = Arc::new(Shared {
             endpoints,
             exposures,
@@ -85,7 +75,7 @@ impl Replay {
             login: Mutex::new(compaction.as_ref().and_then(|compaction| compaction.auth.clone())),
             ..Shared::new(env, client, password)
         });
-        let metrics = match metrics {
+        let metrics = match config.metrics {
             None => None,
             Some(address) => {
                 let state = shared.clone();
@@ -96,7 +86,7 @@ impl Replay {
         Ok(Replay {
             shared,
             listener,
-            name,
+            name: config.name,
             compaction,
             metrics,
         })

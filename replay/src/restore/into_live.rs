@@ -293,30 +293,25 @@ impl LiveRestore<'_> {
         self.to.into.address().to_owned()
     }
 
-    fn unfit(&self, why: String) -> GiveError {
-        GiveError::Unfit {
-            target: self.target(),
-            why,
-        }
-    }
-
     /// Checks that the server is a valid target for the dataset, and writes the marker key.
     async fn begin(&mut self, summary: &Summary, name: &str) -> Result<(), GiveError> {
-        let failed = |e: TargetError| GiveError::Unfit {
-            target: self.to.into.address().to_owned(),
-            why: e.to_string(),
+        let address = self.to.into.address();
+        let unfit = |why: String| GiveError::Unfit {
+            target: address.to_owned(),
+            why,
         };
+        let failed = |e: TargetError| unfit(e.to_string());
         let mut conn = Target::open(&self.env, &self.net, &self.to.into)
             .await
             .map_err(failed)?;
         let state = conn.state().await.map_err(failed)?;
         if state.is_cluster {
-            return Err(self.unfit("it is part of a Redis cluster".to_owned()));
+            return Err(unfit("it is part of a Redis cluster".to_owned()));
         }
         if state.is_replica {
-            return Err(
-                self.unfit("it is a replica: restore into its master, or through the proxy".to_owned())
-            );
+            return Err(unfit(
+                "it is a replica: restore into its master, or through the proxy".to_owned(),
+            ));
         }
         let marker_key = MARKER_KEY.as_bytes();
         let found = conn.call(&[b"GET", marker_key]).await.map_err(failed)?;
@@ -337,7 +332,7 @@ impl LiveRestore<'_> {
         }
         let reads = conn.reads_rdb_version(MARKER_KEY, summary.version).await;
         if !reads.map_err(failed)? {
-            return Err(self.unfit(format!(
+            return Err(unfit(format!(
                 "it is {} and can't read what {} wrote (RDB version {}): pass a --redis-server of the same product and version as the target",
                 state.server,
                 summary.server.as_deref().unwrap_or("the scratch server"),

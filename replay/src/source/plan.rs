@@ -119,8 +119,7 @@ impl LinkPlan {
         if !planted::on("h15_link_outlives_replid") && !self.knows_replid(&step.replid) {
             // The link may learn of several steps that are not in `psync_lineage`. The link's replid ends at the lowest offset of those
             // steps. Offsets never decrease along a lineage, so a step that comes after the successor changes nothing.
-            let nearer = self.successor.is_none_or(|s| step.from < s.from);
-            if nearer {
+            if self.successor.is_none_or(|s| step.from < s.from) {
                 self.successor = Some(*step);
             }
         }
@@ -143,11 +142,9 @@ impl LinkPlan {
                 position: self.position,
             });
         }
-        let bytes_allowed = self.end().map(|end| end.since(start).unwrap_or(0));
-        if let Some(bytes_allowed) = bytes_allowed
-            && bytes_allowed < bytes.len() as u64
-        {
-            bytes.truncate(bytes_allowed as usize);
+        if let Some(end) = self.end() {
+            let bytes_allowed = end.since(start).unwrap_or(0);
+            bytes.truncate(bytes_allowed.min(bytes.len() as u64) as usize);
         }
         // Check after the truncation. Bytes past the end are not for this link, so their replid may be unknown.
         if !bytes.is_empty() && !self.knows_replid(&replid) && !planted::on("h15_link_outlives_replid") {
@@ -162,21 +159,14 @@ impl LinkPlan {
     /// # Errors
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
     pub(crate) fn next_action(&self) -> Result<LinkAction, PlanError> {
-        if let Some(step) = self.successor {
-            if self.position > step.from {
-                let LineageStep { replid, from, .. } = step;
-                return Err(PlanError::LateStep {
-                    replid,
-                    from,
-                    position: self.position,
-                });
-            }
-            if self.position == step.from {
-                return Ok(LinkAction::Ended(step));
-            }
-        }
-        match self.limit {
-            Some(limit) if self.position >= limit => Ok(LinkAction::Idle),
+        match self.successor {
+            Some(step) if self.position > step.from => Err(PlanError::LateStep {
+                replid: step.replid,
+                from: step.from,
+                position: self.position,
+            }),
+            Some(step) if self.position == step.from => Ok(LinkAction::Ended(step)),
+            _ if self.limit.is_some_and(|limit| self.position >= limit) => Ok(LinkAction::Idle),
             _ => Ok(LinkAction::Continue),
         }
     }

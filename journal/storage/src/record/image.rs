@@ -27,6 +27,14 @@ impl<'a> EditlogImage<'a> {
             known_durable: Position::default(),
         }
     }
+
+    /// Returns the number of bytes from `offset` on, without the zeros at the end of the file.
+    pub(crate) fn written_from(&self, offset: u32) -> u64 {
+        let rest = self.bytes.get(offset as usize..).unwrap_or_default();
+        rest.iter()
+            .rposition(|b| *b != 0)
+            .map_or(0, |last| last as u64 + 1)
+    }
 }
 
 /// The position of the next record: its offset, and the link that it must store. A record's link is the checksum of the previous header.

@@ -4,7 +4,7 @@
 use super::recover::{TermsAfterGaps, ValidRecords};
 use crate::files::index::LogIndex;
 use crate::files::patch::Gap;
-use crate::record::format::{EditlogHeader, Follows, Kind, Position, RECORD_ALIGN};
+use crate::record::format::{EditlogHeader, Follows, Kind, Position, RECORD_ALIGN, RecordHeader};
 use crate::record::image::{Cursor, EditlogImage, record_at};
 
 /// Describes the gap that begins where `walked` stopped: where reading can resume, and which records are missing. `next` is the next
@@ -72,14 +72,13 @@ pub(crate) fn describe_gap(
             continue;
         };
         let resume = Cursor::new(at, header.link);
-        match find_evidence(image, resume, limit) {
-            ResumeEvidence::Record(index, term) => return plausible_gap(resume, index, Some(term)),
-            ResumeEvidence::Truncation(index) => return plausible_gap(resume, index.max(next_index), None),
-            ResumeEvidence::Seal(index) => return plausible_gap(resume, index, None),
-            ResumeEvidence::NoIndex(end) => {
-                marks = Some(resume);
-                at = end;
-            }
+        let (marks_end, following) = skip_marks(image, resume, limit);
+        match following.map(|header| (header.kind, header.id)) {
+            Some((Kind::Log(_), id)) => return plausible_gap(resume, id.index, Some(id.term)),
+            // A truncation applies from its index on, regardless of the records before it.
+            Some((Kind::Truncate, id)) => return plausible_gap(resume, id.index.max(next_index), None),
+            Some((Kind::Seal, id)) => return plausible_gap(resume, id.index, None),
+            Some((Kind::Mark, _)) | None => (marks, at) = (Some(resume), marks_end),
         }
     }
     if let Some(next) = next {
@@ -91,9 +90,7 @@ pub(crate) fn describe_gap(
     if let Some(marks) = marks {
         return Some(gap(marks, None, None));
     }
-    let rest = image.bytes.get(from.offset as usize..).unwrap_or_default();
-    let last = rest.iter().rposition(|b| *b != 0);
-    let written_end = last.map_or(0, |last| from.offset + last as u32 + 1);
+    let written_end = from.offset + image.written_from(from.offset) as u32;
     let known_durable = match image.known_durable.editlog == editlog {
         true => image.known_durable.offset,
         false => 0,
@@ -111,33 +108,19 @@ pub(crate) fn describe_gap(
     })
 }
 
-/// The log index at which the log resumes, according to the intact records after the damage.
-enum ResumeEvidence {
-    /// A record with this index and term follows.
-    Record(u64, u64),
-    /// A truncation record follows. It truncates the log from this index on, regardless of the records before it.
-    Truncation(u64),
-    /// The editlog ends at this index.
-    Seal(u64),
-    /// The intact records end at this offset, and none of them has a log index.
-    NoIndex(u32),
-}
-
-/// Follows intact records from `from` until one of them gives an index.
-fn find_evidence(image: &EditlogImage<'_>, from: Cursor, limit: u32) -> ResumeEvidence {
+/// Follows the intact marks from `from` on. Returns the offset at which they end, and the intact record at that offset, if there is one.
+/// Unlike a mark, that record gives the index at which the log resumes.
+fn skip_marks(image: &EditlogImage<'_>, from: Cursor, limit: u32) -> (u32, Option<RecordHeader>) {
     let mut end = from;
     while end.offset < limit {
         let at = Position::new(image.header.editlog, end.offset);
         let Some((header, crc)) = record_at(image, at).filter(|(h, _)| h.link == end.link) else {
             break;
         };
-        match header.kind {
-            Kind::Log(_) => return ResumeEvidence::Record(header.id.index, header.id.term),
-            Kind::Truncate => return ResumeEvidence::Truncation(header.id.index),
-            Kind::Seal => return ResumeEvidence::Seal(header.id.index),
-            Kind::Mark => {}
+        if header.kind != Kind::Mark {
+            return (end.offset, Some(header));
         }
         end = Cursor::new(end.offset + header.span() as u32, crc);
     }
-    ResumeEvidence::NoIndex(end.offset)
+    (end.offset, None)
 }

@@ -1,10 +1,9 @@
 //! Opens a data directory: locks it, formats it when it is empty, and recovers what is in it.
 
-use super::list_files::{self, FoundEditlog};
+use super::list_files;
 use super::scan::{Scan, rot_error};
 use crate::files::dir_lock::DirLockOwner;
 use crate::files::editlog;
-use crate::files::index::LogIndex;
 use crate::files::log_end::{END, EndFile, Witness};
 use crate::files::log_start;
 use crate::files::metadata::Metadata;
@@ -19,7 +18,6 @@ use crate::log::write_queue::{WriteQueue, WriterState};
 use crate::log::writer::{ActiveEditlog, LogExtent, Writer, initial_file_bytes};
 use crate::record::error::{OpenError, from_failure};
 use crate::record::format::{EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Position};
-use crate::record::image::Cursor;
 use crate::record::types::{Identity, Options, Recovered, Vote};
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files, Mode};
@@ -184,11 +182,9 @@ fn check_identity_not_lost(files: &dyn Files, dir: &Path, names: &[String]) -> R
     let missing = || OpenError::Missing {
         path: dir.join(IDENTITY),
     };
-    if names.iter().any(|n| n == VOTE) && load_vote(files, dir)?.1.is_some() {
-        return Err(missing());
-    }
+    let has_vote = names.iter().any(|n| n == VOTE) && load_vote(files, dir)?.1.is_some();
     let is_from_upkeep = |n: &String| editlog::range_of(n).is_some() || log_start::is_beginning_file(n);
-    if names.iter().any(is_from_upkeep) {
+    if has_vote || names.iter().any(is_from_upkeep) {
         return Err(missing());
     }
     for number in names.iter().filter_map(|n| editlog::number_of(n)) {
@@ -281,7 +277,7 @@ fn recover_log(
     // and no other file shows that they existed.
     let cut = scan.cut || found.location.part.is_some();
     let active = if cut && !redoubt_env::planted::on("h07_torn_end_is_kept") {
-        cut_torn_end(env, dir, options, found, scan.end, &scan.index, space)?
+        cut_torn_end(env, dir, options, &scan, space)?
     } else {
         ActiveEditlog {
             file: found.file(files)?,
@@ -314,22 +310,20 @@ fn cut_torn_end(
     env: &Env,
     dir: &Path,
     options: &Options,
-    torn: &FoundEditlog,
-    end: Cursor,
-    index: &LogIndex,
+    scan: &Scan,
     space: &Space,
 ) -> Result<ActiveEditlog, OpenError> {
-    let number = torn.header.editlog;
-    let cut_at = Position::new(number, end.offset);
+    let (torn, end) = (&scan.last, scan.end);
+    let cut_at = Position::new(torn.header.editlog, end.offset);
     let header = EditlogHeader {
-        editlog: number + 1,
+        editlog: torn.header.editlog + 1,
         generation: env.random_nonzero(),
         node: torn.header.node,
         follows: Follows::Cut,
         previous_end: cut_at,
         previous_link: end.link,
         durable: cut_at,
-        next_index: index.ids.end,
+        next_index: scan.index.ids.end,
         before: Some(torn.header.header_copy(torn.crc)),
     };
     let spare = space.take();

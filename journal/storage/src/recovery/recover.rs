@@ -55,17 +55,6 @@ pub(crate) enum RecoveryError {
     Missing { editlog: u64 },
 }
 
-/// The state of the bytes after the last valid record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TailState {
-    /// Only zeros follow, so the log continues here.
-    Clean,
-    /// A write that was never acknowledged follows. Recovery cuts off its `bytes` bytes.
-    Torn { bytes: u64 },
-    /// Durable data that can't be read.
-    Rot,
-}
-
 /// Reads records as long as their checksums and links are valid, up to `stop` if given. At an invalid record, reading continues in the
 /// newest of the `patches` for that position. `before` holds the log of the earlier editlogs.
 ///
@@ -156,24 +145,9 @@ pub(crate) fn walk(
     })
 }
 
-/// Classifies the bytes after the last valid record, which ends at `end`.
-pub(crate) fn classify_tail(image: &EditlogImage<'_>, end: u32) -> TailState {
-    let rest = image.bytes.get(end as usize..).unwrap_or_default();
-    let Some(last) = rest.iter().rposition(|b| *b != 0) else {
-        return TailState::Clean;
-    };
-    let position = Position::new(image.header.editlog, end);
-    if highest_durable(image, end) > Some(position) && !redoubt_env::planted::on("h07_rot_is_cut") {
-        return TailState::Rot;
-    }
-    TailState::Torn {
-        bytes: last as u64 + 1,
-    }
-}
-
 /// Returns the highest durable position among the valid headers at or after `from`. A header counts even if its payload is invalid, because
 /// the log was already durable up to that position when the header was written.
-pub(crate) fn highest_durable(image: &EditlogImage<'_>, from: u32) -> Option<Position> {
+fn highest_durable(image: &EditlogImage<'_>, from: u32) -> Option<Position> {
     let editlog = image.header.editlog;
     (from as usize..image.bytes.len())
         .step_by(RECORD_ALIGN as usize)
@@ -219,14 +193,11 @@ pub(crate) fn editlog(
         _ => None,
     };
     let walked = walk(image, before, stop, patches)?;
-    let rot_error = |walked: &ValidRecords| {
-        let index = walked.log.next_index(&before.ids);
-        RecoveryError::Rot {
-            editlog: number,
-            offset: walked.end.offset,
-            index,
-            gap: gap::describe_gap(image, next.map(|n| n.header), walked, before, later_terms),
-        }
+    let rot_error = |walked: &ValidRecords| RecoveryError::Rot {
+        editlog: number,
+        offset: walked.end.offset,
+        index: walked.log.next_index(&before.ids),
+        gap: gap::describe_gap(image, next.map(|n| n.header), walked, before, later_terms),
     };
     // Ends the log here and classifies the remaining bytes. After a torn write, the log must always continue in a new editlog. After a
     // clean end, a new editlog is needed only if `cut_if_clean` is set or a patch reaches the end.
@@ -239,11 +210,13 @@ pub(crate) fn editlog(
         if has_lost_records && !redoubt_env::planted::on("h07_rot_is_cut") {
             return Err(rot_error(&walked));
         }
-        let (torn_bytes, cut) = match classify_tail(image, walked.end.offset) {
-            TailState::Clean => (0, cut_if_clean || patched),
-            TailState::Torn { bytes } => (bytes, true),
-            TailState::Rot => return Err(rot_error(&walked)),
-        };
+        // Any bytes that follow are from a write that was never acknowledged, unless a later header shows that they were durable.
+        let torn_bytes = image.written_from(position.offset);
+        let was_durable = torn_bytes > 0 && highest_durable(image, position.offset) > Some(position);
+        if was_durable && !redoubt_env::planted::on("h07_rot_is_cut") {
+            return Err(rot_error(&walked));
+        }
+        let cut = torn_bytes > 0 || cut_if_clean || patched;
         let end = walked.end;
         Ok((walked, EditlogEnd::Last { end, torn_bytes, cut }))
     };

@@ -87,12 +87,11 @@ impl Scan {
                     progress(bytes);
                 }
             };
-            let (gap, term) =
-                match Self::read_once(env, dir, node, metadata, &later_terms, &mut report_new_file) {
-                    Ok(scan) => return Ok(scan),
-                    Err(ScanError { error, suspect_gap }) => suspect_gap.ok_or(error)?,
-                };
-            later_terms.insert(gap, term);
+            let noted_before = later_terms.clone();
+            let scan = Self::read_once(env, dir, node, metadata, &mut later_terms, &mut report_new_file);
+            if later_terms == noted_before {
+                return scan;
+            }
         }
     }
 
@@ -101,9 +100,9 @@ impl Scan {
         dir: &Path,
         node: NodeId,
         metadata: &dyn Metadata,
-        later_terms: &TermsAfterGaps,
+        later_terms: &mut TermsAfterGaps,
         progress: &mut dyn FnMut(u64),
-    ) -> Result<Scan, ScanError> {
+    ) -> Result<Scan, OpenError> {
         let files = &**env.files();
         let (witness, is_end_file_damaged) = log_end::peek(files, dir)?;
         let names = files.list(dir).map_err(OpenError::io("list", dir))?;
@@ -184,15 +183,13 @@ impl Scan {
                         gaps.push(gap);
                     }
                     Err(recovery_error) => {
-                        let term = match &recovery_error {
-                            RecoveryError::Contradiction { term, .. } => *term,
-                            _ => None,
-                        };
-                        let error = gaps.first().map_or_else(
-                            || to_open_error(&layout, dir, recovery_error),
-                            |g| rot_error(&layout, dir, g),
-                        );
-                        return Err(ScanError::with_suspect_gap(error, &gaps, term, later_terms));
+                        if let RecoveryError::Contradiction { term, .. } = &recovery_error {
+                            suspect_last_gap(&gaps, *term, later_terms);
+                        }
+                        return Err(match gaps.first() {
+                            Some(gap) => rot_error(&layout, dir, gap),
+                            None => to_open_error(&layout, dir, recovery_error),
+                        });
                     }
                 }
             };
@@ -208,12 +205,11 @@ impl Scan {
                 note_following_terms(std::slice::from_mut(gap), terms.map(|(_, term)| *term));
             }
             if !index.apply_editlog(&log) {
-                let error = OpenError::Contradiction {
+                suspect_last_gap(&gaps, log.ids.runs.first().map(|run| run.term), later_terms);
+                return Err(OpenError::Contradiction {
                     path: found.location.path.to_path_buf(),
                     what: "its records do not follow those of the previous editlog".to_owned(),
-                };
-                let term = log.ids.runs.first().map(|run| run.term);
-                return Err(ScanError::with_suspect_gap(error, &gaps, term, later_terms));
+                });
             }
             let EditlogEnd::Last { end, torn_bytes, cut } = end else {
                 next_editlog_bytes = next_is_last.then_some(next_bytes);
@@ -236,8 +232,7 @@ impl Scan {
                         "its log was trimmed up to record {}, but does not continue after that record",
                         beginning.trimmed.index
                     ),
-                }
-                .into());
+                });
             }
             // Every trimmed record was committed. This holds even if the trim also removed the record headers that stated the commit.
             let trimmed = log_start.beginning.as_ref().map_or(0, |b| b.trimmed.index + 1);
@@ -265,41 +260,16 @@ impl Scan {
             });
         }
         let path = editlog::path_of(dir, first + editlogs.len() as u32);
-        Err(OpenError::Missing { path }.into())
+        Err(OpenError::Missing { path })
     }
 }
 
-/// The reason why a scan ended early.
-struct ScanError {
-    error: OpenError,
-    /// The gap that may explain the error, and the term of a record after it.
-    suspect_gap: Option<(Position, u64)>,
-}
-
-impl From<OpenError> for ScanError {
-    fn from(error: OpenError) -> Self {
-        ScanError {
-            error,
-            suspect_gap: None,
-        }
-    }
-}
-
-impl ScanError {
-    /// Creates the error for a record of `term` that does not continue the log. Names the last of `gaps` as the possible cause, unless an
-    /// earlier scan has already tried that gap with the same or a lower term.
-    fn with_suspect_gap(
-        error: OpenError,
-        gaps: &[Gap],
-        term: Option<u64>,
-        later_terms: &TermsAfterGaps,
-    ) -> ScanError {
-        let suspect_gap = gaps.last().map(|gap| gap.from).zip(term);
-        ScanError {
-            error,
-            suspect_gap: suspect_gap
-                .filter(|(gap, term)| later_terms.get(gap).is_none_or(|known| term < known)),
-        }
+/// Notes the last of `gaps` as the possible reason why a record of `term` does not continue the log, so that the scan starts again. Notes
+/// nothing if an earlier scan has already tried that gap with the same or a lower term.
+fn suspect_last_gap(gaps: &[Gap], term: Option<u64>, later_terms: &mut TermsAfterGaps) {
+    if let (Some(gap), Some(term)) = (gaps.last(), term) {
+        let noted = later_terms.entry(gap.from).or_insert(term);
+        *noted = term.min(*noted);
     }
 }
 
@@ -344,10 +314,8 @@ fn trusted_summary(
     {
         return None;
     }
-    let at = Position {
-        offset: summary.end.offset.checked_sub(RECORD_HEADER_BYTES)?,
-        ..expected
-    };
+    let seal_offset = summary.end.offset.checked_sub(RECORD_HEADER_BYTES)?;
+    let at = Position::new(found.header.editlog, seal_offset);
     let mut seal = [0; RECORD_HEADER_BYTES as usize];
     let file = found.file(files).ok()?;
     file.read_at(&mut seal, at.offset.into()).ok()?;

@@ -406,13 +406,6 @@ impl Storage {
         self.handle.core.space.allocate_step()
     }
 
-    /// Opens an editlog's file, as a reader does.
-    #[cfg(test)]
-    pub(crate) fn open_editlog(&self, number: u32) -> Arc<dyn redoubt_env::files::File> {
-        let (core, files) = (&self.handle.core, self.handle.env.files());
-        super::log::locate::open(&**files, &core.shared, &core.dir, number).expect("an editlog's file")
-    }
-
     #[cfg(test)]
     pub(crate) fn core(&self) -> &Arc<WriteQueue> {
         &self.handle.core

@@ -146,10 +146,9 @@ impl Layout {
 
     /// Records that the editlogs listed in `merged` are now in the merged file.
     pub(crate) fn record_merge(&mut self, dir: &Path, merged: &MergeTable) {
-        let locations = merged
-            .locations(dir)
-            .map(|(member, location)| (member.header.editlog, location));
-        self.merged.extend(locations);
+        for (member, location) in merged.locations(dir) {
+            self.merged.insert(member.header.editlog, location);
+        }
         self.change_count += 1;
     }
 }

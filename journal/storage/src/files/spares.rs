@@ -146,7 +146,8 @@ pub(crate) struct Space {
     state: Mutex<SpareState>,
     /// A call that found no space waits here.
     space_freed: Condvar,
-    provider: RecurringJob,
+    /// The background job that is woken whenever [`Space::allocate_step`] has work.
+    pub(crate) provider: RecurringJob,
     free_space: watch::Sender<FreeSpace>,
 }
 
@@ -215,11 +216,6 @@ impl Space {
             state.recycling = recycling;
         }
         Ok(space)
-    }
-
-    /// Returns the background job that is woken whenever [`Space::allocate_step`] has work.
-    pub(crate) const fn provider(&self) -> &RecurringJob {
-        &self.provider
     }
 
     fn used_path(&self, number: u32) -> PathBuf {

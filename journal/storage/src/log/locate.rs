@@ -1,17 +1,11 @@
 //! Finds and opens an editlog while the log is running. A merge may move the editlog to another file at any time.
 
 use super::state::LogState;
-use crate::files::layout::EditlogLocation;
 use crate::mutex::lock;
 use redoubt_env::files::{File, Files, Mode};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-
-/// Returns the location of editlog or patch `number` of the log in `dir`.
-pub(crate) fn find(shared: &Mutex<LogState>, dir: &Path, number: u32) -> EditlogLocation {
-    lock(shared).layout.find(dir, number)
-}
 
 /// Opens editlog or patch `number` of the log in `dir` for reading.
 pub(crate) fn open(
@@ -21,7 +15,7 @@ pub(crate) fn open(
     number: u32,
 ) -> io::Result<Arc<dyn File>> {
     loop {
-        let location = find(shared, dir, number);
+        let location = lock(shared).layout.find(dir, number);
         let opened = location.open(files, Mode::Read);
         let layout = &mut lock(shared).layout;
         let has_not_moved = layout.find(dir, number) == location;

@@ -98,10 +98,7 @@ impl Reader {
         let mut records = read?;
         let is_live = |r: &&LogRecord| shared.ids.get(r.id.index) == Some(r.id);
         records.truncate(records.iter().take_while(is_live).count());
-        if records.is_empty() {
-            return Err(ReadError::NotFound { index: start });
-        }
-        Ok(records)
+        records_or(records, ReadError::NotFound { index: start })
     }
 
     fn read_files(&mut self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {

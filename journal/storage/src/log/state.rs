@@ -128,7 +128,6 @@ impl LogState {
     /// generation of the place's editlog.
     pub(crate) fn find(&self, index: u64) -> Option<(Place, u64, u64)> {
         let (place, end) = self.places.find(index)?;
-        let Position { editlog, .. } = place.at;
-        Some((place, end, *self.generations.get(&editlog)?))
+        Some((place, end, *self.generations.get(&place.at.editlog)?))
     }
 }

@@ -14,6 +14,7 @@ use super::sync_latency::SyncTimes;
 use super::writer::{Change, Writer};
 use crate::files::damage::Rot;
 use crate::files::dir_lock::{DirLockHandle, DirLockOwner};
+use crate::files::layout::EditlogLocation;
 use crate::files::log_start::Beginning;
 use crate::files::metadata::{KeyValue, Metadata};
 use crate::files::patch::Patches;
@@ -25,7 +26,7 @@ use crate::record::error::Failure;
 use crate::record::format::EDITLOG_HEADER_BYTES;
 use crate::record::types::{Identity, LogId, LogRecord, Options, Vote};
 use redoubt_env::Env;
-use redoubt_env::files::Files;
+use redoubt_env::files::{File, Files};
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
@@ -149,7 +150,7 @@ impl WriteQueue {
             queue: Mutex::default(),
             wake: Condvar::new(),
             ended: Condvar::new(),
-            jobs: BackgroundJobs::new(env, space.provider().clone()),
+            jobs: BackgroundJobs::new(env, space.provider.clone()),
             io: Mutex::new(Some(io)),
             shared,
             patches: Arc::new(patches),
@@ -188,10 +189,25 @@ impl WriteQueue {
             .is_some_and(|metadata| metadata.needs_revival())
     }
 
+    /// Returns the location of editlog or patch `number`.
+    pub(crate) fn location(&self, number: u32) -> EditlogLocation {
+        lock(&self.shared).layout.find(&self.dir, number)
+    }
+
+    /// Opens editlog or patch `number` at its current location.
+    pub(crate) fn open_editlog(&self, number: u32) -> io::Result<Arc<dyn File>> {
+        locate::open(&*self.files, &self.shared, &self.dir, number)
+    }
+
+    /// Whether a trim has removed editlog `number` from the log. If so, a failed read of that editlog does not count as corruption.
+    pub(crate) fn is_trimmed(&self, number: u32) -> bool {
+        number < lock(&self.shared).first_editlog
+    }
+
     /// Returns the location of the damage, after a read of the record at `index` has found damage.
     pub(crate) fn rot_at(&self, index: u64) -> Option<Rot> {
         let (place, ..) = lock(&self.shared).find(index)?;
-        let location = locate::find(&self.shared, &self.dir, place.at.editlog);
+        let location = self.location(place.at.editlog);
         let offset = place.at.offset.max(EDITLOG_HEADER_BYTES);
         Some(Rot::at(&location, place.at.editlog, offset))
     }

@@ -474,9 +474,8 @@ impl Writer {
             next_generation: self.active.header.generation,
         };
         let key = summary::key(sealed.header.editlog);
-        let generation = sealed.header.generation;
         let summary = Summary {
-            generation,
+            generation: sealed.header.generation,
             end: sealed.end,
             sealed: next,
             log: sealed.log,

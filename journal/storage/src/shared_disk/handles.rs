@@ -95,11 +95,8 @@ impl Handles {
         let mut detached = Detached::new();
         for (name, handles) in lock(&self.by_path).range_mut(path.to_owned()..) {
             let Ok(rest) = name.strip_prefix(path) else { break };
-            detached.extend(
-                handles
-                    .drain(..)
-                    .filter_map(|h| Some((rest.to_owned(), h.upgrade()?))),
-            );
+            let alive = handles.drain(..).filter_map(|handle| handle.upgrade());
+            detached.extend(alive.map(|handle| (rest.to_owned(), handle)));
         }
         for (_, handle) in &detached {
             let mut descriptor = lock(&handle.descriptor);

@@ -385,7 +385,7 @@ fn an_open_file_is_not_recycled() {
     // After this read, the reader has all files open.
     assert!(read_all(&storage).unwrap() == log);
     let before = node.editlog_bytes(1).unwrap();
-    let open_file = storage.open_editlog(1);
+    let open_file = storage.core().open_editlog(1).unwrap();
     assert!(merge_once(&storage));
     make_all_spares(&storage);
     assert_eq!(node.paths("used-").len(), 0);

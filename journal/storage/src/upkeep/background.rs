@@ -4,7 +4,7 @@
 //! Each job runs when an event makes it due. A job polls only while its disk operations fail.
 
 use super::merge::{Merge, MergeError, Merging};
-use super::scrub::{Checked, Scrub};
+use super::scrub::{self, Checked};
 use crate::log::write_queue::{Op, WriteQueue};
 use crate::mutex::lock;
 use crate::workers::RecurringJob;
@@ -61,7 +61,9 @@ pub(crate) fn check(
     work: impl FnOnce(),
 ) -> Checked {
     let mut checked = Checked::default();
-    Scrub { core }.run(&mut checked, &mut |bytes| !core.is_closed() && throttle(bytes));
+    scrub::run(core, &mut checked, &mut |bytes| {
+        !core.is_closed() && throttle(bytes)
+    });
     // The vote and the identity are each stored as two copies. Let the thread that writes these copies check them. If any other thread
     // checked them, a copy that is being written would look damaged.
     let (sender, receiver) = mpsc::channel();
@@ -127,11 +129,8 @@ fn scrub_step(core: &WriteQueue) -> Option<Duration> {
 /// Implements [`Storage::merge`](crate::Storage::merge).
 pub(crate) fn merge(core: &WriteQueue, throttle: &mut dyn FnMut(u64) -> bool) -> Merging {
     let _one_at_a_time = lock(&core.merging);
-    let mut merge = Merge {
-        core,
-        scrub: Scrub { core },
-        on_progress: &mut |bytes| !core.is_closed() && throttle(bytes),
-    };
+    let on_progress = &mut |bytes| !core.is_closed() && throttle(bytes);
+    let mut merge = Merge { core, on_progress };
     match merge.run() {
         Ok(merging) => merging,
         Err(MergeError::NotNow(why)) => Merging::NotNow(why),
@@ -183,18 +182,14 @@ const REMOVE_EVERY: Duration = Duration::from_millis(500);
 /// The pause between two removals, because the log's syncs wait while a file's blocks are freed.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Implements [`Storage::remove_trimmed`](crate::Storage::remove_trimmed). Calls `should_continue` before each file.
-pub(crate) fn remove_trimmed(core: &WriteQueue, should_continue: &mut dyn FnMut(u64) -> bool) -> usize {
+/// Implements [`Storage::remove_trimmed`](crate::Storage::remove_trimmed). Before each file, `on_progress` says whether to continue.
+pub(crate) fn remove_trimmed(core: &WriteQueue, on_progress: &mut dyn FnMut(u64) -> bool) -> usize {
     let first = lock(&core.shared).first_editlog;
     if first <= core.removed_before.load(Ordering::SeqCst) {
         return 0;
     }
     let _one_at_a_time = lock(&core.merging);
-    let mut merge = Merge {
-        core,
-        scrub: Scrub { core },
-        on_progress: should_continue,
-    };
+    let mut merge = Merge { core, on_progress };
     match merge.remove_before(first) {
         Ok(Some(count)) => {
             core.removed_before.store(first, Ordering::SeqCst);

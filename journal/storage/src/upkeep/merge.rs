@@ -6,7 +6,7 @@
 //! After any failure, every editlog still exists whole in some file. The originals are removed only after the merged file is durable, has
 //! been read back and checked record by record, and has its final name.
 
-use super::scrub::{CheckError, Scrub};
+use super::scrub::{self, CheckError};
 use crate::files::damage::Rot;
 use crate::files::editlog;
 use crate::files::layout::{self, EditlogLocation};
@@ -120,8 +120,6 @@ impl MergeError {
 /// A merge of a log's editlogs.
 pub(crate) struct Merge<'a> {
     pub(crate) core: &'a WriteQueue,
-    /// Locates and checks the files.
-    pub(crate) scrub: Scrub<'a>,
     /// Is called with the size of each read and write. It returns whether the merge may continue.
     pub(crate) on_progress: &'a mut dyn FnMut(u64) -> bool,
 }
@@ -140,11 +138,8 @@ impl Merge<'_> {
         if matches!(result, Err(MergeError::NotNow(_) | MergeError::Rot(_))) {
             // The unfinished file holds only copies, so remove it. After a fatal failure no file may change, so the next start removes it
             // instead.
-            let files = &self.core.files;
-            self.core
-                .dir_lock
-                .run_if_locked(|| editlog::remove(&**files, &temp_path))
-                .transpose()?;
+            let remove = || editlog::remove(&*self.core.files, &temp_path);
+            self.core.dir_lock.run_if_locked(remove).transpose()?;
         }
         result?;
         let replaced: BTreeSet<_> = sources.iter().map(|location| &location.path).collect();
@@ -194,9 +189,7 @@ impl Merge<'_> {
         let (mut members, mut sources) = (Vec::new(), Vec::new());
         for number in first..=last {
             let rot = || self.to_merge_error(CheckError::Rot(0), number);
-            let (header, header_crc) = self
-                .scrub
-                .header_of(number)
+            let (header, header_crc) = scrub::header_of(self.core, number)
                 .map_err(|e| self.to_merge_error(e, number))?
                 .ok_or_else(rot)?;
             let end = lock(&self.core.shared).layout.ends.get(&number).copied();
@@ -206,7 +199,7 @@ impl Merge<'_> {
                 header_crc,
                 bytes,
             });
-            sources.push(self.scrub.location(number));
+            sources.push(self.core.location(number));
         }
         let merged =
             MergeTable::new(members).ok_or_else(|| self.to_merge_error(CheckError::Rot(0), first))?;
@@ -215,8 +208,8 @@ impl Merge<'_> {
 
     fn to_merge_error(&self, e: CheckError, number: u32) -> MergeError {
         match e {
-            _ if self.scrub.is_trimmed(number) => MergeError::trimmed(),
-            CheckError::Rot(offset) => MergeError::Rot(Rot::at(&self.scrub.location(number), number, offset)),
+            _ if self.core.is_trimmed(number) => MergeError::trimmed(),
+            CheckError::Rot(offset) => MergeError::Rot(Rot::at(&self.core.location(number), number, offset)),
             CheckError::Io(e) => MergeError::NotNow(format!("editlog {number} can't be read: {e}")),
             CheckError::Cancelled => MergeError::ended(),
         }
@@ -256,7 +249,7 @@ impl Merge<'_> {
         }
         self.check_may_merge()?;
         self.with_dir_lock(|| {
-            if self.scrub.is_trimmed(merged.range().0) {
+            if self.core.is_trimmed(merged.range().0) {
                 return Err(MergeError::trimmed());
             }
             Ok(self.publish(merged, sources, path, temp_path)?)
@@ -274,8 +267,9 @@ impl Merge<'_> {
         unsynced: &mut u64,
     ) -> Result<(), MergeError> {
         let number = member.header.editlog;
-        let source = self.scrub.open(number).map_err(|e| self.read_error(e, number))?;
-        let from = self.scrub.location(number).path;
+        let source = self.core.open_editlog(number);
+        let source = source.map_err(|e| self.read_error(e, number))?;
+        let from = self.core.location(number).path;
         let mut buf = vec![0; COPY_BYTES];
         for at in (0..member.bytes).step_by(COPY_BYTES) {
             let part = &mut buf[..(member.bytes - at).min(COPY_BYTES as u32) as usize];
@@ -304,18 +298,24 @@ impl Merge<'_> {
         let next = generation(number + 1).map(|generation| (number + 1, generation));
         let generation = generation(number).unwrap_or(member.header.generation);
         let mut may_continue = |bytes| merge_blocker(self.core).is_none() && (self.on_progress)(bytes);
-        let checked = self
-            .scrub
-            .check_file(copy, number, generation, next, None, &mut may_continue);
+        let checked = scrub::check_file(self.core, copy, number, generation, next, None, &mut may_continue);
         self.check_may_merge()?;
         match checked {
             Ok(()) => Ok(()),
             Err(CheckError::Rot(_)) => {
                 // Check whether the original is damaged too.
-                let source = self.scrub.open(number).map_err(|e| self.read_error(e, number))?;
-                self.scrub
-                    .check_file(source, number, generation, next, None, self.on_progress)
-                    .map_err(|e| self.to_merge_error(e, number))?;
+                let source = self.core.open_editlog(number);
+                let source = source.map_err(|e| self.read_error(e, number))?;
+                scrub::check_file(
+                    self.core,
+                    source,
+                    number,
+                    generation,
+                    next,
+                    None,
+                    self.on_progress,
+                )
+                .map_err(|e| self.to_merge_error(e, number))?;
                 let why = format!(
                     "the merged file {} fails its check after it was written",
                     path.display()

@@ -5,9 +5,7 @@
 
 use crate::files::damage::Rot;
 use crate::files::editlog::{self, PATCH_BIT};
-use crate::files::layout::EditlogLocation;
 use crate::files::merged;
-use crate::log::locate;
 use crate::log::reader::{Chunk, ReadStop};
 use crate::log::write_queue::WriteQueue;
 use crate::mutex::lock;
@@ -37,11 +35,6 @@ pub struct Checked {
     pub unchecked: Vec<String>,
 }
 
-/// A check of all files of a log.
-pub(crate) struct Scrub<'a> {
-    pub(crate) core: &'a WriteQueue,
-}
-
 /// The reason why the check of a file ended early.
 pub(crate) enum CheckError {
     /// Corruption at this offset in the editlog.
@@ -60,178 +53,158 @@ impl From<ReadStop> for CheckError {
     }
 }
 
-impl Scrub<'_> {
-    /// Reads all files. `on_progress` gets the size of each read and returns whether to continue.
-    pub(crate) fn run(&self, checked: &mut Checked, on_progress: &mut dyn FnMut(u64) -> bool) {
-        let (generations, durable) = {
-            let shared = lock(&self.core.shared);
-            (shared.generations.clone(), shared.durable)
-        };
-        for (&number, &generation) in &generations {
-            let is_patch = number & PATCH_BIT != 0;
-            if !is_patch && number > durable.editlog {
-                continue;
-            }
-            let mut count_bytes = |bytes| {
-                checked.bytes += bytes;
-                on_progress(bytes)
-            };
-            let is_sealed = !is_patch && number < durable.editlog;
-            let next = generations.get(&(number + 1)).map(|g| (number + 1, *g));
-            let next = next.filter(|_| is_sealed);
-            let end = (!is_patch && !is_sealed).then_some(durable.offset);
-            let result = self
-                .open(number)
-                .map_err(|e| ReadStop::from(e).into())
-                .and_then(|file| self.check_file(file, number, generation, next, end, &mut count_bytes));
-            let location = self.location(number);
-            match result {
-                Ok(()) => {}
-                Err(CheckError::Cancelled) => return,
-                // A trim during the scrub has removed the file.
-                Err(_) if self.is_trimmed(number) => {}
-                Err(CheckError::Rot(offset)) => checked.rot.push(Rot::at(&location, number, offset)),
-                Err(CheckError::Io(e)) => {
-                    let path = location.path.display();
-                    checked.unchecked.push(format!("{path}: {e}"));
-                }
-            }
+/// Reads all files. `on_progress` gets the size of each read and returns whether to continue.
+pub(crate) fn run(core: &WriteQueue, checked: &mut Checked, on_progress: &mut dyn FnMut(u64) -> bool) {
+    let (generations, durable) = {
+        let shared = lock(&core.shared);
+        (shared.generations.clone(), shared.durable)
+    };
+    for (&number, &generation) in &generations {
+        let is_patch = number & PATCH_BIT != 0;
+        if !is_patch && number > durable.editlog {
+            continue;
         }
-        self.check_tables(checked);
-    }
-
-    /// Whether a trim has removed editlog `number` from the log. If so, a failed read of that editlog does not count as corruption.
-    pub(crate) fn is_trimmed(&self, number: u32) -> bool {
-        number < lock(&self.core.shared).first_editlog
-    }
-
-    /// Checks the tables of the merged files.
-    fn check_tables(&self, checked: &mut Checked) {
-        let in_use = || -> BTreeSet<_> {
-            let shared = lock(&self.core.shared);
-            let locations = shared.layout.merged.values();
-            locations.map(|location| location.path.clone()).collect()
+        let mut count_bytes = |bytes| {
+            checked.bytes += bytes;
+            on_progress(bytes)
         };
-        for path in in_use() {
-            let found = merged::range_of_path(&path)
-                .map(|range| merged::read_tables(&*self.core.files, &self.core.dir, range));
-            let is_damaged = match found {
-                Some(Ok(found)) => found.has_damaged_table(),
-                None | Some(Err(OpenError::Rot { .. })) => true,
-                Some(Err(e)) => {
-                    checked.unchecked.push(e.to_string());
-                    false
-                }
-            };
-            // A larger merged file may have replaced this one in the meantime.
-            if is_damaged && in_use().contains(&path) {
-                let path = path.to_path_buf();
-                checked.rot.push(Rot {
-                    path,
-                    segment: None,
-                    offset: 0,
-                });
+        let is_sealed = !is_patch && number < durable.editlog;
+        let next = generations.get(&(number + 1)).map(|g| (number + 1, *g));
+        let next = next.filter(|_| is_sealed);
+        let end = (!is_patch && !is_sealed).then_some(durable.offset);
+        let result = core
+            .open_editlog(number)
+            .map_err(|e| ReadStop::from(e).into())
+            .and_then(|file| check_file(core, file, number, generation, next, end, &mut count_bytes));
+        let location = core.location(number);
+        match result {
+            Ok(()) => {}
+            Err(CheckError::Cancelled) => return,
+            // A trim during the scrub has removed the file.
+            Err(_) if core.is_trimmed(number) => {}
+            Err(CheckError::Rot(offset)) => checked.rot.push(Rot::at(&location, number, offset)),
+            Err(CheckError::Io(e)) => {
+                let path = location.path.display();
+                checked.unchecked.push(format!("{path}: {e}"));
             }
         }
     }
+    check_tables(core, checked);
+}
 
-    /// Returns the location of editlog or patch `number`.
-    pub(crate) fn location(&self, number: u32) -> EditlogLocation {
-        locate::find(&self.core.shared, &self.core.dir, number)
-    }
-
-    /// Opens editlog or patch `number` at its current location.
-    pub(crate) fn open(&self, number: u32) -> io::Result<Arc<dyn File>> {
-        locate::open(&*self.core.files, &self.core.shared, &self.core.dir, number)
-    }
-
-    /// Checks the records of one editlog or patch. A patch is a file with records that a repair fetched.
-    ///
-    /// `next` is the number and generation of the following editlog. The check stops at the first of these points:
-    ///
-    /// - The offset `end`.
-    /// - The seal (the record that ends the file), which must name `next`.
-    /// - The offset at which this editlog was cut, according to the header of `next`.
-    ///
-    /// For a patch, `end` and `next` are `None`, and the check stops at the patch's seal.
-    pub(crate) fn check_file(
-        &self,
-        opened: Arc<dyn File>,
-        number: u32,
-        generation: u64,
-        next: Option<(u32, u64)>,
-        end: Option<u32>,
-        on_progress: &mut dyn FnMut(u64) -> bool,
-    ) -> Result<(), CheckError> {
-        let mut chunk = Chunk::new(opened, CHUNK_BYTES);
-        let block = chunk.get(0, EDITLOG_HEADER_BYTES as usize)?;
-        let mut at = match EditlogHeader::decode(&block) {
-            Ok((header, crc)) if header.editlog == number && header.generation == generation => {
-                Cursor::start(crc)
+/// Checks the tables of the merged files.
+fn check_tables(core: &WriteQueue, checked: &mut Checked) {
+    let in_use = || -> BTreeSet<_> {
+        let shared = lock(&core.shared);
+        let locations = shared.layout.merged.values();
+        locations.map(|location| location.path.clone()).collect()
+    };
+    for path in in_use() {
+        let found =
+            merged::range_of_path(&path).map(|range| merged::read_tables(&*core.files, &core.dir, range));
+        let is_damaged = match found {
+            Some(Ok(found)) => found.has_damaged_table(),
+            None | Some(Err(OpenError::Rot { .. })) => true,
+            Some(Err(e)) => {
+                checked.unchecked.push(e.to_string());
+                false
             }
-            _ => return Err(CheckError::Rot(0)),
         };
-        let next_header = match next {
-            Some((next, _)) => self.header_of(next)?.map(|(header, _)| header),
-            None => None,
-        };
-        let expected_end = next_header.map(|h| Cursor::new(h.previous_end.offset, h.previous_link));
-        let cut = expected_end.filter(|_| next_header.is_some_and(|h| h.follows == Follows::Cut));
-        let mut reported_offset = 0;
-        loop {
-            if u64::from(at.offset) >= reported_offset + CHUNK_BYTES {
-                if !on_progress(u64::from(at.offset) - reported_offset) {
-                    return Err(CheckError::Cancelled);
-                }
-                reported_offset = at.offset.into();
+        // A larger merged file may have replaced this one in the meantime.
+        if is_damaged && in_use().contains(&path) {
+            let path = path.to_path_buf();
+            checked.rot.push(Rot {
+                path,
+                segment: None,
+                offset: 0,
+            });
+        }
+    }
+}
+
+/// Checks the records of one editlog or patch. A patch is a file with records that a repair fetched.
+///
+/// `next` is the number and generation of the following editlog. The check stops at the first of these points:
+///
+/// - The offset `end`.
+/// - The seal (the record that ends the file), which must name `next`.
+/// - The offset at which this editlog was cut, according to the header of `next`.
+///
+/// For a patch, `end` and `next` are `None`, and the check stops at the patch's seal.
+pub(crate) fn check_file(
+    core: &WriteQueue,
+    opened: Arc<dyn File>,
+    number: u32,
+    generation: u64,
+    next: Option<(u32, u64)>,
+    end: Option<u32>,
+    on_progress: &mut dyn FnMut(u64) -> bool,
+) -> Result<(), CheckError> {
+    let mut chunk = Chunk::new(opened, CHUNK_BYTES);
+    let block = chunk.get(0, EDITLOG_HEADER_BYTES as usize)?;
+    let mut at = match EditlogHeader::decode(&block) {
+        Ok((header, crc)) if header.editlog == number && header.generation == generation => {
+            Cursor::start(crc)
+        }
+        _ => return Err(CheckError::Rot(0)),
+    };
+    let next_header = match next {
+        Some((next, _)) => header_of(core, next)?.map(|(header, _)| header),
+        None => None,
+    };
+    let expected_end = next_header.map(|h| Cursor::new(h.previous_end.offset, h.previous_link));
+    let cut = expected_end.filter(|_| next_header.is_some_and(|h| h.follows == Follows::Cut));
+    let mut reported_offset = 0;
+    loop {
+        if u64::from(at.offset) >= reported_offset + CHUNK_BYTES {
+            if !on_progress(u64::from(at.offset) - reported_offset) {
+                return Err(CheckError::Cancelled);
             }
-            if end.is_some_and(|end| at.offset >= end) || cut == Some(at) {
-                break;
-            }
-            let position = Position::new(number, at.offset);
-            match record(&mut chunk, generation, position, at.link) {
-                Ok((header, link)) => {
-                    at = Cursor::new(at.offset + header.span() as u32, link);
-                    let named_next = (header.id.term, header.id.leader);
-                    match header.kind {
-                        Kind::Seal
-                            if next.is_none_or(|(n, generation)| named_next == (n.into(), generation)) =>
-                        {
-                            break;
-                        }
-                        Kind::Seal => return Err(CheckError::Rot(position.offset)),
-                        Kind::Log(_) | Kind::Truncate | Kind::Mark => {}
+            reported_offset = at.offset.into();
+        }
+        if end.is_some_and(|end| at.offset >= end) || cut == Some(at) {
+            break;
+        }
+        let position = Position::new(number, at.offset);
+        match record(&mut chunk, generation, position, at.link) {
+            Ok((header, link)) => {
+                at = Cursor::new(at.offset + header.span() as u32, link);
+                let named_next = (header.id.term, header.id.leader);
+                if header.kind == Kind::Seal {
+                    if next.is_some_and(|(n, generation)| named_next != (n.into(), generation)) {
+                        return Err(CheckError::Rot(position.offset));
                     }
-                }
-                Err(ReadStop::Io(e)) => return Err(CheckError::Io(e)),
-                Err(ReadStop::Damaged) => {
-                    let patch = self.core.patches.find_continuation(generation, position, at.link);
-                    at = patch.ok_or(CheckError::Rot(position.offset))?.resume;
-                    if expected_end == Some(at) {
-                        break;
-                    }
+                    break;
                 }
             }
-        }
-        match on_progress(u64::from(at.offset) - reported_offset) {
-            true => Ok(()),
-            false => Err(CheckError::Cancelled),
-        }
-    }
-
-    /// Returns an editlog's header and its block's checksum, or `None` if the header is damaged. That damage is reported when the editlog
-    /// itself is checked.
-    pub(crate) fn header_of(&self, number: u32) -> Result<Option<(EditlogHeader, u32)>, CheckError> {
-        let file = match self.open(number).map_err(ReadStop::from) {
-            Ok(file) => file,
-            Err(ReadStop::Damaged) => return Ok(None),
             Err(ReadStop::Io(e)) => return Err(CheckError::Io(e)),
-        };
-        match editlog::read_header(&*file, &self.core.dir, number) {
-            Ok(read) => Ok(Some(read)),
-            Err(OpenError::Io { source, .. }) => Err(CheckError::Io(source)),
-            Err(_) => Ok(None),
+            Err(ReadStop::Damaged) => {
+                let patch = core.patches.find_continuation(generation, position, at.link);
+                at = patch.ok_or(CheckError::Rot(position.offset))?.resume;
+                if expected_end == Some(at) {
+                    break;
+                }
+            }
         }
+    }
+    match on_progress(u64::from(at.offset) - reported_offset) {
+        true => Ok(()),
+        false => Err(CheckError::Cancelled),
+    }
+}
+
+/// Returns an editlog's header and its block's checksum, or `None` if the header is damaged. That damage is reported when the editlog
+/// itself is checked.
+pub(crate) fn header_of(core: &WriteQueue, number: u32) -> Result<Option<(EditlogHeader, u32)>, CheckError> {
+    let file = match core.open_editlog(number).map_err(ReadStop::from) {
+        Ok(file) => file,
+        Err(ReadStop::Damaged) => return Ok(None),
+        Err(ReadStop::Io(e)) => return Err(CheckError::Io(e)),
+    };
+    match editlog::read_header(&*file, &core.dir, number) {
+        Ok(read) => Ok(Some(read)),
+        Err(OpenError::Io { source, .. }) => Err(CheckError::Io(source)),
+        Err(_) => Ok(None),
     }
 }
 

@@ -67,11 +67,8 @@ pub(crate) async fn hand_over_all(host: &Host) {
     host.is_stopping.store(true, Ordering::Relaxed);
     let handovers = stream::iter(host.all()).for_each_concurrent(ELECTIONS_PER_TICK, |handle| async move {
         if let Ok(open) = handle.open_copy() {
-            open.copy
-                .transfer
-                .hand_over()
-                .instrument(handle.span.clone())
-                .await;
+            let hand_over = open.copy.transfer.hand_over();
+            hand_over.instrument(handle.span.clone()).await;
         }
     });
     let _in_time = host.env.timeout(RPC_DEADLINE, handovers).await;
@@ -91,11 +88,8 @@ pub(super) async fn hand_over_if_level(host: &Host, open: &OpenCopy, to: u64) {
 /// Returns one response for each heartbeat. If the node does not answer, each response says that the copy is absent.
 async fn exchange(host: &Host, address: &str, groups: Vec<GroupBeat>) -> Vec<GroupEcho> {
     let (mut peer, count) = (GroupsClient::new(host.peers.channel(address)), groups.len());
-    match host
-        .env
-        .timeout(RPC_DEADLINE, peer.beat(BeatRequest { groups }))
-        .await
-    {
+    let call = peer.beat(BeatRequest { groups });
+    match host.env.timeout(RPC_DEADLINE, call).await {
         Ok(Ok(response)) => response.into_inner().groups,
         _ => {
             host.peers.reconnect(address);
@@ -106,14 +100,11 @@ async fn exchange(host: &Host, address: &str, groups: Vec<GroupBeat>) -> Vec<Gro
 
 async fn send_heartbeats(host: Arc<Host>, address: String, raft_groups: Vec<GroupBeat>) {
     let responses = exchange(&host, &address, raft_groups.clone()).await;
-    for (heartbeat, heartbeat_response) in raft_groups.iter().zip(responses) {
-        if let Some(Ok(open)) = host
-            .copy_by_number(heartbeat.number)
-            .map(|handle| handle.open_copy())
-        {
-            open.copy
-                .heartbeats
-                .handle_heartbeat_response(heartbeat.to_node, heartbeat_response);
+    for (heartbeat, response) in raft_groups.iter().zip(responses) {
+        let handle = host.copy_by_number(heartbeat.number);
+        if let Some(Ok(open)) = handle.map(|handle| handle.open_copy()) {
+            let heartbeats = &open.copy.heartbeats;
+            heartbeats.handle_heartbeat_response(heartbeat.to_node, response);
         }
     }
 }

@@ -61,20 +61,14 @@ async fn elect_early(host: &Host) {
 async fn learn_zones(host: &Host, zones: &watch::Sender<Zones>) {
     loop {
         host.env.sleep(ASK_ZONES_EVERY).await;
-        let Ok(members) = host
-            .default
-            .open_copy()
-            .map(|open| open.copy.consensus.other_members())
-        else {
+        let default = host.default.open_copy();
+        let Ok(members) = default.map(|open| open.copy.consensus.other_members()) else {
             continue;
         };
         let asked = members.map(|(_, peer)| async move {
             let mut client = ClusterClient::new(host.peers.channel(&peer.address));
-            let zone = match host
-                .env
-                .timeout(RPC_DEADLINE, client.identify(IdentifyRequest {}))
-                .await
-            {
+            let call = client.identify(IdentifyRequest {});
+            let zone = match host.env.timeout(RPC_DEADLINE, call).await {
                 Ok(Ok(response)) => redoubt_proto::zone::read(response.metadata()),
                 _ => zones.borrow().get(&peer.address)?.clone(),
             };
@@ -139,10 +133,8 @@ fn nearer_voter(host: &Host, open: &OpenCopy, zones: &Zones, end: u64) -> Option
     };
     let members = copy.consensus.settled_voters()?;
     let me = copy.identity().node;
-    let own = locate(
-        &host.placement.zone,
-        &members.iter().find(|m| m.node == me)?.address,
-    );
+    let own_address = &members.iter().find(|m| m.node == me)?.address;
+    let own = locate(&host.placement.zone, own_address);
     let matched = raft.metrics().borrow_watched().replication.clone()?;
     let voter = |member: &SeedMember| {
         let (id, disks) = (member.node.get(), copy.transfer.space.conditions.disks());
@@ -157,19 +149,12 @@ fn nearer_voter(host: &Host, open: &OpenCopy, zones: &Zones, end: u64) -> Option
         Some(Voter {
             id,
             location: locate(zones.get(&member.address)?, &member.address),
-            is_up_to_date: matched
-                .get(&id)
-                .copied()
-                .flatten()
-                .is_some_and(|at| at.index + 1 >= end),
+            is_up_to_date: matches!(matched.get(&id), Some(Some(at)) if at.index + 1 >= end),
             condition: responds.then_some(condition),
         })
     };
-    let voters: Vec<_> = members
-        .iter()
-        .filter(|m| m.node != me)
-        .filter_map(voter)
-        .collect();
+    let others = members.iter().filter(|m| m.node != me);
+    let voters: Vec<_> = others.filter_map(voter).collect();
     copy.heartbeats
         .heartbeat_state()
         .nearness

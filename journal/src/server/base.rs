@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 use v1::Reason;
 use v1::get_base_response::Event;
+use v1::put_base_request::Part;
 use v1::put_base_response::Outcome;
 
 /// The maximum length of a replay's name, and of each other text in a request.
@@ -28,7 +29,7 @@ const RESPONSE_QUEUE_MAX: usize = 16;
 
 pub(crate) type GetBaseStream = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
 pub(crate) type PutBaseStream = BoxStream<'static, Result<v1::PutBaseResponse, Status>>;
-type NextPart = Result<Option<v1::put_base_request::Part>, v1::Refusal>;
+type NextPart = Result<Option<Part>, v1::Refusal>;
 
 fn read_refusal(e: &ReadBaseError) -> v1::Refusal {
     let reason = match e {
@@ -133,7 +134,7 @@ async fn receive_base(
             return Ok(());
         }
         while !incoming.is_whole() {
-            let Some(v1::put_base_request::Part::Chunk(chunk)) = next_part(&mut parts).await? else {
+            let Some(Part::Chunk(chunk)) = next_part(&mut parts).await? else {
                 return Err(refusal(
                     Reason::Invalid,
                     "the upload of the base ended before its last chunk",
@@ -172,11 +173,8 @@ pub(crate) async fn next_part(parts: &mut Streaming<v1::PutBaseRequest>) -> Next
     }
 }
 
-async fn begin(
-    copy: &JournalCopy,
-    part: Option<v1::put_base_request::Part>,
-) -> Result<Option<Incoming>, v1::Refusal> {
-    let Some(v1::put_base_request::Part::Start(start)) = part else {
+async fn begin(copy: &JournalCopy, part: Option<Part>) -> Result<Option<Incoming>, v1::Refusal> {
+    let Some(Part::Start(start)) = part else {
         return Err(invalid_field("start", "must come first"));
     };
     check(copy, &start.cluster_id, &start.journal)?;

@@ -12,7 +12,7 @@ use redoubt_proto::v1;
 use redoubt_types::warning::Topic;
 use redoubt_types::{BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// The maximum number of cells that are remembered. The cell with the oldest report is dropped first.
@@ -112,15 +112,11 @@ impl CellReports {
 pub(crate) struct Cells(Mutex<CellReports>);
 
 impl Cells {
-    fn lock_reports(&self) -> MutexGuard<'_, CellReports> {
-        lock(&self.0)
-    }
-
     /// Records that this node leads in `term`. Returns whether some cells may not have reported in that term yet.
     ///
     /// The reports from an earlier term are forgotten. Their age would make running cells look silent.
     pub(crate) fn lead(&self, term: u64, now: BootTime) -> bool {
-        let mut reports = self.lock_reports();
+        let mut reports = lock(&self.0);
         if reports.term.0 != term {
             reports.term = (term, now);
             reports.cells.clear();
@@ -131,20 +127,20 @@ impl Cells {
 
     /// Returns the warning of the cell `holder`, if it serves no client.
     pub(crate) fn outage_of(&self, holder: HolderId) -> Option<String> {
-        let reports = self.lock_reports();
+        let reports = lock(&self.0);
         let mut warnings = reports.cells.get(&holder.get())?.0.warnings.iter();
         warnings.find(|text| Topic::of(text) == Topic::Outage).cloned()
     }
 
     /// Plans a handover for a writer that can't serve, unless one is planned already or no standby is fit. Returns the successor.
     pub(crate) fn give_way(&self, writer: (Epoch, HolderId, Offset), now: BootTime) -> Option<v1::Cell> {
-        let hands_over = self.lock_reports().hands_over(writer.0, now);
+        let hands_over = lock(&self.0).hands_over(writer.0, now);
         (!hands_over).then(|| self.plan(writer, None, now).ok())?
     }
 
     /// Records a cell's report.
     pub(crate) fn put(&self, cell: v1::Cell, now: BootTime) {
-        let mut reports = self.lock_reports();
+        let mut reports = lock(&self.0);
         let reported_at = reports.time_of_report(cell.holder, now);
         // A restarted proxy has a new holder id, but belongs to the same cell. So the name and the address identify a cell.
         let is_same_cell = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
@@ -154,11 +150,7 @@ impl Cells {
         reports.cells.insert(cell.holder, (cell, reported_at));
         reports.begin_hand_over(now);
         if reports.cells.len() > CELLS_MAX
-            && let Some(oldest) = reports
-                .cells
-                .iter()
-                .min_by_key(|(_, (_, at))| *at)
-                .map(|(id, _)| *id)
+            && let Some((&oldest, _)) = reports.cells.iter().min_by_key(|(_, (_, at))| *at)
         {
             reports.cells.remove(&oldest);
         }
@@ -166,34 +158,34 @@ impl Cells {
 
     /// Records the details in the report of `holder`, and forgets those of forgotten cells.
     pub(crate) fn put_details(&self, holder: HolderId, new: CellDetails) {
-        let CellReports { cells, details, .. } = &mut *self.lock_reports();
+        let CellReports { cells, details, .. } = &mut *lock(&self.0);
         details.insert(holder, new);
         details.retain(|holder, _| cells.contains_key(&holder.get()));
     }
 
     /// Returns the details of all known cells.
     pub(crate) fn details(&self) -> BTreeMap<HolderId, CellDetails> {
-        self.lock_reports().details.clone()
+        lock(&self.0).details.clone()
     }
 
     /// Records that `writer` serves clients, and that its clock showed `wall`.
     pub(crate) fn record_writer_clock(&self, writer: &WriterState, wall: WallTime, now: BootTime) {
-        self.lock_reports().writer_clock.record(writer, wall, now);
+        lock(&self.0).writer_clock.record(writer, wall, now);
     }
 
     /// Returns the time that the clock of the writer after `writer` must pass (H10).
     pub(crate) fn time_to_pass(&self, writer: &WriterState, now: BootTime) -> WallTime {
-        self.lock_reports().writer_clock.time_to_pass(writer, now)
+        lock(&self.0).writer_clock.time_to_pass(writer, now)
     }
 
     /// Records the zone of the writer of `epoch`.
     pub(crate) fn record_writer_zone(&self, epoch: Epoch, zone: Option<Zone>) {
-        self.lock_reports().writer_zone = Some((epoch, zone));
+        lock(&self.0).writer_zone = Some((epoch, zone));
     }
 
     /// Returns the location of `writer`, if it has recently reported that its server is the master, and no handover is planned.
     pub(crate) fn serving_location(&self, writer: &WriterState, now: BootTime) -> Option<Location> {
-        let reports = self.lock_reports();
+        let reports = lock(&self.0);
         let (cell, at) = reports.cells.get(&writer.holder.get())?;
         let (_, zone) = reports
             .writer_zone
@@ -211,7 +203,7 @@ impl Cells {
             cell: Some(cell.clone()),
             age_ms: now.since(*at).as_millis() as u64,
         };
-        self.lock_reports().cells.values().map(status).collect()
+        lock(&self.0).cells.values().map(status).collect()
     }
 
     /// Plans a handover away from the holder `from`, which is the writer of `epoch`. Returns the successor: the cell named `to`, or the
@@ -225,7 +217,7 @@ impl Cells {
         to: Option<&str>,
         now: BootTime,
     ) -> Result<v1::Cell, String> {
-        let mut reports = self.lock_reports();
+        let mut reports = lock(&self.0);
         let cells = reports.cells.values();
         let others = cells.clone().filter(|(cell, _)| cell.holder != from.get());
         let others: Vec<_> = others
@@ -262,24 +254,24 @@ impl Cells {
 
     /// Whether the writer of `epoch` must hand over now.
     pub(crate) fn must_hand_over(&self, epoch: Epoch, now: BootTime) -> bool {
-        let planned = self.lock_reports().hand_over;
+        let planned = lock(&self.0).hand_over;
         planned.is_some_and(|planned| planned.applies(epoch, now))
     }
 
     /// Whether `claimant` should get the lease as soon as the writer of `epoch` has released it.
     pub(crate) fn is_successor(&self, claimant: HolderId, epoch: Epoch, now: BootTime) -> bool {
-        let planned = self.lock_reports().hand_over;
+        let planned = lock(&self.0).hand_over;
         planned.is_some_and(|planned| planned.to == claimant && planned.applies(epoch, now))
     }
 
     /// Records that `holder` stopped serving in `epoch`. `at` is the time by the holder's wall clock.
     pub(crate) fn record_end(&self, epoch: Epoch, holder: HolderId, at: WallTime) {
-        self.lock_reports().ended = Some(((epoch, holder), at));
+        lock(&self.0).ended = Some(((epoch, holder), at));
     }
 
     /// Returns when `holder` stopped serving in `epoch`, if it reported that to this leader.
     pub(crate) fn end_time(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
-        let (known, at) = self.lock_reports().ended?;
+        let (known, at) = lock(&self.0).ended?;
         (known == (epoch, holder)).then_some(at)
     }
 
@@ -291,7 +283,7 @@ impl Cells {
         writer: &WriterState,
         now: BootTime,
     ) -> Option<Duration> {
-        let (mut reports, epoch) = (self.lock_reports(), writer.epoch);
+        let (mut reports, epoch) = (lock(&self.0), writer.epoch);
         if let Some(planned) = reports.hand_over.filter(|p| p.applies(epoch, now)) {
             return (planned.to != claimant).then(|| planned.until.since(now));
         }
@@ -302,13 +294,8 @@ impl Cells {
         // If this leader has no report from the claimant, there is no offset to compare, so the claimant does not wait. Such a claimant
         // may not be a cell at all (the operator is one example), and then has no server that could lag.
         let claimant_offset = reports.cells.get(&claimant.get())?.0.offset;
-        let since = match reports.free {
-            Some((known, since)) if known == epoch => since,
-            _ => {
-                reports.free = Some((epoch, now));
-                now
-            }
-        };
+        reports.free.take_if(|(known, _)| *known != epoch);
+        let (_, since) = *reports.free.get_or_insert((epoch, now));
         let until = since.plus(NEAREST_CELL_HEAD_START);
         let is_nearer = |(cell, at): &(v1::Cell, BootTime)| {
             // Ignore the last writer. Its server may report an offset beyond the tail, but those extra bytes are not in the journal.

@@ -16,21 +16,19 @@ use redoubt_types::warning::{Topic, Warning};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use v1::Reason;
+use v1::check_response::Found as Wire;
 
 /// The maximum number of findings that a check queues for its caller.
 const CHECK_EVENT_QUEUE_MAX: usize = 16;
 /// How long `Status` waits for a quorum's confirmation.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 
-fn check_event(found: Found) -> v1::CheckResponse {
-    use v1::check_response::Found as Wire;
-    v1::CheckResponse {
-        found: Some(match found {
-            Found::Read { bytes, of } => Wire::Read(v1::CheckRead { bytes, of }),
-            Found::Damage(description) => Wire::Damage(description),
-            Found::Unchecked(why) => Wire::Unchecked(why),
-            Found::Chain(chain) => Wire::Chain(chain.get()),
-        }),
+fn encode_finding(found: Found) -> Wire {
+    match found {
+        Found::Read { bytes, of } => Wire::Read(v1::CheckRead { bytes, of }),
+        Found::Damage(description) => Wire::Damage(description),
+        Found::Unchecked(why) => Wire::Unchecked(why),
+        Found::Chain(chain) => Wire::Chain(chain.get()),
     }
 }
 
@@ -97,31 +95,26 @@ impl OpenCopy {
     }
 
     pub(crate) fn check_files(&self, r: &v1::CheckRequest) -> ResponseStream<v1::CheckResponse> {
-        let check_guard = self.checking.clone().try_lock_owned();
-        let refused = match (self.check("", &r.journal), check_guard) {
-            (Err(refused), _) => refused,
-            (_, Err(_)) => refusal(
-                Reason::NotReady,
-                "another check of this node's files is already running",
-            ),
-            (Ok(()), Ok(check_guard)) => {
-                let (found, events) = mpsc::channel(CHECK_EVENT_QUEUE_MAX);
-                let until = Offset::new(r.until);
-                let task = self.copy.env().spawn(live(self.copy.clone(), until, found));
-                let events = stream::unfold(
-                    (events, task, check_guard),
-                    |(mut events, task, check_guard)| async move {
-                        let found = events.recv().await?;
-                        Some((Ok(check_event(found)), (events, task, check_guard)))
-                    },
-                );
-                return events.boxed();
-            }
+        let response = |found| Ok(v1::CheckResponse { found: Some(found) });
+        let refuse = |refused| stream::iter([response(Wire::Refused(refused))]).boxed();
+        if let Err(refused) = self.check("", &r.journal) {
+            return refuse(refused);
+        }
+        let Ok(check_guard) = self.checking.clone().try_lock_owned() else {
+            let why = "another check of this node's files is already running";
+            return refuse(refusal(Reason::NotReady, why));
         };
-        let refused = v1::CheckResponse {
-            found: Some(v1::check_response::Found::Refused(refused)),
-        };
-        stream::iter([Ok(refused)]).boxed()
+        let (found, events) = mpsc::channel(CHECK_EVENT_QUEUE_MAX);
+        let until = Offset::new(r.until);
+        let task = self.copy.env().spawn(live(self.copy.clone(), until, found));
+        let findings = stream::unfold(
+            (events, task, check_guard),
+            |(mut events, task, check_guard)| async move {
+                let found = events.recv().await?;
+                Some((encode_finding(found), (events, task, check_guard)))
+            },
+        );
+        findings.map(response).boxed()
     }
 
     pub(crate) async fn bootstrap(&self, r: &v1::BootstrapRequest) -> Result<(), v1::Refusal> {
@@ -151,32 +144,28 @@ impl OpenCopy {
                 ..Default::default()
             };
         }
+        let (copy, env) = (&self.copy, self.copy.env());
         // Use a short timeout, so that a node that lags or has no leader is reported as such quickly.
-        let confirmed = self.copy.env().timeout(CONFIRM_WITHIN, self.copy.confirm()).await;
+        let confirmed = env.timeout(CONFIRM_WITHIN, copy.confirm()).await;
         let confirmed = confirmed.is_ok_and(|confirmed| confirmed.is_ok());
-        let members = self.copy.members().into_iter();
+        let members = copy.members().into_iter();
         v1::StatusResponse {
             identity: Some(self.identity()),
-            role: self.copy.role().to_owned(),
-            leader: self.copy.leader(),
-            description: describe(&self.copy, confirmed),
+            role: copy.role().to_owned(),
+            leader: copy.leader(),
+            description: describe(copy, confirmed),
             members: members.map(|(id, peer)| peer.to_wire(id.get())).collect(),
-            replicas: self.replica_reports.recent_reports(self.copy.env()),
+            replicas: self.replica_reports.recent_reports(env),
             disk: Some(self.disk_status()),
-            fold: self.copy.consensus.is_leader().then(|| self.compaction_status()),
-            standings: self
-                .copy
-                .standings()
-                .into_iter()
-                .map(encode_member_health)
-                .collect(),
+            fold: copy.consensus.is_leader().then(|| self.compaction_status()),
+            standings: copy.standings().into_iter().map(encode_member_health).collect(),
             // Cells report only to the leader, so any reports on another node are outdated.
-            cells: match self.copy.consensus.is_leader() {
-                true => self.cells.all(self.copy.env().now()),
+            cells: match copy.consensus.is_leader() {
+                true => self.cells.all(env.now()),
                 false => Vec::new(),
             },
-            is_open_to_all: is_open_to_all(self.copy.config()),
-            replay_warnings: self.replica_reports.warnings(self.copy.env()),
+            is_open_to_all: is_open_to_all(copy.config()),
+            replay_warnings: self.replica_reports.warnings(env),
         }
     }
 }

@@ -15,8 +15,8 @@ use futures_util::stream::{self, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, required, v1};
 use redoubt_types::{Offset, WallTime};
 use std::sync::Arc;
-use tonic::Status;
 use v1::Reason;
+use v1::tail_response::Event;
 
 /// The maximum number of replicas in one report. It is higher than the number of connections that a replay accepts.
 const REPLICAS_MAX: usize = 1024;
@@ -129,10 +129,9 @@ fn encode_entry(a: AppendEntry) -> v1::Entry {
     }
 }
 
-/// Converts an event to a response. `None` ends the stream.
-fn tail_response(event: TailEvent) -> Option<v1::TailResponse> {
-    use v1::tail_response::Event;
-    let event = match event {
+/// Encodes an event. `None` ends the stream.
+fn encode_event(event: TailEvent) -> Option<Event> {
+    Some(match event {
         TailEvent::Entry(index, entry) => Event::Entry(v1::TailEntry {
             entry: Some(encode_entry(entry)),
             first_txid: index.first_txid.get(),
@@ -146,13 +145,6 @@ fn tail_response(event: TailEvent) -> Option<v1::TailResponse> {
             tail_chain: chain.get(),
         }),
         TailEvent::End => return None,
-    };
-    Some(v1::TailResponse { event: Some(event) })
-}
-
-fn refusal_event(refused: v1::Refusal) -> Result<v1::TailResponse, Status> {
-    Ok(v1::TailResponse {
-        event: Some(v1::tail_response::Event::Refused(refused)),
     })
 }
 
@@ -213,7 +205,8 @@ impl OpenCopy {
         account: Arc<Account>,
         r: v1::TailRequest,
     ) -> ResponseStream<v1::TailResponse> {
-        let refuse = |refused| stream::iter([refusal_event(refused)]).boxed();
+        let response = |event| Ok(v1::TailResponse { event: Some(event) });
+        let refuse = |refused| stream::iter([response(Event::Refused(refused))]).boxed();
         if let Err(refused) = self.check(&r.cluster_id, &r.journal) {
             return refuse(refused);
         }
@@ -229,17 +222,15 @@ impl OpenCopy {
             lineage: lineage_to(&lineage),
             tail: tail.get(),
         };
-        let start = v1::TailResponse {
-            event: Some(v1::tail_response::Event::Start(start)),
-        };
         let events = stream::unfold(Some(cursor.charged_to(account)), |cursor| async move {
             let mut cursor = cursor?;
             match cursor.next().await {
-                Ok(event) => tail_response(event).map(|response| (Ok(response), Some(cursor))),
-                Err(e) => Some((refusal_event(tail_refusal(e)), None)),
+                Ok(event) => encode_event(event).map(|event| (event, Some(cursor))),
+                Err(e) => Some((Event::Refused(tail_refusal(e)), None)),
             }
         });
-        stream::iter([Ok(start)]).chain(events).boxed()
+        let events = stream::iter([Event::Start(start)]).chain(events);
+        events.map(response).boxed()
     }
 
     pub(crate) async fn report_replicas(&self, r: v1::ReportReplicasRequest) -> v1::ReportReplicasResponse {

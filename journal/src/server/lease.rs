@@ -173,10 +173,8 @@ impl OpenCopy {
                 to.name
             );
         }
-        Ok(self
-            .cells
-            .must_hand_over(writer.epoch, now)
-            .then_some(writer.epoch.get()))
+        let must_hand_over = self.cells.must_hand_over(writer.epoch, now);
+        Ok(must_hand_over.then_some(writer.epoch.get()))
     }
 
     /// Whether this node has begun to lead so recently that the cells of a served journal may not have reported to it yet.

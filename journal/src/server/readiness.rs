@@ -94,11 +94,8 @@ impl Readiness {
 
     async fn check_named(&self, number: u64) -> Result<(), String> {
         let handle = self.host.copy_by_number(number);
-        let open = open_copy(
-            handle
-                .as_deref()
-                .ok_or("this node has no copy of the journal yet")?,
-        )?;
+        let handle = handle.ok_or("this node has no copy of the journal yet")?;
+        let open = open_copy(&handle)?;
         let weak_copy = Arc::downgrade(&open);
         if lock(&self.passed)
             .get(&number)

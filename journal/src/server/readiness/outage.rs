@@ -63,10 +63,8 @@ async fn probe_peer(env: &Env, address: &str) -> PeerState {
         Err(_) => return PeerState::MayServe,
     }
     let mut peer = ClusterClient::new(channel(env, address));
-    match env
-        .timeout(CONNECT_DEADLINE, peer.identify(IdentifyRequest {}))
-        .await
-    {
+    let call = peer.identify(IdentifyRequest {});
+    match env.timeout(CONNECT_DEADLINE, call).await {
         Ok(Ok(identity)) if identity.get_ref().cluster_id.is_none() => PeerState::Empty,
         _ => PeerState::MayServe,
     }

@@ -230,11 +230,8 @@ impl Catalog for Router {
                 journal.members_note = note.unwrap_or_default();
             }
         }
-        let codes = Vec::from_iter(
-            list.journals
-                .iter()
-                .filter_map(|it| codes.get(&it.number).copied()),
-        );
+        let listed = list.journals.iter();
+        let codes = Vec::from_iter(listed.filter_map(|it| codes.get(&it.number).copied()));
         let mut response = Response::new(list);
         redoubt_proto::closed::write(response.metadata_mut(), codes);
         Ok(response)

@@ -166,11 +166,9 @@ impl Router {
             // The node may not have started its copy of a new journal yet.
             let catalog = default.copy.state().catalog.clone();
             let names = catalog.journals().values().map(|journal| &journal.name);
-            unavailable.extend(
-                names
-                    .filter(|name| is_listed(name) && handles.iter().all(|handle| handle.name != **name))
-                    .map(ToString::to_string),
-            );
+            let is_started = |name: &JournalName| handles.iter().any(|handle| handle.name == *name);
+            let unstarted = names.filter(|name| is_listed(name) && !is_started(name));
+            unavailable.extend(unstarted.map(ToString::to_string));
         }
         Ok(v1::ListShardsResponse {
             refused: None,

@@ -49,21 +49,19 @@ impl Router {
                         newer_than: Some(u64::MAX),
                         ..Default::default()
                     };
-                    SettingsClient::new(channel).get_settings(request).await.map(drop)
+                    SettingsClient::new(channel).get_settings(request).await?;
                 }
                 Feature::SettingsEdits => {
                     let mut request = v1::WatchSettingsRequest::default();
                     (request.revision, request.wait_ms) = (u64::MAX, 1);
-                    SettingsEditsClient::new(channel)
-                        .watch_settings(request)
-                        .await
-                        .map(drop)
+                    SettingsEditsClient::new(channel).watch_settings(request).await?;
                 }
-                Feature::Shards => ShardsClient::new(channel)
-                    .list_shards(v1::ListShardsRequest::default())
-                    .await
-                    .map(drop),
+                Feature::Shards => {
+                    let request = v1::ListShardsRequest::default();
+                    ShardsClient::new(channel).list_shards(request).await?;
+                }
             }
+            Ok::<(), Status>(())
         };
         let content = match feature {
             Feature::Settings => "users and parameters",

@@ -308,7 +308,8 @@ impl JournalArchive {
         };
         match self.store.put_opts(path, payload, mode.into()).await {
             Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            // A store reports every conflict in this way, even if it has refused to overwrite.
+            Err(object_store::Error::AlreadyExists { .. }) if put == PutPolicy::CreateOnly => Ok(false),
             Err(e) => Err(store_error(format!("write {path}"))(e)),
         }
     }

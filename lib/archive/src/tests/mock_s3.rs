@@ -23,6 +23,8 @@ struct StoreBehaviour {
     /// The store stops reading an upload after this many bytes.
     upload_bytes_max: usize,
     condition: ConditionalPut,
+    /// The store refuses each upload because of another operation on the object.
+    has_conflict: bool,
 }
 
 /// How the store treats `If-None-Match`.
@@ -37,6 +39,7 @@ const GOOD: StoreBehaviour = StoreBehaviour {
     rate: usize::MAX,
     upload_bytes_max: usize::MAX,
     condition: Honoured,
+    has_conflict: false,
 };
 
 /// The bytes that the store reads or writes at a time.
@@ -116,6 +119,7 @@ async fn serve(conn: TcpStream, objects: Objects, behaviour: StoreBehaviour) -> 
         let (status, extra_headers, body) = {
             let mut objects = objects.lock().unwrap();
             match (method, objects.get(&name)) {
+                ("PUT", _) if behaviour.has_conflict => empty("409 Conflict"),
                 ("PUT", _) if condition == Some(Refused) => empty("400 Bad Request"),
                 ("PUT", Some(_)) if condition == Some(Honoured) => empty("412 Precondition Failed"),
                 ("PUT", _) => {
@@ -194,6 +198,19 @@ async fn support_for_conditional_writes_is_detected() {
             assert_eq!(is_supported, condition == Honoured, "{condition:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn an_upload_that_a_conflict_prevents_is_a_failure() {
+    let behaviour = StoreBehaviour {
+        has_conflict: true,
+        ..GOOD
+    };
+    let archive = store(behaviour, DEADLINE, 1 << 20).await;
+    let piece = archive
+        .put_piece(Offset::ZERO, 1, (Offset::ZERO, Bytes::new()))
+        .await;
+    assert!(matches!(piece, Err(error) if format!("{error:?}").contains("409")));
 }
 
 #[tokio::test]

@@ -62,8 +62,10 @@ pub(super) struct SharedClient {
     pub(super) slot: ClientKey,
     /// The state that the client keeps when it moves between connections.
     pub(super) arrival: IncomingClient,
-    /// The client's waker.
+    /// The state behind `waker`.
     pub(super) waker_state: Arc<ClientWaker>,
+    /// Puts the client on the ready list.
+    pub(super) waker: Waker,
     /// The client's replies.
     pub(super) outbox: Outbox,
     /// The number of commands without a reply.
@@ -89,10 +91,12 @@ pub(super) struct SharedClient {
 impl SharedClient {
     /// Creates the state of a client that has just arrived, and puts it on the `ready` list.
     pub(super) fn new(slot: ClientKey, arrival: IncomingClient, ready: Arc<ReadyList>) -> Self {
+        let waker_state = ClientWaker::new(slot.key, ready);
         SharedClient {
             slot,
             arrival,
-            waker_state: ClientWaker::new(slot.key, ready),
+            waker: Waker::from(Arc::clone(&waker_state)),
+            waker_state,
             outbox: Outbox::default(),
             unanswered: 0,
             in_flight_limit: InFlightLimit::default(),
@@ -248,14 +252,9 @@ impl SharedClient {
 
     /// Charges the client's replies to the memory budget.
     pub(super) fn update_charge(&mut self, env: &Env) {
-        let waker = || Waker::from(Arc::clone(&self.waker_state));
+        let waker = || self.waker.clone();
         let charge = &mut self.arrival.permit.charge;
         charge.set(&self.outbox, self.in_flight_limit.largest(), env, waker);
-    }
-
-    /// Returns the waker that puts the client on the ready list.
-    pub(super) fn waker(&self) -> Waker {
-        Waker::from(Arc::clone(&self.waker_state))
     }
 
     /// Whether one more of the client's commands may be sent.

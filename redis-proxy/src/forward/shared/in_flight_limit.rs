@@ -16,23 +16,14 @@ use redoubt_types::limits::{
 const DECAY_DIVISOR: usize = 16;
 
 /// The limit on one client's commands in flight.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct InFlightLimit {
-    window: usize,
+    /// The number of complete replies. Each of them raises the limit by one.
+    replies: usize,
     /// The size of the largest recent reply. It decays with each later reply.
     largest: usize,
     /// The number of bytes received so far of the reply that is arriving now.
     current: usize,
-}
-
-impl Default for InFlightLimit {
-    fn default() -> Self {
-        InFlightLimit {
-            window: SHARED_CLIENT_IN_FLIGHT_INITIAL,
-            largest: 0,
-            current: 0,
-        }
-    }
 }
 
 impl InFlightLimit {
@@ -43,7 +34,7 @@ impl InFlightLimit {
         if ends {
             let faded = self.largest - self.largest.div_ceil(DECAY_DIVISOR);
             self.largest = faded.max(self.current);
-            self.window = (self.window + 1).min(SHARED_CLIENT_IN_FLIGHT_MAX);
+            self.replies += 1;
             self.current = 0;
         }
     }
@@ -52,7 +43,8 @@ impl InFlightLimit {
     /// wait to be written to the client.
     pub(super) fn has_space(&self, unanswered: usize, kept: usize) -> bool {
         let expected = unanswered.saturating_add(1).saturating_mul(self.largest);
-        unanswered < self.window && kept.saturating_add(expected) < CLIENT_HELD_BYTES_MAX
+        let window = (SHARED_CLIENT_IN_FLIGHT_INITIAL + self.replies).min(SHARED_CLIENT_IN_FLIGHT_MAX);
+        unanswered < window && kept.saturating_add(expected) < CLIENT_HELD_BYTES_MAX
     }
 
     /// Returns the size of the largest recent reply.

@@ -58,10 +58,8 @@ impl Link {
                     Err(ProveError::Changed(_)) => return std::future::pending().await,
                     Err(error) => {
                         let failed = "the proxy can't open its shared connection to the server";
-                        retry.failed(
-                            env.now(),
-                            remedy::warning(Topic::Outage, failed, &error, &session.upstream),
-                        );
+                        let warning = remedy::warning(Topic::Outage, failed, &error, &session.upstream);
+                        retry.failed(env.now(), warning);
                         env.sleep(UPSTREAM_RETRY_PAUSE).await;
                     }
                 }
@@ -95,8 +93,7 @@ impl Link {
 
     /// Records that a write has failed.
     pub(super) fn stop_writing(&mut self) {
-        let previous = std::mem::replace(self, Link::Unopened);
-        *self = match previous {
+        *self = match std::mem::replace(self, Link::Unopened) {
             Link::Up(conn) => Link::Closing(conn),
             other => other,
         };
@@ -189,10 +186,8 @@ async fn require(control: &mut Control, command: &[&[u8]]) -> Result<(), ProveEr
     let Some(error) = reply.as_error() else {
         return Ok(());
     };
-    let (name, code) = (
-        String::from_utf8_lossy(command[0]),
-        error.split(' ').next().unwrap_or_default(),
-    );
+    let name = String::from_utf8_lossy(command[0]);
+    let code = error.split(' ').next().unwrap_or_default();
     Err(ProveError::Refused(format!("{code} for {name}")))
 }
 

@@ -272,8 +272,7 @@ impl Pipeline {
                         self.expected.pop_front();
                     }
                 }
-                Some(Expected::Number(id)) => {
-                    let id = *id;
+                Some(&Expected::Number(id)) => {
                     if let Some(value) = self.collect_own_reply(piece, ends)? {
                         self.expected.pop_front();
                         if value.as_error().is_some() {
@@ -285,8 +284,7 @@ impl Pipeline {
                         }
                     }
                 }
-                Some(Expected::Barrier(id, mark)) => {
-                    let (id, mark) = (*id, *mark);
+                Some(&Expected::Barrier(id, mark)) => {
                     if let Some(value) = self.collect_own_reply(piece, ends)? {
                         let is_barrier_reply = value.as_error().is_some()
                             || classify_barrier_reply(&value) != BarrierReply::Malformed;

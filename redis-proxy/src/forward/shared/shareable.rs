@@ -139,15 +139,11 @@ fn need_of(command: &Command<'_>) -> ConnectionNeed {
 /// Whether this `CLIENT SETNAME` or `CLIENT SETINFO` has a form that all servers accept. The proxy forwards any other form to the server,
 /// which may refuse it.
 fn is_valid_name_command(head: &RequestHead) -> bool {
-    let value = match () {
-        () if head.is(1, "setname") && head.arg_count == 3 => head.arg(2),
-        () if head.is(1, "setinfo")
-            && head.arg_count == 4
-            && (head.is(2, "lib-name") || head.is(2, "lib-ver")) =>
-        {
-            head.arg(3)
-        }
-        () => return false,
+    let names_library = head.is(2, "lib-name") || head.is(2, "lib-ver");
+    let value = match head.arg_count {
+        3 if head.is(1, "setname") => head.arg(2),
+        4 if head.is(1, "setinfo") && names_library => head.arg(3),
+        _ => return false,
     };
     !head.is_partial() && is_plain_name(value)
 }

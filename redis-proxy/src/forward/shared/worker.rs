@@ -50,10 +50,7 @@ const CHECKS_PER_DEADLINE: u32 = 16;
 /// Runs this thread's workers for each session, one for each RESP version. Clients reach them through `common.worker_sender`.
 pub(crate) async fn run_workers(common: Arc<ThreadContext>) {
     let mut serving = common.serving.clone();
-    loop {
-        let Some(session) = session_before_drain(&common, &mut serving).await else {
-            return;
-        };
+    while let Some(session) = session_before_drain(&common, &mut serving).await {
         let (worker_sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
         let (other_worker, others) = mpsc::channel(ARRIVALS_MAX);
         common.worker_sender.send_replace(Some(worker_sender.clone()));
@@ -177,7 +174,7 @@ impl Worker {
     fn poll(&mut self, cx: &mut Context<'_>) {
         // Register the waker before taking the list of ready clients. In the opposite order, a client that becomes ready between the two
         // steps would wake no task.
-        self.clients.register(cx.waker());
+        self.clients.ready.register(cx.waker());
         if !self.clients.draining && self.drain.as_mut().poll(cx).is_ready() {
             self.clients.begin_drain();
         }

@@ -9,7 +9,7 @@ use crate::forward::shared::client::{AfterReplies, ParseOutcome};
 use crate::forward::shared::pipeline::{ClientKey, Pipeline};
 use crate::hold::Busy;
 use redoubt_types::limits::CLIENT_READ_BYTES_MIN;
-use std::task::{Context, Poll};
+use std::task::Poll;
 
 impl ClientTable {
     /// Refuses the commands of all waiting clients. Returns whether it made progress.
@@ -58,30 +58,18 @@ impl ClientTable {
             self.serve(slot, pipeline);
             return true;
         }
-        let waker = client.waker();
-        let cx = &mut Context::from_waker(&waker);
         let has_new_input = !was_read && (client.next.is_some() || !client.arrival.input.is_empty());
-        let has_more = match read_into(client, &mut self.scratch, &self.common.env, cx) {
-            _ if self.draining => {
-                client.after_replies = AfterReplies::Ends;
-                false
-            }
-            Poll::Ready(Some(0)) if !has_new_input => {
-                client.after_replies = AfterReplies::Ends;
-                false
-            }
-            Poll::Ready(Some(1..)) => true,
-            Poll::Ready(None) => {
-                self.remove_client(slot.key);
-                return true;
-            }
-            Poll::Ready(Some(0)) | Poll::Pending => has_new_input,
-        };
-        if has_more {
-            client.last_read_at = Some(self.common.env.now());
+        let read = read_into(client, &mut self.scratch, &self.common.env);
+        let ends = self.draining || (read == Poll::Ready(Some(0)) && !has_new_input);
+        if ends {
+            client.after_replies = AfterReplies::Ends;
+        } else if read == Poll::Ready(None) {
+            self.remove_client(slot.key);
+            return true;
         }
         let is_served = client.outbox.len() > owed || !matches!(client.after_replies, AfterReplies::Stays);
-        if has_more {
+        if !ends && (has_new_input || matches!(read, Poll::Ready(Some(1..)))) {
+            client.last_read_at = Some(self.common.env.now());
             self.queue_for_reading(slot);
         }
         if is_served {
@@ -117,11 +105,9 @@ impl ClientTable {
         let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return;
         };
-        let waker = client.waker();
-        let cx = &mut Context::from_waker(&waker);
         while !self.draining
             && client.arrival.input.len() < CLIENT_READ_BYTES_MIN
-            && let Poll::Ready(read) = read_into(client, &mut self.scratch, &self.common.env, cx)
+            && let Poll::Ready(read) = read_into(client, &mut self.scratch, &self.common.env)
         {
             match read {
                 Some(0) if client.is_idle() => {
@@ -131,10 +117,7 @@ impl ClientTable {
                 // The client has closed its side. A later read will report the close again, after the buffered input has been handled.
                 Some(0) => break,
                 Some(_) => {}
-                None => {
-                    self.remove_client(slot.key);
-                    return;
-                }
+                None => return self.drop_client(slot),
             }
         }
         // Until the proxy knows the server's commands, `self.plain` is empty, and every command would seem to need a dedicated connection.

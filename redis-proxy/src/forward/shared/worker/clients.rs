@@ -22,7 +22,7 @@ use redoubt_types::{BootTime, Offset};
 use slab::Slab;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -46,7 +46,7 @@ pub(super) struct ClientTable {
     pub(super) departures: Departures,
     pub(super) clients: Slab<SharedClient>,
     next_id: u64,
-    ready: Arc<ReadyList>,
+    pub(super) ready: Arc<ReadyList>,
     /// The keys of the clients to poll in this round.
     listed: Vec<usize>,
     pub(super) queue: SendQueue,
@@ -79,11 +79,6 @@ impl ClientTable {
             draining: false,
             is_dissolved: false,
         }
-    }
-
-    /// Registers the task to wake when a client becomes ready.
-    pub(super) fn register(&self, waker: &Waker) {
-        self.ready.register(waker);
     }
 
     /// Whether a client was ever added.
@@ -127,11 +122,9 @@ impl ClientTable {
         };
         if client.arrival.permit.charge.is_evicted() {
             warn_of_eviction(&self.common.log, &client.arrival.peer);
-            self.remove_client(slot.key);
-            return;
+            return self.drop_client(slot);
         }
-        let waker = client.waker();
-        let cx = &mut Context::from_waker(&waker);
+        let cx = &mut Context::from_waker(&client.waker);
         if let Some(anchor) = &mut client.arrival.anchor
             && matches!(client.after_replies, AfterReplies::Stays)
         {
@@ -154,10 +147,7 @@ impl ClientTable {
                     client.outbox.written(n);
                     self.owed -= n;
                 }
-                Poll::Ready(_) => {
-                    self.remove_client(slot.key);
-                    return;
-                }
+                Poll::Ready(_) => return self.drop_client(slot),
                 Poll::Pending => {
                     if matches!(client.after_replies, AfterReplies::Stays) && client.is_backlogged() {
                         // The client might not read any reply until it has sent all its commands. Move the client to a dedicated
@@ -228,22 +218,15 @@ impl ClientTable {
 }
 
 /// Reads into a client's input. Returns the number of bytes: 0 when the client has closed, and `None` when its connection has failed.
-pub(super) fn read_into(
-    client: &mut SharedClient,
-    scratch: &mut [u8],
-    env: &Env,
-    cx: &mut Context<'_>,
-) -> Poll<Option<usize>> {
+pub(super) fn read_into(client: &mut SharedClient, scratch: &mut [u8], env: &Env) -> Poll<Option<usize>> {
+    let cx = &mut Context::from_waker(&client.waker);
     let mut buffer = ReadBuf::new(scratch);
-    Pin::new(&mut client.arrival.conn)
-        .poll_read(cx, &mut buffer)
-        .map(|read| {
-            read.ok().map(|()| {
-                if let Some(anchor) = &mut client.arrival.anchor {
-                    anchor.keep_alive(cx, env.now());
-                }
-                client.arrival.input.extend_from_slice(buffer.filled());
-                buffer.filled().len()
-            })
-        })
+    if ready!(Pin::new(&mut client.arrival.conn).poll_read(cx, &mut buffer)).is_err() {
+        return Poll::Ready(None);
+    }
+    if let Some(anchor) = &mut client.arrival.anchor {
+        anchor.keep_alive(cx, env.now());
+    }
+    client.arrival.input.extend_from_slice(buffer.filled());
+    Poll::Ready(Some(buffer.filled().len()))
 }

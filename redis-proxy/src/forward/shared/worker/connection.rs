@@ -143,15 +143,11 @@ impl SharedConnection {
         }
         let recorded = match self.barrier_timeout.offset_of(barrier_result, now) {
             Ok(Some(offset)) => {
-                self.session
-                    .pressure
-                    .on_barrier_offset(offset, barrier.mark.passed);
-                let round = self.session.hold.begin_round();
-                let recorded = self
-                    .pipeline
-                    .gate
-                    .on_barrier_reply(barrier.batch, offset, now, round);
-                self.session.hold.note_barrier_reply(now);
+                let Session { hold, pressure, .. } = &*self.session;
+                pressure.on_barrier_offset(offset, barrier.mark.passed);
+                let gate = &mut self.pipeline.gate;
+                let recorded = gate.on_barrier_reply(barrier.batch, offset, now, hold.begin_round());
+                hold.note_barrier_reply(now);
                 self.hold_timer.start(barrier.batch, now);
                 recorded.map_err(|e| EndReason::ServerChanged(e.to_string()))
             }
@@ -214,10 +210,9 @@ impl SharedConnection {
 
     pub(super) fn write_link(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
-        while !self.outbound.is_empty() {
-            let Some(conn) = self.link.conn() else {
-                break;
-            };
+        while !self.outbound.is_empty()
+            && let Some(conn) = self.link.conn()
+        {
             match Pin::new(conn).poll_write(cx, &self.outbound) {
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.outbound.advance(n);

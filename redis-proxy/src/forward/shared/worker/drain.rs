@@ -7,7 +7,7 @@ use super::clients::{ClientTable, read_into};
 use crate::forward::shared::client::AfterReplies;
 use crate::forward::shared::pipeline::ClientKey;
 use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
-use std::task::{Context, Poll};
+use std::task::Poll;
 
 impl ClientTable {
     /// Begins to drain: reads what the clients have sent so far. Later input is not read.
@@ -20,13 +20,10 @@ impl ClientTable {
     /// Reads what a client has sent so far, and queues the client so that its commands are sent to the server.
     pub(super) fn read_final_input(&mut self, key: usize) {
         let client = &mut self.clients[key];
-        let waker = client.waker();
-        let cx = &mut Context::from_waker(&waker);
         // Ignore the end of the input and errors here. If the client has closed its connection or is gone, the next write detects that.
         while client.arrival.input.len() < CLIENT_READ_BYTES_MAX
-            && let Poll::Ready(Some(1..)) = read_into(client, &mut self.scratch, &self.common.env, cx)
-        {
-        }
+            && let Poll::Ready(Some(1..)) = read_into(client, &mut self.scratch, &self.common.env)
+        {}
         let slot = client.slot;
         self.queue_for_reading(slot);
     }

@@ -10,7 +10,6 @@ use super::{Worker, poll_until_end};
 use crate::accept::incoming::IncomingClient;
 use crate::accept::thread_state::ThreadContext;
 use crate::forward::identity::Identity;
-use crate::forward::resp_version::Protocol;
 use crate::forward::shared::client::AfterReplies;
 use crate::forward::shared::groups::Arrivals;
 use crate::forward::shared::link::{Link, open_for_group};
@@ -18,7 +17,7 @@ use crate::forward::shared::shareable::ShareableCommands;
 use crate::hold::BatchId;
 use crate::session::Session;
 use crate::upstream::{BARRIER, ProveError, prove};
-use redoubt_env::net::{BoxFuture, Conn};
+use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, Timer};
 use redoubt_types::limits::{
     ARRIVALS_MAX, GROUP_IDLE_MAX, GROUP_REFUSED_PAUSE, GROUP_RETRY_PAUSE, PROVE_DEADLINE, RELEASE_DEADLINE,
@@ -44,7 +43,11 @@ pub(super) async fn open_and_run(
         Ok(conn) => {
             let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
             published.get_or_init(|| sender);
-            return run_group(common, session, identity.protocol, conn, commands, arrivals).await;
+            let mut worker = Worker::new(common, Arc::clone(&session), identity.protocol, arrivals);
+            worker.clients.plain = Arc::new(commands);
+            worker.server.link = Link::Up(conn);
+            worker.server.is_group = true;
+            return run_group(worker, &session).await;
         }
         Err(ProveError::Refused(error)) => {
             tracing::info!(
@@ -64,26 +67,15 @@ pub(super) async fn open_and_run(
     common.env.sleep(pause).await;
 }
 
-/// Serves a group's clients over `conn`, until the group has dissolved or the session is over.
-async fn run_group(
-    common: Arc<ThreadContext>,
-    session: Arc<Session>,
-    protocol: Protocol,
-    conn: Box<dyn Conn>,
-    commands: ShareableCommands,
-    arrivals: mpsc::Receiver<IncomingClient>,
-) {
-    let mut worker = Worker::new(common, Arc::clone(&session), protocol, arrivals);
-    worker.clients.plain = Arc::new(commands);
-    worker.server.link = Link::Up(conn);
-    worker.server.is_group = true;
+/// Serves a group's clients, until the group has dissolved or the session is over.
+async fn run_group(worker: Worker, session: &Session) {
     let mut group = GroupWorker {
         worker,
         idle: None,
         dissolved: None,
         barrier: None,
     };
-    poll_until_end(&session, |cx| group.poll(cx)).await;
+    poll_until_end(session, |cx| group.poll(cx)).await;
 }
 
 struct GroupWorker {

@@ -173,8 +173,6 @@ impl BatchSender {
         };
         client.deferred = false;
         client.waiting_since = None;
-        let waker = client.waker();
-        let cx = &mut Context::from_waker(&waker);
         let clean_reads = self.common.options.clean_reads;
         let keyed = self.session.clean.command_table().filter(|_| clean_reads);
         let held_writes = self.held_writes.as_deref();
@@ -209,24 +207,13 @@ impl BatchSender {
                 }
                 ParseOutcome::Stopped if client.may_detach() => return clients.close_or_move(slot),
                 ParseOutcome::Stopped => return,
-                ParseOutcome::Incomplete if clients.draining => {
-                    client.after_replies = AfterReplies::Ends;
-                    if client.may_detach() {
-                        clients.close_or_move(slot);
-                    }
-                    return;
-                }
-                ParseOutcome::Incomplete => {
-                    match read_into(client, &mut clients.scratch, &self.common.env, cx) {
-                        Poll::Ready(Some(0)) => client.after_replies = AfterReplies::Ends,
-                        Poll::Ready(Some(_)) => {}
-                        Poll::Ready(None) => {
-                            clients.remove_client(slot.key);
-                            return;
-                        }
-                        Poll::Pending => return,
-                    }
-                }
+                ParseOutcome::Incomplete if clients.draining => client.after_replies = AfterReplies::Ends,
+                ParseOutcome::Incomplete => match read_into(client, &mut clients.scratch, &self.common.env) {
+                    Poll::Ready(Some(0)) => client.after_replies = AfterReplies::Ends,
+                    Poll::Ready(Some(_)) => {}
+                    Poll::Ready(None) => return clients.drop_client(slot),
+                    Poll::Pending => return,
+                },
             }
         }
     }

@@ -11,12 +11,13 @@
 
 use crate::hold::Outbox;
 use redoubt_env::Env;
+use redoubt_env::blocking::lock;
 use redoubt_security::PacedLog;
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_READ_BYTES_MIN, OUTBOXES_BYTES_MAX};
 use slab::Slab;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -111,11 +112,7 @@ impl Budget {
 
     /// Returns the bytes of all buffered replies.
     pub(crate) fn used(&self) -> usize {
-        self.lock().total
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Accounts> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state).total
     }
 }
 
@@ -150,7 +147,7 @@ impl BudgetShare {
 
     fn set_at(&mut self, (bytes, has_unread): (usize, bool), largest: usize, now: BootTime, waker: Waker) {
         (self.bytes, self.has_unread) = (bytes, has_unread);
-        let mut state = self.budget.lock();
+        let mut state = lock(&self.budget.state);
         let (key, _) = *self.account.get_or_insert_with(|| {
             let evicted = Arc::new(AtomicBool::new(false));
             let account = Account {
@@ -176,7 +173,7 @@ impl BudgetShare {
     /// Makes an eviction wake `waker`. Call it after the client has moved to another task.
     pub(crate) fn wake_with(&self, waker: &Waker) {
         if let Some((key, _)) = self.account {
-            self.budget.lock().accounts[key].waker.clone_from(waker);
+            lock(&self.budget.state).accounts[key].waker.clone_from(waker);
         }
     }
 

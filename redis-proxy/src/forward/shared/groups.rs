@@ -13,12 +13,13 @@ use super::shareable::ShareableCommands;
 use crate::accept::incoming::IncomingClient;
 use crate::forward::identity::Identity;
 use crate::forward::moving_client::MovingClient;
+use redoubt_env::blocking::lock;
 use redoubt_env::net::Conn;
 use redoubt_env::{Task, planted};
 use redoubt_types::BootTime;
 use redoubt_types::limits::GROUPS_MAX;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{Semaphore, mpsc};
 
 /// A group starts only while this many dedicated connections are free, because clients need them more than a group does.
@@ -53,7 +54,7 @@ impl Groups {
 
     /// Returns the channel to the group for `identity`, if that group has logged in. Starts the group if there is room for it.
     fn find(&self, identity: &Identity, commands: &ShareableCommands) -> Option<Arrivals> {
-        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = lock(&self.groups);
         let group = match planted::on("h31_any_group") {
             true => groups.values().next(),
             false => groups.get(identity),

@@ -4,8 +4,9 @@
 //! client has its own waker, which puts the client's key on the list and wakes the task.
 
 use futures_util::task::AtomicWaker;
+use redoubt_env::blocking::lock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 
 /// The list of ready clients.
@@ -31,7 +32,7 @@ impl ReadyList {
 
     /// Moves the listed keys to `keys_out`. Call [`ClientWaker::mark_polled`] for each client before polling it.
     pub(super) fn take(&self, keys_out: &mut Vec<usize>) {
-        keys_out.append(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner));
+        keys_out.append(&mut lock(&self.keys));
     }
 }
 
@@ -60,9 +61,7 @@ impl Wake for ClientWaker {
 
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.listed.swap(true, Ordering::AcqRel) {
-            let mut keys = self.ready.keys.lock().unwrap_or_else(PoisonError::into_inner);
-            keys.push(self.key);
-            drop(keys);
+            lock(&self.ready.keys).push(self.key);
             self.ready.task.wake();
         }
     }

@@ -186,27 +186,19 @@ async fn serve_proven(
         let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
         let mut replies = replies.with_unsent(moved.unsent_replies);
         moved.busy_state.resume(&mut requests, &mut replies);
-        let (client, search) = (
-            (arrival.conn, arrival.input),
-            groups.clone().map(GroupSearch::new),
-        );
+        let client = (arrival.conn, arrival.input);
+        let search = groups.clone().map(GroupSearch::new);
         let connection = Connection::new(common, &session, client, upstream, requests, replies, search);
-        let returning = match connection
-            .run(&mut arrival.permit.charge, leave_requested(common, &session))
-            .await
-        {
-            Ok(returning) => returning,
-            Err(end) => {
-                match end {
-                    ConnectionEnd::Dropped(why) => {
-                        tracing::debug!(arrival.peer, why, "client connection dropped")
-                    }
-                    ConnectionEnd::Evicted => warn_of_eviction(&common.log, &arrival.peer),
-                    ConnectionEnd::Delivered | ConnectionEnd::MayShare => {}
-                }
-                return None;
+        let must_leave = leave_requested(common, &session);
+        let ended = connection.run(&mut arrival.permit.charge, must_leave).await;
+        match ended {
+            Err(ConnectionEnd::Dropped(why)) => {
+                tracing::debug!(arrival.peer, why, "client connection dropped")
             }
-        };
+            Err(ConnectionEnd::Evicted) => warn_of_eviction(&common.log, &arrival.peer),
+            Ok(_) | Err(ConnectionEnd::Delivered | ConnectionEnd::MayShare) => {}
+        }
+        let returning = ended.ok()?;
         (arrival.conn, arrival.input, arrival.names) = (returning.client, returning.input, returning.names);
         identity = returning.identity;
         arrival.protocol = identity.protocol;

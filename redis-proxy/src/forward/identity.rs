@@ -86,7 +86,7 @@ impl Change {
             2 => hello(None),
             4 if head.is(2, "setname") => hello(None),
             5 | 7 if head.is(2, "auth") && (head.arg_count == 5 || head.is(5, "setname")) => {
-                Some(hello(Some(credentials(head.arg(3), head.arg(4))?))?)
+                return hello(Some(credentials(head.arg(3), head.arg(4))?));
             }
             _ => return None,
         };

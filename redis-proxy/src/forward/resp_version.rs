@@ -31,17 +31,13 @@ pub(crate) fn is_plain_name(name: &[u8]) -> bool {
 
 /// Returns the version in the reply to `HELLO`.
 pub(crate) fn version_of(reply: &Value) -> Option<Protocol> {
+    let is_unknown_command = |error: &str| error.starts_with("ERR unknown command");
     match reply.field("proto").and_then(Value::as_int) {
         Some(2) => Some(Protocol::Resp2),
         Some(3) => Some(Protocol::Resp3),
-        Some(_) => None,
         // A server without the command speaks RESP2.
-        None => {
-            let unknown = reply
-                .as_error()
-                .is_some_and(|e| e.starts_with("ERR unknown command"));
-            unknown.then_some(Protocol::Resp2)
-        }
+        None if reply.as_error().is_some_and(is_unknown_command) => Some(Protocol::Resp2),
+        _ => None,
     }
 }
 

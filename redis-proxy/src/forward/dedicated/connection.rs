@@ -226,10 +226,8 @@ impl Connection {
             if session_end.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(ConnectionEnd::Dropped("this cell has stopped serving"));
             }
-            if self
-                .caching
-                .as_mut()
-                .is_some_and(|caching| caching.must_close(cx))
+            if let Some(caching) = &mut self.caching
+                && caching.must_close(cx)
             {
                 return Poll::Ready(ConnectionEnd::Dropped(
                     "the client may have cached keys that are moving to another shard",
@@ -398,10 +396,8 @@ impl Connection {
         if identity.is_anonymous() {
             return (!commands.is_empty()).then(|| (identity.clone(), None));
         }
-        let reservation =
-            self.group_search
-                .as_mut()?
-                .reserve(identity, commands, self.replies.reply_count())?;
+        let search = self.group_search.as_mut()?;
+        let reservation = search.reserve(identity, commands, self.replies.reply_count())?;
         Some((identity.clone(), Some(reservation)))
     }
 

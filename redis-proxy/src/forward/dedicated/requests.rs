@@ -383,17 +383,13 @@ impl Requests {
                     self.body_due = true;
                     self.route = Route::Drop;
                 }
-                Ok(Some(RequestEvent::Head(head))) if self.why_not_forwarded(&head).is_some() => {
-                    self.not_forwarded = self.why_not_forwarded(&head);
-                    self.first = Some(head);
-                    break;
-                }
-                Ok(Some(RequestEvent::Head(head))) if self.is_held(&head) => {
-                    self.first = Some(head);
-                    self.write_pause.stalled = true;
-                    break;
-                }
                 Ok(Some(RequestEvent::Head(head))) => {
+                    self.not_forwarded = self.why_not_forwarded(&head);
+                    self.write_pause.stalled = self.not_forwarded.is_none() && self.is_held(&head);
+                    if self.not_forwarded.is_some() || self.write_pause.stalled {
+                        self.first = Some(head);
+                        break;
+                    }
                     self.body_due = true;
                     self.track_command(&head, &mut passed);
                     self.route = self.route_command(&head, output, &mut passed);

@@ -68,24 +68,16 @@ impl Append {
     }
 
     fn apply_response(&self, response: Result<Appended, AppendError>) -> Result<Offset, EndReason> {
-        match response {
-            Ok(Appended {
-                end,
-                sent_at,
-                duplicate,
-                ..
-            }) => {
-                let terms = self.keeper.terms();
-                self.session
-                    .hold
-                    .on_appended(end, sent_at, duplicate, terms.duration, terms.margin);
-                if !duplicate {
-                    self.keeper.renewed(sent_at);
-                }
-                Ok(end)
-            }
-            Err(AppendError::Fenced(why)) => Err(EndReason::Fenced(why)),
-            Err(refused @ AppendError::Refused { .. }) => Err(EndReason::AppendRefused(refused.to_string())),
+        let appended = response.map_err(|error| match error {
+            AppendError::Fenced(why) => EndReason::Fenced(why),
+            refused @ AppendError::Refused { .. } => EndReason::AppendRefused(refused.to_string()),
+        })?;
+        let (end, sent_at) = (appended.end, appended.sent_at);
+        let (hold, terms) = (&self.session.hold, self.keeper.terms());
+        hold.on_appended(end, sent_at, appended.duplicate, terms.duration, terms.margin);
+        if !appended.duplicate {
+            self.keeper.renewed(sent_at);
         }
+        Ok(end)
     }
 }

@@ -283,8 +283,7 @@ impl Capture {
 
     async fn ack(&mut self) {
         // Acknowledge only committed bytes, because the master counts acknowledged bytes for WAIT.
-        let captured_counts = planted::on("h12_ack_captured");
-        let acked = if captured_counts {
+        let acked = if planted::on("h12_ack_captured") {
             self.buffer.captured()
         } else {
             self.buffer.committed()
@@ -352,15 +351,9 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
             }
             Err(AttachError::NotNow(why) | AttachError::NotContinued(why)) => {
                 let failed = "the server refuses the proxy's replication link";
-                retry.failed(
-                    env.now(),
-                    remedy::warning(
-                        Topic::Outage,
-                        failed,
-                        &Diagnosis::of_reply(&why, &why),
-                        &target.upstream,
-                    ),
-                );
+                let diagnosis = Diagnosis::of_reply(&why, &why);
+                let warning = remedy::warning(Topic::Outage, failed, &diagnosis, &target.upstream);
+                retry.failed(env.now(), warning);
                 reached_at = env.now();
             }
             Err(AttachError::Gone(why)) => {

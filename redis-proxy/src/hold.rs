@@ -172,12 +172,8 @@ impl Hold {
         let result = self.change_state(|state| {
             is_awaited = !state.waiting.is_empty();
             // The proxy also sends barriers for which no client waits.
-            if state
-                .waiting
-                .iter()
-                .rev()
-                .any(|(waited_for, _)| *waited_for == batch)
-            {
+            let mut newest_first = state.waiting.iter().rev();
+            if newest_first.any(|(waited_for, _)| *waited_for == batch) {
                 state.timer.start(batch, at);
             }
             state.gate.on_barrier_reply(batch, barrier_offset, at, round)

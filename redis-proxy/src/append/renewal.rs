@@ -83,11 +83,8 @@ impl LeaseKeeper {
     /// Waits until the journal says that the epoch is fenced. Cancel-safe.
     pub async fn fenced(&self) -> String {
         let mut fenced = self.shared.fenced.subscribe();
-        let why = match fenced.wait_for(Option::is_some).await {
-            Ok(why) => why.clone(),
-            Err(_) => None,
-        };
-        why.unwrap_or_default()
+        let why = fenced.wait_for(Option::is_some).await;
+        why.ok().and_then(|why| why.clone()).unwrap_or_default()
     }
 }
 

@@ -227,7 +227,10 @@ impl Link {
         let outcome = loop {
             self.conn.write_all(&out).await.map_err(unreachable)?;
             out.clear();
-            self.read_into_buffer().await?;
+            let read = self.conn.read_buf(&mut self.buffered).await;
+            if read.map_err(unreachable)? == 0 {
+                return Err(unreachable("it closed the connection"));
+            }
             if handshake.awaits_psync() && self.buffered.first() == Some(&b'\n') {
                 let why = format!(
                     "the server's replication backlog no longer has the bytes after offset {}",
@@ -248,14 +251,6 @@ impl Link {
             ))),
             HandshakeOutcome::Retry(why) => Err(AttachError::NotNow(why)),
             HandshakeOutcome::Refused(why) => Err(AttachError::NotContinued(why)),
-        }
-    }
-
-    async fn read_into_buffer(&mut self) -> Result<(), AttachError> {
-        match self.conn.read_buf(&mut self.buffered).await {
-            Ok(0) => Err(unreachable("it closed the connection")),
-            Ok(_) => Ok(()),
-            Err(e) => Err(unreachable(e)),
         }
     }
 

@@ -32,6 +32,10 @@ pub enum OverlapError {
     },
 }
 
+fn not_read(why: impl ToString) -> OverlapError {
+    OverlapError::NotRead(why.to_string())
+}
+
 /// Reads the server's stream between the offsets `from` and `to` on `link`, and compares those bytes with the journal.
 ///
 /// # Errors
@@ -50,14 +54,8 @@ pub async fn compare(
     let comparing = async {
         let mut server = BytesMut::with_capacity(wanted);
         while server.len() < wanted {
-            match link.read(&mut server).await {
-                Ok(0) => {
-                    return Err(OverlapError::NotRead(
-                        "the server closed the replication link".to_owned(),
-                    ));
-                }
-                Ok(_) => {}
-                Err(e) => return Err(OverlapError::NotRead(e.to_string())),
+            if link.read(&mut server).await.map_err(not_read)? == 0 {
+                return Err(not_read("the server closed the replication link"));
             }
         }
         let journal = journal_bytes(client, from, to).await?;
@@ -76,9 +74,7 @@ pub async fn compare(
             }
         }
     };
-    env.timeout(OVERLAP_DEADLINE, comparing)
-        .await
-        .map_err(|e| OverlapError::NotRead(e.to_string()))?
+    env.timeout(OVERLAP_DEADLINE, comparing).await.map_err(not_read)?
 }
 
 /// Returns the journal's bytes from `from` to `to`, without any that were trimmed.
@@ -98,7 +94,7 @@ async fn journal_bytes(client: &Client, mut from: Offset, to: Offset) -> Result<
                 len = to.since(from).unwrap_or(0) as usize;
                 tail = client.tail_at_leader(from);
             }
-            Err(e) => return Err(OverlapError::NotRead(e.to_string())),
+            Err(e) => return Err(not_read(e)),
         }
     }
     if bytes.len() < len {

@@ -31,11 +31,7 @@ impl HoldTimer {
     /// Records the released batches. Calls `read_clock` once, and only if there is such a batch.
     pub(crate) fn finish(&mut self, released: Released, read_clock: impl FnOnce() -> BootTime) {
         let end = released.end.min(released.invalidated_end);
-        let count = self
-            .held
-            .iter()
-            .take_while(|(batch, _)| batch.get() < end)
-            .count();
+        let count = self.held.partition_point(|(batch, _)| batch.get() < end);
         if count > 0 {
             let now = read_clock();
             for (_, since) in self.held.drain(..count) {

@@ -233,17 +233,13 @@ fn redact_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
 
 /// Like `redact_by_content`, for the replies inside an `EXEC`'s reply.
 fn redact_exec_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
-    let replies = elements(frame)?;
-    let shown: Vec<_> = replies
-        .iter()
-        .map(|reply| redact_by_content(reply, peers))
-        .collect();
-    let is_changed = shown.iter().any(Option::is_some);
-    let all = replies.into_iter().zip(shown);
-    let all: Vec<_> = all
-        .map(|(reply, shown)| shown.unwrap_or_else(|| reply.to_vec()))
-        .collect();
-    is_changed.then(|| array(&all))
+    let (mut replies, mut is_changed) = (Vec::new(), false);
+    for reply in elements(frame)? {
+        let shown = redact_by_content(reply, peers);
+        is_changed |= shown.is_some();
+        replies.push(shown.unwrap_or_else(|| reply.to_vec()));
+    }
+    is_changed.then(|| array(&replies))
 }
 
 /// Returns the content of a string frame.
@@ -369,10 +365,8 @@ impl<'a> Entry<'a> {
     /// arguments. An entry for that script is shown as the original WAIT.
     fn show(&self) -> Option<Vec<u8>> {
         let mut fields: Vec<Vec<u8>> = self.fields.iter().map(|field| field.to_vec()).collect();
-        if wait::MONITOR_PREFIXES
-            .iter()
-            .any(|script| self.command.starts_with(script))
-        {
+        let begins_command = |script: &&str| self.command.starts_with(*script);
+        if wait::MONITOR_PREFIXES.iter().any(begins_command) {
             fields[3] = array(elements(&fields[3])?.get(3..)?);
         }
         Some(array(&fields))

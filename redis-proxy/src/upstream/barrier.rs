@@ -86,19 +86,15 @@ impl BarrierTimeout {
         result: BarrierResult,
         now: BootTime,
     ) -> Result<Option<Offset>, EndReason> {
+        let failing_since = self.failing_since.take().unwrap_or(now);
         let why = match result {
             BarrierResult::Failed(why) => why,
             BarrierResult::Changed(why) => return Err(EndReason::ServerChanged(why)),
-            BarrierResult::Offset(offset) => {
-                self.failing_since = None;
-                return Ok(Some(offset));
-            }
-            BarrierResult::Busy(_) | BarrierResult::NoReply => {
-                self.failing_since = None;
-                return Ok(None);
-            }
+            BarrierResult::Offset(offset) => return Ok(Some(offset)),
+            BarrierResult::Busy(_) | BarrierResult::NoReply => return Ok(None),
         };
-        let failing = now.since(*self.failing_since.get_or_insert(now));
+        self.failing_since = Some(failing_since);
+        let failing = now.since(failing_since);
         tracing::debug!(
             why,
             ?failing,

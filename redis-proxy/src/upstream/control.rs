@@ -93,10 +93,8 @@ impl Control {
     pub async fn call_all(&mut self, commands: &[&[&[u8]]], deadline: Duration) -> io::Result<Vec<Value>> {
         self.check_in_step()?;
         let env = self.env.clone();
-        let result = match env.timeout(deadline, self.exchange(commands)).await {
-            Ok(result) => result,
-            Err(elapsed) => Err(timed_out(elapsed)),
-        };
+        let result = env.timeout(deadline, self.exchange(commands)).await;
+        let result = result.unwrap_or_else(|elapsed| Err(timed_out(elapsed)));
         self.failed = result.is_err();
         result
     }
@@ -117,10 +115,8 @@ impl Control {
         }
         self.failed = true;
         let error = reply.and_then(Value::as_error).unwrap_or_default();
-        Err(io::Error::other(Diagnosis::of_reply(
-            error,
-            format!("RESET was answered with {reply:?}"),
-        )))
+        let message = format!("RESET was answered with {reply:?}");
+        Err(io::Error::other(Diagnosis::of_reply(error, message)))
     }
 
     /// Returns the bare connection, and the bytes that were received after the last reply.
@@ -289,11 +285,9 @@ fn timed_out(elapsed: redoubt_env::Elapsed) -> io::Error {
 /// # Errors
 /// When one of the replies is `BUSY` or `LOADING`. A retry may succeed.
 pub(crate) fn reject_busy_replies(replies: &[Value]) -> io::Result<()> {
-    let busy = replies
-        .iter()
-        .filter_map(Value::as_error)
-        .find(|e| is_busy_or_loading(e));
-    busy.map_or(Ok(()), |error| {
-        Err(io::Error::other(Diagnosis::of_reply(error, error)))
-    })
+    let mut errors = replies.iter().filter_map(Value::as_error);
+    match errors.find(|error| is_busy_or_loading(error)) {
+        Some(error) => Err(io::Error::other(Diagnosis::of_reply(error, error))),
+        None => Ok(()),
+    }
 }

@@ -153,13 +153,9 @@ impl Login {
                  send the server ACL SETUSER {user} on >PASSWORD …"
             );
         }
-        io::Error::new(
-            io::ErrorKind::PermissionDenied,
-            Diagnosis::of_reply(
-                error,
-                format!("the server refuses the login of the user {user}: {error}"),
-            ),
-        )
+        let message = format!("the server refuses the login of the user {user}: {error}");
+        let diagnosis = Diagnosis::of_reply(error, message);
+        io::Error::new(io::ErrorKind::PermissionDenied, diagnosis)
     }
 }
 

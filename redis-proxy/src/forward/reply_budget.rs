@@ -228,7 +228,7 @@ mod tests {
         assert!(most.is_evicted() && !fewer.is_evicted() && !last.is_evicted());
         assert!(!fewer.must_wait());
         drop((most, fewer, last));
-        assert_eq!((budget.used(), budget.lock().accounts.len()), (0, 0));
+        assert_eq!((budget.used(), lock(&budget.state).accounts.len()), (0, 0));
     }
 
     #[test]

@@ -18,7 +18,7 @@ const DECAY_DIVISOR: usize = 16;
 /// The limit on one client's commands in flight.
 #[derive(Debug, Default)]
 pub(super) struct InFlightLimit {
-    /// The number of complete replies. Each of them raises the limit by one.
+    /// The number of complete replies, counted up to the highest limit. Each of them raises the limit by one.
     replies: usize,
     /// The size of the largest recent reply. It decays with each later reply.
     largest: usize,
@@ -34,7 +34,7 @@ impl InFlightLimit {
         if ends {
             let faded = self.largest - self.largest.div_ceil(DECAY_DIVISOR);
             self.largest = faded.max(self.current);
-            self.replies += 1;
+            self.replies = (self.replies + 1).min(SHARED_CLIENT_IN_FLIGHT_MAX);
             self.current = 0;
         }
     }

@@ -59,11 +59,9 @@ enum ProcessState {
 enum ClusterPhase {
     Starting,
     Healthy,
-    /// The cluster is shutting down. All kinds before index `stage` in [`ComponentKind::SHUTDOWN_ORDER`] have stopped. While the shutdown
-    /// waits for the replicas to catch up, `replicas_until` holds the deadline of that wait.
+    /// The cluster is shutting down. All kinds before index `stage` in [`ComponentKind::SHUTDOWN_ORDER`] have stopped.
     Ending {
         stage: usize,
-        replicas_until: Option<BootTime>,
     },
     Finished,
 }
@@ -85,6 +83,10 @@ pub(crate) struct Core {
     members: Vec<SupervisedComponent>,
     restart: RestartPolicy,
     phase: ClusterPhase,
+    /// While the shutdown waits for the replicas to catch up, the deadline of that wait.
+    replicas_until: Option<BootTime>,
+    /// The actions that the current step will return.
+    actions: Vec<Action>,
 }
 
 impl Core {
@@ -103,6 +105,8 @@ impl Core {
             members: parts.iter().map(member).collect(),
             restart,
             phase: ClusterPhase::Starting,
+            replicas_until: None,
+            actions: Vec::new(),
         }
     }
 
@@ -131,139 +135,129 @@ impl Core {
             ProcessState::Ending { kill_at, .. } => kill_at,
             _ => None,
         };
-        let replicas = match self.phase {
-            ClusterPhase::Ending { replicas_until, .. } => replicas_until,
-            _ => None,
-        };
         let members = self.members.iter().filter_map(member_deadline);
-        members.chain(replicas).min()
+        members.chain(self.replicas_until).min()
     }
 
     /// Applies an event and returns the actions to perform.
     pub(crate) fn step(&mut self, now: BootTime, event: Event) -> Vec<Action> {
-        let mut actions = Vec::new();
         match event {
-            Event::Begin => self.spawn_kinds(&[Journal], &mut actions),
-            Event::Bootstrapped => self.spawn_kinds(&[Replay], &mut actions),
-            Event::ReplayListens => self.spawn_kinds(&[Master, Replica, Proxy], &mut actions),
+            Event::Begin => self.spawn_kinds(&[Journal]),
+            Event::Bootstrapped => self.spawn_kinds(&[Replay]),
+            Event::ReplayListens => self.spawn_kinds(&[Master, Replica, Proxy]),
             Event::Healthy => {
                 if self.phase == ClusterPhase::Starting {
                     self.phase = ClusterPhase::Healthy;
-                    actions.push(Action::Publish);
+                    self.actions.push(Action::Publish);
                 }
             }
-            Event::Spawned { part, pid } => self.spawned(now, part, pid, &mut actions),
-            Event::NotSpawned { part, why } => self.not_spawned(now, part, &why, &mut actions),
-            Event::Exited { part, why } => self.exited(now, part, why, &mut actions),
-            Event::Start { part, ticket, dying } => self.start(part, ticket, dying, &mut actions),
-            Event::Stop { part, ticket } => self.stop(now, part, ticket, &mut actions),
-            Event::End => self.end(now, &mut actions),
-            Event::KillAll => self.kill_all(&mut actions),
-            Event::ReplicasCaughtUp => self.replicas_done(now, None, &mut actions),
-            Event::Tick => self.tick(now, &mut actions),
+            Event::Spawned { part, pid } => self.spawned(now, part, pid),
+            Event::NotSpawned { part, why } => self.not_spawned(now, part, &why),
+            Event::Exited { part, why } => self.exited(now, part, why),
+            Event::Start { part, ticket, dying } => self.start(part, ticket, dying),
+            Event::Stop { part, ticket } => self.stop(now, part, ticket),
+            Event::End => self.end(now),
+            Event::KillAll => self.kill_all(),
+            Event::ReplicasCaughtUp => self.replicas_done(now),
+            Event::Tick => self.tick(now),
         }
-        actions
+        std::mem::take(&mut self.actions)
     }
 
-    fn spawn_kinds(&mut self, kinds: &[ComponentKind], actions: &mut Vec<Action>) {
+    fn spawn_kinds(&mut self, kinds: &[ComponentKind]) {
         if self.is_ending() {
             return;
         }
         for (part, member) in self.members.iter_mut().enumerate() {
             if kinds.contains(&member.kind) && member.state == ProcessState::Down {
                 member.state = ProcessState::Spawning;
-                actions.push(Action::Spawn(part));
+                self.actions.push(Action::Spawn(part));
             }
         }
     }
 
-    fn publish(&self, actions: &mut Vec<Action>) {
+    fn publish(&mut self) {
         if self.is_up() {
-            actions.push(Action::Publish);
+            self.actions.push(Action::Publish);
         }
     }
 
-    fn spawned(&mut self, now: BootTime, part: usize, pid: u32, actions: &mut Vec<Action>) {
+    fn spawned(&mut self, now: BootTime, part: usize, pid: u32) {
         let ending = self.is_ending();
         let member = &mut self.members[part];
         member.state = ProcessState::Up { pid };
         if member.started_before {
-            actions.push(Action::Print(Notice::Started { part, pid }));
+            self.actions.push(Action::Print(Notice::Started { part, pid }));
         }
         member.started_before = true;
         let outcome = Ok(format!("{} runs as pid {pid}", member.name));
         let response = member.start_ticket.take().map(|t| Action::Respond(t, outcome));
         // Publish cluster.json before responding, because the client may read the file at once.
-        self.publish(actions);
-        actions.extend(response);
+        self.publish();
+        self.actions.extend(response);
         if ending {
-            self.request_stop(now, part, actions);
+            self.request_stop(now, part);
         }
     }
 
-    fn not_spawned(&mut self, now: BootTime, part: usize, why: &str, actions: &mut Vec<Action>) {
-        let restart_in = self.after_death(now, part, why, actions);
+    fn not_spawned(&mut self, now: BootTime, part: usize, why: &str) {
+        let restart_in = self.after_death(now, part, why);
         let member = &mut self.members[part];
         if let Some(ticket) = member.start_ticket.take() {
             let refusal = format!("{} can't be started: {why}", member.name);
-            actions.push(Action::Respond(ticket, Err(refusal)));
+            self.actions.push(Action::Respond(ticket, Err(refusal)));
         }
-        actions.push(Action::Print(Notice::NotStarted {
+        self.actions.push(Action::Print(Notice::NotStarted {
             part,
             why: why.to_owned(),
             restart_in,
         }));
-        self.advance(now, actions);
+        self.advance(now);
     }
 
-    fn exited(&mut self, now: BootTime, part: usize, why: String, actions: &mut Vec<Action>) {
+    fn exited(&mut self, now: BootTime, part: usize, why: String) {
         let mut response = None;
         match self.members[part].state {
             ProcessState::Ending { pid, .. } => {
                 let member = &mut self.members[part];
                 member.state = ProcessState::Down;
-                actions.push(Action::Print(Notice::Ended { part, pid }));
+                self.actions.push(Action::Print(Notice::Ended { part, pid }));
                 let ended = Ok(format!("{} (pid {pid}) has ended", member.name));
                 response = member.stop_ticket.take().map(|t| Action::Respond(t, ended));
             }
             ProcessState::Up { pid } => {
-                let mut restart_in = self.after_death(now, part, &why, actions);
+                let mut restart_in = self.after_death(now, part, &why);
                 let start_requested = self.members[part].start_ticket.is_some() && !self.is_ending();
                 if start_requested {
                     self.members[part].state = ProcessState::Spawning;
                     restart_in = Some(Duration::ZERO);
                 }
-                actions.push(Action::Print(Notice::Died {
+                self.actions.push(Action::Print(Notice::Died {
                     part,
                     pid,
                     why,
                     restart_in,
                 }));
-                actions.extend(start_requested.then_some(Action::Spawn(part)));
+                self.actions
+                    .extend(start_requested.then_some(Action::Spawn(part)));
             }
             ProcessState::Down | ProcessState::Spawning | ProcessState::Waiting { .. } => {}
         }
         // Publish cluster.json before responding, because the client may read the file at once.
-        self.publish(actions);
-        actions.extend(response);
+        self.publish();
+        self.actions.extend(response);
         let member = &mut self.members[part];
         if member.state != ProcessState::Spawning
             && let Some(ticket) = member.start_ticket.take()
         {
             let why = format!("{} was stopped by another request", member.name);
-            actions.push(Action::Respond(ticket, Err(why)));
+            self.actions.push(Action::Respond(ticket, Err(why)));
         }
-        self.advance(now, actions);
+        self.advance(now);
     }
 
     /// Decides whether and when a component without a process is restarted.
-    fn after_death(
-        &mut self,
-        now: BootTime,
-        part: usize,
-        why: &str,
-        actions: &mut Vec<Action>,
-    ) -> Option<Duration> {
+    fn after_death(&mut self, now: BootTime, part: usize, why: &str) -> Option<Duration> {
         let starting = self.phase == ClusterPhase::Starting;
         let ending = self.is_ending();
         let restart = self.restart;
@@ -275,7 +269,7 @@ impl Core {
         }
         if starting && (restart == RestartPolicy::Never || member.deaths >= DEATHS_MAX) {
             let why = why.to_owned();
-            actions.push(Action::GiveUp { part, why });
+            self.actions.push(Action::GiveUp { part, why });
             return None;
         }
         let RestartPolicy::After(delay) = restart else {
@@ -285,7 +279,7 @@ impl Core {
         Some(delay)
     }
 
-    fn start(&mut self, part: usize, ticket: Ticket, dying: bool, actions: &mut Vec<Action>) {
+    fn start(&mut self, part: usize, ticket: Ticket, dying: bool) {
         let ending = self.is_ending();
         let member = &mut self.members[part];
         let name = &member.name;
@@ -299,7 +293,7 @@ impl Core {
             ProcessState::Up { .. } if dying => format!("{name} is being started"),
             ProcessState::Up { pid } => {
                 let running = format!("{name} runs already, as pid {pid}");
-                actions.push(Action::Respond(ticket, Ok(running)));
+                self.actions.push(Action::Respond(ticket, Ok(running)));
                 return;
             }
             ProcessState::Ending { pid, .. } => {
@@ -309,20 +303,20 @@ impl Core {
             ProcessState::Down | ProcessState::Waiting { .. } => {
                 member.state = ProcessState::Spawning;
                 member.start_ticket = Some(ticket);
-                actions.push(Action::Spawn(part));
+                self.actions.push(Action::Spawn(part));
                 return;
             }
         };
-        actions.push(Action::Respond(ticket, Err(refusal)));
+        self.actions.push(Action::Respond(ticket, Err(refusal)));
     }
 
-    fn stop(&mut self, now: BootTime, part: usize, ticket: Ticket, actions: &mut Vec<Action>) {
+    fn stop(&mut self, now: BootTime, part: usize, ticket: Ticket) {
         let member = &mut self.members[part];
         let name = &member.name;
         let response = match member.state {
             ProcessState::Up { .. } => {
                 member.stop_ticket = Some(ticket);
-                self.request_stop(now, part, actions);
+                self.request_stop(now, part);
                 return;
             }
             ProcessState::Waiting { .. } => {
@@ -335,67 +329,61 @@ impl Core {
             ProcessState::Ending { pid, .. } => Err(format!("{name} (pid {pid}) is being stopped already")),
             ProcessState::Spawning => Err(format!("{name} is being started")),
         };
-        actions.push(Action::Respond(ticket, response));
+        self.actions.push(Action::Respond(ticket, response));
     }
 
-    fn request_stop(&mut self, now: BootTime, part: usize, actions: &mut Vec<Action>) {
+    fn request_stop(&mut self, now: BootTime, part: usize) {
         let member = &mut self.members[part];
         if let ProcessState::Up { pid } = member.state {
             let kill_at = Some(now.plus(stop_timeout(member.kind)));
             member.state = ProcessState::Ending { pid, kill_at };
-            actions.push(Action::Terminate(part));
+            self.actions.push(Action::Terminate(part));
         }
     }
 
-    fn set_stage(&mut self, stage: usize, replicas_until: Option<BootTime>) {
-        self.phase = ClusterPhase::Ending {
-            stage,
-            replicas_until,
-        };
+    fn begin_stage(&mut self, stage: usize) {
+        self.phase = ClusterPhase::Ending { stage };
+        self.replicas_until = None;
     }
 
-    fn end(&mut self, now: BootTime, actions: &mut Vec<Action>) {
+    fn end(&mut self, now: BootTime) {
         if self.is_ending() {
             return;
         }
-        self.set_stage(0, None);
-        actions.push(Action::Unpublish);
+        self.begin_stage(0);
+        self.actions.push(Action::Unpublish);
         for member in &mut self.members {
             if matches!(member.state, ProcessState::Waiting { .. }) {
                 member.state = ProcessState::Down;
             }
         }
-        self.advance(now, actions);
+        self.advance(now);
     }
 
-    fn kill_all(&mut self, actions: &mut Vec<Action>) {
+    fn kill_all(&mut self) {
         if !self.is_ending() {
-            actions.push(Action::Unpublish);
+            self.actions.push(Action::Unpublish);
         }
         // All components are killed at once, so no stage is left.
-        self.set_stage(ComponentKind::SHUTDOWN_ORDER.len(), None);
+        self.begin_stage(ComponentKind::SHUTDOWN_ORDER.len());
         for (part, member) in self.members.iter_mut().enumerate() {
             match member.state {
                 ProcessState::Up { pid } | ProcessState::Ending { pid, .. } => {
                     member.state = ProcessState::Ending { pid, kill_at: None };
-                    actions.push(Action::Kill(part));
+                    self.actions.push(Action::Kill(part));
                 }
                 ProcessState::Waiting { .. } => member.state = ProcessState::Down,
                 ProcessState::Down | ProcessState::Spawning => {}
             }
         }
-        self.finish_if_empty(actions);
+        self.finish_if_empty();
     }
 
     /// Advances the shutdown as far as possible without waiting.
-    fn advance(&mut self, now: BootTime, actions: &mut Vec<Action>) {
-        while let ClusterPhase::Ending {
-            stage,
-            replicas_until,
-        } = self.phase
-        {
+    fn advance(&mut self, now: BootTime) {
+        while let ClusterPhase::Ending { stage } = self.phase {
             let Some(kind) = ComponentKind::SHUTDOWN_ORDER.get(stage).copied() else {
-                self.finish_if_empty(actions);
+                self.finish_if_empty();
                 return;
             };
             let parts: Vec<_> = (0..self.members.len())
@@ -404,21 +392,21 @@ impl Core {
             let up = parts
                 .iter()
                 .any(|p| matches!(self.members[*p].state, ProcessState::Up { .. }));
-            if kind == Replica && up && replicas_until.is_none() && self.can_feed() {
-                self.set_stage(stage, Some(now.plus(LAST_BYTES_WAIT)));
-                actions.push(Action::WatchReplicas);
+            if kind == Replica && up && self.replicas_until.is_none() && self.can_feed() {
+                self.replicas_until = Some(now.plus(LAST_BYTES_WAIT));
+                self.actions.push(Action::WatchReplicas);
                 return;
             }
-            if kind == Replica && up && replicas_until.is_some() {
+            if kind == Replica && up && self.replicas_until.is_some() {
                 return;
             }
             for part in &parts {
-                self.request_stop(now, *part, actions);
+                self.request_stop(now, *part);
             }
             if parts.iter().any(|p| self.members[*p].state != ProcessState::Down) {
                 return;
             }
-            self.set_stage(stage + 1, None);
+            self.begin_stage(stage + 1);
         }
     }
 
@@ -431,53 +419,46 @@ impl Core {
     }
 
     /// Ends the wait for the replicas, because they have caught up or the time is up.
-    fn replicas_done(&mut self, now: BootTime, late: Option<Duration>, actions: &mut Vec<Action>) {
-        let ClusterPhase::Ending {
-            stage,
-            replicas_until: Some(_),
-        } = self.phase
-        else {
+    fn replicas_done(&mut self, now: BootTime) {
+        if self.replicas_until.take().is_none() {
             return;
-        };
-        if let Some(after) = late {
-            actions.push(Action::Print(Notice::ReplicasBehind { after }));
         }
-        self.set_stage(stage, None);
         for part in 0..self.members.len() {
             if self.members[part].kind == Replica {
-                self.request_stop(now, part, actions);
+                self.request_stop(now, part);
             }
         }
-        self.advance(now, actions);
+        self.advance(now);
     }
 
-    fn finish_if_empty(&mut self, actions: &mut Vec<Action>) {
+    fn finish_if_empty(&mut self) {
         if self.members.iter().all(|m| m.state == ProcessState::Down) {
             self.phase = ClusterPhase::Finished;
-            actions.push(Action::Finished);
+            self.actions.push(Action::Finished);
         }
     }
 
-    fn tick(&mut self, now: BootTime, actions: &mut Vec<Action>) {
+    fn tick(&mut self, now: BootTime) {
         for (part, member) in self.members.iter_mut().enumerate() {
             match member.state {
                 ProcessState::Waiting { at } if at <= now => {
                     member.state = ProcessState::Spawning;
-                    actions.push(Action::Spawn(part));
+                    self.actions.push(Action::Spawn(part));
                 }
                 ProcessState::Ending { pid, kill_at } if kill_at.is_some_and(|at| at <= now) => {
                     member.state = ProcessState::Ending { pid, kill_at: None };
                     let after = stop_timeout(member.kind);
-                    actions.push(Action::Print(Notice::Killed { part, pid, after }));
-                    actions.push(Action::Kill(part));
+                    self.actions
+                        .push(Action::Print(Notice::Killed { part, pid, after }));
+                    self.actions.push(Action::Kill(part));
                 }
                 _ => {}
             }
         }
-        if let ClusterPhase::Ending { replicas_until, .. } = self.phase
-            && replicas_until.is_some_and(|until| until <= now)
-        {
-            self.replicas_done(now, Some(LAST_BYTES_WAIT), actions);
+        if self.replicas_until.is_some_and(|until| until <= now) {
+            let after = LAST_BYTES_WAIT;
+            self.actions.push(Action::Print(Notice::ReplicasBehind { after }));
+            self.replicas_done(now);
         }
     }
 }

@@ -157,8 +157,7 @@ fn print(journal: &JournalName, listed: &ArchiveListing) {
     if listed.bases.is_empty() {
         return;
     }
-    let mut table = output::borderless_table();
-    table.set_header(["BASE AT", "TRANSACTION", "TIME", "KEYS", "BYTES", "SERVER"]);
+    let mut table = output::headed_table(["BASE AT", "TRANSACTION", "TIME", "KEYS", "BYTES", "SERVER"]);
     for base in &listed.bases {
         table.add_row([
             &base.offset.to_string(),

@@ -334,7 +334,7 @@ pub(crate) enum Destination {
 }
 
 /// How a dataset of the past is restored into a server that is in use.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 #[command(next_help_heading = "Into a server that is in use (--into redis://…)")]
 pub(crate) struct Merge {
     /// Keep the server's existing keys, and restore only the keys that it lacks.
@@ -364,29 +364,6 @@ pub(crate) struct Merge {
     /// The directory where the dataset is built before it is sent. It needs space for the RDB [default: the current directory].
     #[arg(long, value_name = "DIRECTORY", requires = "into")]
     pub(crate) dir: Option<PathBuf>,
-}
-
-impl Merge {
-    /// Whether any flag is set that applies only to a server that is in use.
-    pub(crate) fn has_any_flag(&self) -> bool {
-        let Merge {
-            keep,
-            replace,
-            only_db,
-            only_prefix,
-            password_file,
-            into_ca,
-            into_cert,
-            into_key,
-            dir,
-        } = self;
-        let files = [password_file, into_ca, into_cert, into_key, dir];
-        *keep
-            || *replace
-            || !only_db.is_empty()
-            || !only_prefix.is_empty()
-            || files.into_iter().any(Option::is_some)
-    }
 }
 
 /// The formats that a plain Redis loads.

@@ -121,12 +121,18 @@ fn subject(role: Role, name: &str, days: u32) -> Subject {
 /// Opens or creates the CA in `dir`. Also returns whether it is new.
 fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
     let read = |name| small_files::read_text(env.files().as_ref(), &dir.join(name));
+    let unusable = |error: AuthorityError| {
+        Failure::failed(format!(
+            "the certificate authority in {} can't be used: {error}",
+            dir.display()
+        ))
+    };
     let (ca_pem, is_new) = match (read(CA), read(CA_KEY)) {
         (Ok(cert), Ok(key)) => (Pem { cert, key }, false),
         (Err(a), Err(b)) if [a.kind(), b.kind()] == [io::ErrorKind::NotFound; 2] => {
             // Each CA has a unique name, so a peer can report that a certificate comes from another CA.
             let name = format!("Redoubt cluster {:08x}", env.random_nonzero() as u32);
-            let new = Authority::create(&name, now(env)).map_err(|e| unusable(dir, &e))?;
+            let new = Authority::create(&name, now(env)).map_err(unusable)?;
             env.files().create_dir(dir).map_err(Failure::at("make", dir))?;
             write(&dir.join(CA_KEY), &new.key)?;
             write(&dir.join(CA), &new.cert)?;
@@ -136,8 +142,7 @@ fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
         (Err(error), _) => return Err(Failure::at("read", &dir.join(CA))(error)),
         (_, Err(error)) => return Err(Failure::at("read", &dir.join(CA_KEY))(error)),
     };
-    let authority = Authority::open(&ca_pem).map_err(|e| unusable(dir, &e))?;
-    Ok((authority, is_new))
+    Ok((Authority::open(&ca_pem).map_err(unusable)?, is_new))
 }
 
 fn sign(
@@ -192,13 +197,6 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
 fn now(env: &Env) -> OffsetDateTime {
     let seconds = env.wall().ms() / 1000;
     OffsetDateTime::from_unix_timestamp(seconds as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH)
-}
-
-fn unusable(dir: &Path, error: &AuthorityError) -> Failure {
-    Failure::failed(format!(
-        "the certificate authority in {} can't be used: {error}",
-        dir.display()
-    ))
 }
 
 /// The certificates of a cluster on one machine. `dev up` issues new ones at each start.

@@ -3,7 +3,7 @@
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
-use redoubt_client::{Client, CompactionStatus, Reason, WriterError};
+use redoubt_client::{Client, Reason, WriterError};
 use redoubt_env::Env;
 use redoubt_types::BaseName;
 use redoubt_types::limits::COMPACTION_OFFER_EVERY;
@@ -20,8 +20,6 @@ const IDLE_MAX: Duration = COMPACTION_OFFER_EVERY.saturating_mul(3);
 /// When there is nothing to compact, when no replay process finishes the compaction in time, or when the compaction fails. The base and all
 /// editlogs are then unchanged.
 pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result<(), Failure> {
-    let unavailable =
-        |e: &dyn std::fmt::Display| Failure::unavailable(format!("can't request a compaction: {e}"));
     let before = client.describe(REQUEST_TIMEOUT).await;
     let before = before.map_err(|e| Failure::from_client_error("can't request a compaction", &e))?;
     let old = before.base.as_ref().map(|b| b.name);
@@ -31,7 +29,7 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
             message,
             ..
         } => Failure::failed(message),
-        e => unavailable(&e),
+        e => Failure::unavailable(format!("can't request a compaction: {e}")),
     })?;
     if timeout.is_zero() {
         output::line_about(client.journal(), "a compaction is requested");
@@ -44,7 +42,8 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
         env.sleep(POLL_INTERVAL).await;
         // Read the status before the base. In the opposite order, the compaction could end between the two reads. The loop would then see
         // the old base and the state `idle`, and would request a second compaction.
-        let compaction = compaction_status(client).await;
+        let statuses = client.status().await;
+        let compaction = statuses.into_iter().find_map(|(_, status)| status.ok()?.fold);
         if report_new_base(client, old).await {
             return Ok(());
         }
@@ -86,23 +85,14 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
 
 /// Whether the journal has a base other than `old`. Prints the new base.
 async fn report_new_base(client: &Client, old: Option<BaseName>) -> bool {
-    let Ok(journal) = client.describe(REQUEST_TIMEOUT).await else {
+    let described = client.describe(REQUEST_TIMEOUT).await.ok();
+    let Some(base) = described.and_then(|journal| journal.base.filter(|base| Some(base.name) != old)) else {
         return false;
     };
-    match journal.base {
-        Some(base) if Some(base.name) != old => {
-            let (at, keys, bytes, server) = (base.at(), base.keys, base.bytes, base.server);
-            let text = format!(
-                "the journal has a new base at offset {at}: {keys} keys, {bytes} bytes of RDB, written by {server}"
-            );
-            output::line_about(client.journal(), &text);
-            true
-        }
-        _ => false,
-    }
-}
-
-async fn compaction_status(client: &Client) -> Option<CompactionStatus> {
-    let all = client.status().await;
-    all.into_iter().find_map(|(_, status)| status.ok()?.fold)
+    let (at, keys, bytes, server) = (base.at(), base.keys, base.bytes, base.server);
+    let text = format!(
+        "the journal has a new base at offset {at}: {keys} keys, {bytes} bytes of RDB, written by {server}"
+    );
+    output::line_about(client.journal(), &text);
+    true
 }

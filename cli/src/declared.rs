@@ -50,11 +50,8 @@ impl Declared {
     }
 
     pub(crate) fn virtual_ips(&self, journal: &str) -> Vec<IpAddr> {
-        let addresses = self
-            .0
-            .get(journal)
-            .into_iter()
-            .flat_map(|instance| &instance.server.addresses);
+        let instance = self.0.get(journal);
+        let addresses = instance.iter().flat_map(|instance| &instance.server.addresses);
         addresses.map(|address| address.ip).collect()
     }
 }
@@ -84,12 +81,8 @@ impl DeclaredReader {
             let records = entries.iter().filter(|(key, _)| key.starts_with(RECORDS));
             let instances =
                 records.filter_map(|(_, value)| Some(serde_json::from_str::<Record>(value).ok()?.instance));
-            self.latest = Declared(
-                instances
-                    .filter(|found| found.journal)
-                    .map(|found| (found.name.clone(), found))
-                    .collect(),
-            );
+            let journaled = instances.filter(|found| found.journal);
+            self.latest = Declared(journaled.map(|found| (found.name.clone(), found)).collect());
         }
         &self.latest
     }

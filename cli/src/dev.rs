@@ -74,11 +74,11 @@ pub(crate) async fn down(env: &Env, dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let paths = resolve_paths(dir)?;
-    if let Some(response) = control::send_request(&paths, &Request::Down).await? {
-        let _lock = wait_for_lock(env, &paths).await?;
+    let response = control::send_request(&paths, &Request::Down).await?;
+    let _lock = wait_for_lock(env, &paths).await?;
+    if let Some(response) = response {
         return print_response(response);
     }
-    let _lock = wait_for_lock(env, &paths).await?;
     up::remove_cluster_file(env.files().as_ref(), &paths)?;
     let had_orphans = orphans::stop_all(env, &paths).await?;
     control::remove(env, &paths);

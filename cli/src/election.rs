@@ -38,15 +38,10 @@ pub(crate) fn lacks_confirmation(responses: &[NodeResponse]) -> bool {
 
 /// Whether the leader is so new that the serving cell and its `standbys` have not all reported to it yet.
 pub(crate) fn awaits_cells(survey: &Survey, standbys: usize) -> bool {
-    let Survey {
-        responses, vitals, ..
-    } = survey;
-    let mut statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
+    let mut statuses = survey.responses.iter().flat_map(|(_, status)| status);
     statuses.any(|status| {
-        let is_new_leader = vitals
-            .get(&status.identity.node)
-            .is_some_and(|vitals| vitals.is_new_leader);
-        is_new_leader && status.cells.len() <= standbys
+        let vitals = survey.vitals.get(&status.identity.node);
+        vitals.is_some_and(|vitals| vitals.is_new_leader) && status.cells.len() <= standbys
     })
 }
 

@@ -167,8 +167,7 @@ pub(crate) async fn run(env: &Env, args: &Health, output: Output) -> Result<(), 
 }
 
 fn render(survey: &Survey) -> String {
-    let mut table = output::borderless_table();
-    table.set_header([
+    let mut table = output::headed_table([
         "JOURNAL",
         "VERDICT",
         "SERVING",

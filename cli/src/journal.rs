@@ -53,11 +53,7 @@ pub(crate) async fn default_journal_of(env: &Env, journal: Journal) -> Result<Jo
     if journal.journal.is_default() {
         return Ok(journal);
     }
-    let mut default = Journal {
-        endpoints: journal.endpoints,
-        journal: JournalName::default(),
-        cluster: None,
-    };
+    let mut default = Journal::default_at(journal.endpoints, None);
     if let Some(wanted) = journal.cluster {
         let list = crate::connect::client(env, default.clone())
             .journals(RPC_DEADLINE)

@@ -24,8 +24,13 @@ const STEP_INTERVAL: Duration = Duration::from_millis(300);
 /// # Errors
 /// When the change is refused or not complete in time. After a timeout, running the same command again continues the change.
 pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure> {
+    let (MemberCommand::List { journal, .. }
+    | MemberCommand::Add { journal, .. }
+    | MemberCommand::Remove { journal, .. }
+    | MemberCommand::Move { journal, .. }
+    | MemberCommand::Replace { journal, .. }) = &command;
     // The command changes the members of the journal `default`. All named journals then adopt the same members.
-    let journal = crate::journal::default_journal_of(env, command.journal().clone()).await?;
+    let journal = crate::journal::default_journal_of(env, journal.clone()).await?;
     let client = client(env, journal.clone());
     match command {
         MemberCommand::List { output, .. } => list(&client, journal.cluster, output).await?,
@@ -216,8 +221,7 @@ async fn list(client: &Client, cluster: Option<ClusterId>, output: Output) -> Re
         output::line(&serde_json::to_string(&members).unwrap_or_default());
         return Ok(());
     }
-    let mut table = output::borderless_table();
-    table.set_header(["MEMBER", "ADDRESS", "ID", "VOTES", "FOLLOWS"]);
+    let mut table = output::headed_table(["MEMBER", "ADDRESS", "ID", "VOTES", "FOLLOWS"]);
     for m in members {
         let follows = match (m.follows, m.lacks_entries, m.heard_ms_ago) {
             ("lags", Some(lacks), _) => format!("lags by {lacks} entries"),

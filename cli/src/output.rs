@@ -55,6 +55,13 @@ pub(crate) fn borderless_table() -> Table {
     table
 }
 
+/// Returns a table without borders, with these column headings.
+pub(crate) fn headed_table<const N: usize>(headings: [&str; N]) -> Table {
+    let mut table = borderless_table();
+    table.set_header(headings);
+    table
+}
+
 /// The minimum interval between messages that differ only in their numbers.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -22,7 +22,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Restores a past moment into the file or server that `args` names.
 pub(crate) async fn run(env: &Env, args: Restore) -> Result<(), Failure> {
     if let Some(Destination::Empty(into)) = &args.into
-        && args.merge.has_any_flag()
+        && args.merge != Merge::default()
     {
         return Err(Failure::failed(format!(
             "the flags that keep or select keys can't be used with --into {into}, which makes an exact copy. To write into a \

@@ -41,10 +41,8 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
                 SettingKind::Parameter => SettingName::Parameter(name.to_ascii_lowercase().into()),
             };
             let mut was_kept = false;
-            change(env, journal, |settings| {
-                was_kept |= settings.forget(&name).is_some()
-            })
-            .await?;
+            let forget = |settings: &mut Settings| was_kept |= settings.forget(&name).is_some();
+            change(env, journal, forget).await?;
             if !was_kept {
                 return Err(Failure::failed(format!(
                     "the {name} is not stored in the journal: see `redoubt settings list`"

@@ -42,6 +42,17 @@ pub(crate) struct Journal {
     pub(crate) cluster: Option<ClusterId>,
 }
 
+impl Journal {
+    /// Selects the journal `default` on these nodes.
+    pub(crate) fn default_at(endpoints: Endpoints, cluster: Option<ClusterId>) -> Journal {
+        Journal {
+            endpoints,
+            journal: JournalName::default(),
+            cluster,
+        }
+    }
+}
+
 /// The source to read: a journal's nodes, or its archive.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Source {

@@ -20,10 +20,6 @@ pub(crate) struct Health {
 impl Health {
     /// Selects the nodes, whatever their cluster.
     pub(crate) fn nodes(&self) -> Journal {
-        Journal {
-            endpoints: self.endpoints.clone(),
-            journal: JournalName::default(),
-            cluster: None,
-        }
+        Journal::default_at(self.endpoints.clone(), None)
     }
 }

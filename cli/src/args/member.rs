@@ -81,15 +81,3 @@ pub(crate) enum MemberCommand {
         timeout: Duration,
     },
 }
-
-impl MemberCommand {
-    /// Returns the nodes that the command is sent to.
-    pub(crate) fn journal(&self) -> &Journal {
-        let (Self::List { journal, .. }
-        | Self::Add { journal, .. }
-        | Self::Remove { journal, .. }
-        | Self::Move { journal, .. }
-        | Self::Replace { journal, .. }) = self;
-        journal
-    }
-}

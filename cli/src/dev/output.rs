@@ -47,8 +47,7 @@ impl DevOutput {
     }
 
     fn table(&self, cluster: &Cluster, health: &[Health]) -> String {
-        let mut table = output::borderless_table();
-        table.set_header(["COMPONENT", "ADDRESS", "METRICS", "PID", "HEALTH"]);
+        let mut table = output::headed_table(["COMPONENT", "ADDRESS", "METRICS", "PID", "HEALTH"]);
         for (component, health) in cluster.components.iter().zip(health) {
             let pid = component.pid.map_or_else(|| "-".to_owned(), |p| p.to_string());
             let health = match health {
@@ -131,13 +130,12 @@ impl DevOutput {
             Notice::ReplicasBehind { .. } => ("replicas_behind", None, None, None),
         };
         let name = part.map(|p| self.parts[p].name.as_str());
-        let message = describe_notice(notice, name.unwrap_or_default());
         self.event(EventLine {
             event,
             name,
             pid,
             again_in_ms: restart_in.map(duration::ms),
-            message: &message,
+            message: &describe_notice(notice, name.unwrap_or_default()),
         });
     }
 

@@ -164,7 +164,9 @@ impl Supervisor {
             TaskEvent::Core(event) => self.handle(event).await,
             TaskEvent::Healthy(health) => {
                 self.handle(Event::Healthy).await;
-                self.report_healthy(&health);
+                let took = self.env.now().since(self.started_at);
+                self.printer
+                    .report_healthy(&self.cluster(), &health, &self.setup.paths, took);
             }
             TaskEvent::Failed(failure) => self.fail(failure).await,
             TaskEvent::TimedOut(health) => self.fail(self.timeout_failure(&health)).await,
@@ -234,8 +236,7 @@ impl Supervisor {
                         }
                     }
                     Action::GiveUp { part, why } => {
-                        let why = self.startup_failure(part, &why);
-                        self.record_failure(&why);
+                        self.record_failure(&self.startup_failure(part, &why));
                         self.background_task = None;
                         events.push_back(Event::End);
                     }
@@ -303,12 +304,6 @@ impl Supervisor {
         if let Err(e) = remove_cluster_file(self.env.files().as_ref(), &self.setup.paths) {
             output::note(&e.to_string());
         }
-    }
-
-    fn report_healthy(&self, health: &[Health]) {
-        let took = self.env.now().since(self.started_at);
-        self.printer
-            .report_healthy(&self.cluster(), health, &self.setup.paths, took);
     }
 
     /// Returns the end of a component's log, indented.

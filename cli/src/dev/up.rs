@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::output;
 use crate::small_files;
 use crate::ui;
-use redoubt_env::files::{DirLock, Files, Mode, remove_if_present};
+use redoubt_env::files::{DirLock, Files, Mode, if_found, remove_if_present};
 use redoubt_env::{Env, Task};
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice};
@@ -171,12 +171,10 @@ pub(crate) fn remove_cluster_file(files: &dyn Files, paths: &Paths) -> Result<()
 /// Returns the layout that DIR was created with. For a new DIR, records and returns the requested layout.
 fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Up) -> Result<Layout, Failure> {
     let path = paths.layout();
-    let failed = |e: io::Error| Failure::io(format_args!("use {}", path.display()), &e);
-    let stored = match small_files::read(files, &path) {
-        Ok(content) => Some(serde_json::from_slice::<StoredLayout>(&content).map_err(|e| failed(e.into()))?),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => None,
-        Err(e) => return Err(failed(e)),
-    };
+    let failed = &Failure::at("use", &path);
+    let content = if_found(small_files::read(files, &path)).map_err(failed)?;
+    let stored = content.map(|content| serde_json::from_slice::<StoredLayout>(&content));
+    let stored = stored.transpose().map_err(|e| failed(e.into()))?;
     let layout =
         decide_layout(stored, options, &paths.dir().display().to_string()).map_err(Failure::failed)?;
     let current = StoredLayout {

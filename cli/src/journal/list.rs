@@ -125,8 +125,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, output: Output) -> Result<(),
 }
 
 fn print(view: &ListView<'_>) {
-    let mut table = output::borderless_table();
-    table.set_header([
+    let mut table = output::headed_table([
         "JOURNAL",
         "LEADER",
         "WRITER",

@@ -8,7 +8,6 @@ use crate::args::{DataCommand, Journal};
 use crate::failure::Failure;
 use crate::journal::default_client;
 use redoubt_env::Env;
-use redoubt_types::JournalName;
 
 pub(super) async fn run(env: &Env, command: DataCommand) -> Result<(), Failure> {
     let run = async {
@@ -19,11 +18,7 @@ pub(super) async fn run(env: &Env, command: DataCommand) -> Result<(), Failure> 
                 endpoints,
                 cluster,
             } => {
-                let nodes = Journal {
-                    endpoints: endpoints.into(),
-                    journal: JournalName::default(),
-                    cluster,
-                };
+                let nodes = Journal::default_at(endpoints.into(), cluster);
                 restore::export(env, &crate::connect::client(env, nodes), &source, &path).await
             }
             DataCommand::Restore {

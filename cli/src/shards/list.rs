@@ -71,14 +71,11 @@ impl ShardView {
             target: target.to_string(),
             slots: slots.to_string(),
         };
-        let outgoing = record
-            .outgoing
-            .as_ref()
-            .map(|it| view(journal, &it.target, &it.slots));
-        let incoming = record
-            .incoming
-            .as_ref()
-            .map(|it| view(&it.source, journal, &it.slots));
+        let moving = match (&record.outgoing, &record.incoming) {
+            (Some(outgoing), _) => Some(view(journal, &outgoing.target, &outgoing.slots)),
+            (None, Some(incoming)) => Some(view(&incoming.source, journal, &incoming.slots)),
+            (None, None) => None,
+        };
         ShardView {
             journal: journal.to_string(),
             slots: record.slots.to_string(),
@@ -91,7 +88,7 @@ impl ShardView {
             },
             master: master.map(|master| master.cell.address.clone()),
             standbys: standbys.map(|cell| cell.address.clone()).collect(),
-            moving: outgoing.or(incoming),
+            moving,
         }
     }
 
@@ -115,8 +112,7 @@ impl ShardView {
 
 /// Renders the shards of all `datasets`, and their slots with two owners or none.
 pub(crate) fn render(datasets: &[DatasetView], columns: Option<u16>) -> String {
-    let mut table = output::borderless_table();
-    table.set_header(["SHARD", "STATE", "MASTER", "STANDBYS", "SLOTS", "RANGES", "MOVE"]);
+    let mut table = output::headed_table(["SHARD", "STATE", "MASTER", "STANDBYS", "SLOTS", "RANGES", "MOVE"]);
     for dataset in datasets {
         table.add_rows(dataset.shards.iter().map(ShardView::row));
     }

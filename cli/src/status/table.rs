@@ -202,8 +202,7 @@ fn session(writer: &WriterView) -> String {
 }
 
 fn nodes(nodes: &[NodeView], columns: Option<u16>) -> String {
-    let mut table = output::borderless_table();
-    table.set_header(["NODE", "ADDRESS", "ROLE", "TAIL", "COMMITTED", "DISK", "VERSION"]);
+    let mut table = output::headed_table(["NODE", "ADDRESS", "ROLE", "TAIL", "COMMITTED", "DISK", "VERSION"]);
     for node in nodes {
         let role = node.role.as_deref().unwrap_or("unreachable");
         let role = match node.follows.filter(|follows| *follows != "level") {
@@ -249,8 +248,8 @@ fn adoption(view: &View) -> Option<String> {
 }
 
 fn replicas(replicas: &[ReplicaView], columns: Option<u16>) -> String {
-    let mut table = output::borderless_table();
-    table.set_header(["REPLICA", "REPLAY", "STATE", "ACKED", "LAG", "FULL SYNCS", "SEEN"]);
+    let mut table =
+        output::headed_table(["REPLICA", "REPLAY", "STATE", "ACKED", "LAG", "FULL SYNCS", "SEEN"]);
     for replica in replicas {
         table.add_row([
             &replica.address,
@@ -266,8 +265,7 @@ fn replicas(replicas: &[ReplicaView], columns: Option<u16>) -> String {
 }
 
 fn cells(cells: &[CellView], columns: Option<u16>) -> String {
-    let mut table = output::borderless_table();
-    table.set_header(["CELL", "ADDRESS", "ROLE", "LAG", "SERVER", "SEEN", "VERSION"]);
+    let mut table = output::headed_table(["CELL", "ADDRESS", "ROLE", "LAG", "SERVER", "SEEN", "VERSION"]);
     for cell in cells {
         let role = match (cell.writes, &cell.unfit) {
             _ if cell.is_silent => "silent",

@@ -5,6 +5,7 @@
 
 use super::answers::{self, Answer};
 use super::poller::Results;
+use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redoubt_client::{Client, Survey};
 use redoubt_env::Env;
@@ -52,18 +53,9 @@ pub(super) async fn poll(
                 let asked_at = env.now();
                 next_round = asked_at.plus(ROUND_INTERVAL);
                 for (index, node) in nodes.iter().enumerate() {
-                    pending.push(ask(index, node, &journal, asked_at));
+                    pending.push(node.survey(&journal).map(move |survey| (index, asked_at, survey)));
                 }
             }
         }
     }
-}
-
-async fn ask(
-    index: usize,
-    node: &Client,
-    journal: &JournalName,
-    asked_at: BootTime,
-) -> (usize, BootTime, Survey) {
-    (index, asked_at, node.survey(journal).await)
 }

@@ -78,7 +78,6 @@ impl File {
             text: &text,
             is_utf8,
             file: File::default(),
-            lines: BTreeMap::new(),
             problems: Vec::new(),
         };
         parser.parse_table(None, root.get_ref());
@@ -96,18 +95,17 @@ struct FileParser<'a> {
     text: &'a str,
     is_utf8: bool,
     file: File,
-    /// The line of each key, to detect duplicates. TOML treats `listen` and `Listen` as different keys, but this parser does not.
-    lines: BTreeMap<(Option<String>, String), usize>,
     problems: Vec<String>,
 }
 
 impl FileParser<'_> {
     fn parse_table(&mut self, table: Option<&str>, content: &DeTable<'_>) {
+        // The line of each key, to detect duplicates. TOML treats `listen` and `Listen` as different keys, but this parser does not.
+        let mut lines = BTreeMap::<String, usize>::new();
         for (key, value) in content {
             let line = line_at(self.text, key.span().start);
             let key = key.get_ref().to_lowercase().replace('_', "-");
-            let place = (table.map(str::to_owned), key.clone());
-            if let Some(first) = self.lines.insert(place, line) {
+            if let Some(first) = lines.insert(key.clone(), line) {
                 let (first, line) = (first.min(line), first.max(line));
                 self.problems
                     .push(format!("{key:?} in line {line} is already set in line {first}"));

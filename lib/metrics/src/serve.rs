@@ -85,17 +85,13 @@ where
     let limits = port.ports.limits(OPEN_MAX, OPEN_MAX / 2);
     let mut listener = Limited::wrap(env, listener, "metrics", Protocol::Http, limits);
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr());
-    // Only a few pages are built at a time. Health checks need no permit, so they never wait for a page.
-    let page_permits = Arc::new(Semaphore::new(METRICS_CONNECTIONS_MAX));
-    let reloads = port.ports.reloads;
-    let page = move || {
-        let (page_permits, page, reloads) = (Arc::clone(&page_permits), page(), reloads.clone());
-        async move {
-            let _permit = page_permits.acquire().await;
-            with_expiries(page.await, &reloads).with_version()
-        }
-    };
-    let (page, extra_routes) = (Arc::new(page), Arc::new(extra_routes));
+    let routes = Arc::new(Routes {
+        token,
+        page,
+        page_permits: Semaphore::new(METRICS_CONNECTIONS_MAX),
+        reloads: port.ports.reloads,
+        extra_routes,
+    });
     let inner = env.clone();
     Ok(env.spawn(async move {
         let mut connection_tasks: Vec<Task<()>> = Vec::new();
@@ -104,14 +100,7 @@ where
             connection_tasks.retain(|task| !task.is_finished());
             match accepted {
                 Ok((conn, _peer)) => {
-                    let (env, token, page, extra_routes) =
-                        (inner.clone(), token.clone(), page.clone(), extra_routes.clone());
-                    connection_tasks.push(inner.spawn(async move {
-                        let answering = answer(token.as_deref(), conn, &*page, &*extra_routes);
-                        if env.timeout(METRICS_DEADLINE, answering).await.is_err() {
-                            tracing::debug!("a metrics request timed out");
-                        }
-                    }));
+                    connection_tasks.push(inner.spawn(routes.clone().answer(inner.clone(), conn)));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "can't accept a metrics connection");
@@ -141,65 +130,70 @@ fn with_expiries(mut page: Page, reloads: &Reloads) -> Page {
     page
 }
 
-/// Answers one request and closes its connection.
-async fn answer<P: Future<Output = Page>, A: Future<Output = Option<JsonResponse>>>(
-    token: Option<&Token>,
-    conn: Box<dyn Conn>,
-    page: &impl Fn() -> P,
-    extra_routes: &impl Fn(String, String) -> A,
-) {
-    let service = service_fn(|request| async move {
-        Ok::<_, Infallible>(respond(token, &request, page, extra_routes).await)
-    });
-    let served = http1::Builder::new()
-        .keep_alive(false)
-        .max_buf_size(REQUEST_BYTES_MAX)
-        // The connection's deadline covers the headers too.
-        .header_read_timeout(None)
-        .serve_connection(TokioIo::new(conn), service)
-        .await;
-    if let Err(error) = served {
-        tracing::debug!(%error, "can't answer a metrics request");
-    }
+/// The state that all connections share.
+struct Routes<F, M> {
+    token: Option<Arc<Token>>,
+    page: F,
+    /// Only a few pages are built at a time. Health checks need no permit, so they never wait for a page.
+    page_permits: Semaphore,
+    reloads: Reloads,
+    extra_routes: M,
 }
 
-async fn respond<P: Future<Output = Page>, A: Future<Output = Option<JsonResponse>>>(
-    token: Option<&Token>,
-    request: &Request<Incoming>,
-    page: &impl Fn() -> P,
-    extra_routes: &impl Fn(String, String) -> A,
-) -> Response<String> {
-    let is_get_or_head = matches!(*request.method(), Method::GET | Method::HEAD);
-    let extra_response = match request.uri().path() {
-        path if is_get_or_head && path != "/metrics" => {
-            let query = request.uri().query().unwrap_or_default();
-            extra_routes(path.to_owned(), query.to_owned()).await
+impl<F, P, M, A> Routes<F, M>
+where
+    F: Fn() -> P,
+    P: Future<Output = Page>,
+    M: Fn(String, String) -> A,
+    A: Future<Output = Option<JsonResponse>>,
+{
+    /// Answers one request and closes its connection.
+    async fn answer(self: Arc<Self>, env: Env, conn: Box<dyn Conn>) {
+        let routes = &*self;
+        let service =
+            service_fn(|request| async move { Ok::<_, Infallible>(routes.respond(&request).await) });
+        let serving = http1::Builder::new()
+            .keep_alive(false)
+            .max_buf_size(REQUEST_BYTES_MAX)
+            // The connection's deadline covers the headers too.
+            .header_read_timeout(None)
+            .serve_connection(TokioIo::new(conn), service);
+        match env.timeout(METRICS_DEADLINE, serving).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::debug!(%error, "can't answer a metrics request"),
+            Err(_) => tracing::debug!("a metrics request timed out"),
         }
-        _ => None,
-    };
-    if let Some(JsonResponse { status, json }) = extra_response {
-        let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        return response(status, (CONTENT_TYPE, "application/json"), json + "\n");
     }
-    if request.uri().path() != "/metrics" {
-        let body = "metrics are at /metrics\n".to_owned();
-        response(StatusCode::NOT_FOUND, (CONTENT_TYPE, "text/plain"), body)
-    } else if !is_get_or_head {
-        response(
-            StatusCode::METHOD_NOT_ALLOWED,
-            (ALLOW, "GET, HEAD"),
-            String::new(),
-        )
-    } else if token.is_some_and(|token| !token.admits(request.headers())) {
-        let header = (WWW_AUTHENTICATE, "Bearer");
-        response(StatusCode::UNAUTHORIZED, header, String::new())
-    } else {
-        let body = page().await.into_text();
-        response(
-            StatusCode::OK,
-            (CONTENT_TYPE, prometheus_text::CONTENT_TYPE),
-            body,
-        )
+
+    async fn respond(&self, request: &Request<Incoming>) -> Response<String> {
+        let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
+        let is_get_or_head = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_refused = |token: &Token| !token.admits(request.headers());
+        if path != "/metrics" {
+            if is_get_or_head
+                && let Some(extra) = (self.extra_routes)(path.to_owned(), query.to_owned()).await
+            {
+                let status = StatusCode::from_u16(extra.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+                return response(status, (CONTENT_TYPE, "application/json"), extra.json + "\n");
+            }
+            let body = "metrics are at /metrics\n".to_owned();
+            response(StatusCode::NOT_FOUND, (CONTENT_TYPE, "text/plain"), body)
+        } else if !is_get_or_head {
+            let header = (ALLOW, "GET, HEAD");
+            response(StatusCode::METHOD_NOT_ALLOWED, header, String::new())
+        } else if self.token.as_deref().is_some_and(is_refused) {
+            let header = (WWW_AUTHENTICATE, "Bearer");
+            response(StatusCode::UNAUTHORIZED, header, String::new())
+        } else {
+            let header = (CONTENT_TYPE, prometheus_text::CONTENT_TYPE);
+            response(StatusCode::OK, header, self.build_page().await.into_text())
+        }
+    }
+
+    async fn build_page(&self) -> Page {
+        let page = (self.page)();
+        let _permit = self.page_permits.acquire().await;
+        with_expiries(page.await, &self.reloads).with_version()
     }
 }
 

@@ -8,10 +8,7 @@ pub(crate) fn quote(bytes: &[u8], out: &mut String) {
     out.push('"');
     for &byte in bytes {
         match byte {
-            b'\\' | b'"' => {
-                out.push('\\');
-                out.push(byte.into());
-            }
+            b'\\' | b'"' => out.extend(['\\', char::from(byte)]),
             b'\n' => out.push_str("\\n"),
             b'\r' => out.push_str("\\r"),
             b'\t' => out.push_str("\\t"),

@@ -192,11 +192,8 @@ async fn delete(env: &Env, nodes: &Client, name: &str, confirm: Option<String>) 
     let dataset = Dataset::new(env, nodes, name).with_patience(REQUEST_TIMEOUT);
     let mut datasets = dataset.known_shards().await?.into_datasets();
     let map = datasets.remove(name).ok_or_else(|| unknown(name))?;
-    if let Some(unread) = map
-        .unavailable
-        .iter()
-        .find(|journal| map.record(journal).is_none())
-    {
+    let is_unread = |journal: &&JournalName| map.record(journal).is_none();
+    if let Some(unread) = map.unavailable.iter().find(is_unread) {
         return Err(Failure::unavailable(format!(
             "nothing was deleted: journal {unread} can't be read, and may be a shard. Try again, or run `redoubt journal delete {unread}`"
         )));

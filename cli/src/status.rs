@@ -132,10 +132,8 @@ fn check_confirmed(
         return Ok(());
     } else if answered == 0 {
         let errors = responses.iter().filter_map(|(_, status)| status.as_ref().err());
-        match errors
-            .map(failure::cause_of)
-            .find(|why| why.contains("TLS") || why.contains("certificate"))
-        {
+        let is_about_tls = |why: &String| why.contains("TLS") || why.contains("certificate");
+        match errors.map(failure::cause_of).find(is_about_tls) {
             Some(why) => format!("no journal node answers: {why}"),
             None => "no journal node answers: check --endpoints, and that the nodes run".to_owned(),
         }

@@ -260,19 +260,18 @@ impl Core {
     fn after_death(&mut self, now: BootTime, part: usize, why: &str) -> Option<Duration> {
         let starting = self.phase == ClusterPhase::Starting;
         let ending = self.is_ending();
-        let restart = self.restart;
         let member = &mut self.members[part];
         member.state = ProcessState::Down;
         member.deaths += 1;
         if ending {
             return None;
         }
-        if starting && (restart == RestartPolicy::Never || member.deaths >= DEATHS_MAX) {
+        if starting && (self.restart == RestartPolicy::Never || member.deaths >= DEATHS_MAX) {
             let why = why.to_owned();
             self.actions.push(Action::GiveUp { part, why });
             return None;
         }
-        let RestartPolicy::After(delay) = restart else {
+        let RestartPolicy::After(delay) = self.restart else {
             return None;
         };
         member.state = ProcessState::Waiting { at: now.plus(delay) };
@@ -283,23 +282,18 @@ impl Core {
         let ending = self.is_ending();
         let member = &mut self.members[part];
         let name = &member.name;
-        let refusal = match member.state {
-            _ if ending => "the cluster is shutting down".to_owned(),
+        let response = match member.state {
+            _ if ending => Err("the cluster is shutting down".to_owned()),
             // A user who kills a component and then starts it wants a new process, not the dying one.
             ProcessState::Up { .. } if dying && member.start_ticket.is_none() => {
                 member.start_ticket = Some(ticket);
                 return;
             }
-            ProcessState::Up { .. } if dying => format!("{name} is being started"),
-            ProcessState::Up { pid } => {
-                let running = format!("{name} runs already, as pid {pid}");
-                self.actions.push(Action::Respond(ticket, Ok(running)));
-                return;
-            }
-            ProcessState::Ending { pid, .. } => {
-                format!("{name} (pid {pid}) is still ending; ask again once it is gone")
-            }
-            ProcessState::Spawning => format!("{name} is being started"),
+            ProcessState::Up { pid } if !dying => Ok(format!("{name} runs already, as pid {pid}")),
+            ProcessState::Up { .. } | ProcessState::Spawning => Err(format!("{name} is being started")),
+            ProcessState::Ending { pid, .. } => Err(format!(
+                "{name} (pid {pid}) is still ending; ask again once it is gone"
+            )),
             ProcessState::Down | ProcessState::Waiting { .. } => {
                 member.state = ProcessState::Spawning;
                 member.start_ticket = Some(ticket);
@@ -307,7 +301,7 @@ impl Core {
                 return;
             }
         };
-        self.actions.push(Action::Respond(ticket, Err(refusal)));
+        self.actions.push(Action::Respond(ticket, response));
     }
 
     fn stop(&mut self, now: BootTime, part: usize, ticket: Ticket) {
@@ -456,8 +450,7 @@ impl Core {
             }
         }
         if self.replicas_until.is_some_and(|until| until <= now) {
-            let after = LAST_BYTES_WAIT;
-            self.actions.push(Action::Print(Notice::ReplicasBehind { after }));
+            self.actions.push(Action::Print(Notice::ReplicasBehind));
             self.replicas_done(now);
         }
     }

@@ -3,7 +3,7 @@
 //! Results go to stdout: the cluster's health, and the events after it. Progress messages go to stderr.
 
 use super::cluster::Cluster;
-use super::core::Notice;
+use super::core::{LAST_BYTES_WAIT, Notice};
 use super::health::Health;
 use super::layout::{ComponentKind, ComponentSpec, endpoints};
 use super::paths::Paths;
@@ -127,7 +127,7 @@ impl DevOutput {
             Notice::Ended { part, pid } => ("ended", Some(*part), Some(*pid), None),
             Notice::Killed { part, pid, .. } => ("killed", Some(*part), Some(*pid), None),
             Notice::NotStarted { part, restart_in, .. } => ("not_started", Some(*part), None, *restart_in),
-            Notice::ReplicasBehind { .. } => ("replicas_behind", None, None, None),
+            Notice::ReplicasBehind => ("replicas_behind", None, None, None),
         };
         let name = part.map(|p| self.parts[p].name.as_str());
         self.event(EventLine {
@@ -192,9 +192,9 @@ fn describe_notice(notice: &Notice, name: &str) -> String {
                 describe_restart(*restart_in)
             )
         }
-        Notice::ReplicasBehind { after } => format!(
+        Notice::ReplicasBehind => format!(
             "the replicas did not reach the journal's tail within {}; they will catch up at the next start",
-            duration::format(*after)
+            duration::format(LAST_BYTES_WAIT)
         ),
     }
 }

@@ -21,13 +21,11 @@ impl Shape {
         options: &Up,
         dir: &str,
     ) -> Result<Option<Shape>, String> {
-        let Some(shards) = options.shards.or(stored.flatten().map(|shape| shape.shards)) else {
+        let before = stored.flatten();
+        let Some(shards) = options.shards.or(before.map(|shape| shape.shards)) else {
             return Ok(None);
         };
-        let cells = options
-            .cells
-            .or(stored.flatten().map(|shape| shape.cells))
-            .unwrap_or(1);
+        let cells = options.cells.or(before.map(|shape| shape.cells)).unwrap_or(1);
         let made = match stored {
             _ if options.masters != 1 => return Err("--masters can't be used with shards".to_owned()),
             Some(None) => "without --shards".to_owned(),
@@ -61,13 +59,10 @@ pub(super) async fn create(
             shard.journal
         )));
     }
-    for part in &checker.parts {
-        if part.kind.is_server()
-            && map
-                .record(&part.journal)
-                .is_none_or(|record| record.master.is_none())
-        {
-            set_files_aside(env, paths, part)?;
+    for server in checker.parts.iter().filter(|part| part.kind.is_server()) {
+        let record = map.record(&server.journal);
+        if record.is_none_or(|record| record.master.is_none()) {
+            set_files_aside(env, paths, server)?;
         }
     }
     if !map.unowned().is_empty() && map.shards.iter().all(|shard| shard.record.master.is_none()) {

@@ -39,9 +39,9 @@ impl Leader {
         let mut pending = FuturesUnordered::from_iter(self.0.iter().map(Client::status));
         while let Some(responses) = pending.next().await {
             for status in responses.into_iter().flat_map(|(_, status)| status) {
-                if let Some(journal) = status
-                    .description
-                    .filter(|it| it.confirmed && status.role == "leader")
+                if let Some(journal) = status.description
+                    && journal.confirmed
+                    && status.role == "leader"
                 {
                     let cells = status.cells.into_iter().filter(|(_, age)| !is_silent(*age));
                     return Some(LeaderView {

@@ -14,13 +14,12 @@ pub fn redact(text: &str) -> String {
 
 /// Hides a URL's login. A password may contain spaces, quotes and `@`, so everything up to the line's last `@` counts as the login.
 fn without_url_login(line: &str) -> String {
-    let parts = line
-        .split_once("://")
-        .and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
-    parts.map_or_else(
-        || line.to_owned(),
-        |(scheme, host)| format!("{scheme}://***@{host}"),
-    )
+    if let Some((scheme, rest)) = line.split_once("://")
+        && let Some((_, host)) = rest.rsplit_once('@')
+    {
+        return format!("{scheme}://***@{host}");
+    }
+    line.to_owned()
 }
 
 fn redact_word(word: &str) -> String {

@@ -98,5 +98,5 @@ pub(crate) enum Notice {
         restart_in: Option<Duration>,
     },
     /// The wait for the replicas timed out.
-    ReplicasBehind { after: Duration },
+    ReplicasBehind,
 }

@@ -239,11 +239,7 @@ fn the_wait_for_replicas_times_out() {
     cluster.apply(Event::End);
     cluster.exit_process("master-1");
     let actions = cluster.advance_time(LAST_BYTES_WAIT);
-    assert!(
-        actions
-            .iter()
-            .any(|a| matches!(a, Print(Notice::ReplicasBehind { .. })))
-    );
+    assert!(actions.iter().any(|a| matches!(a, Print(Notice::ReplicasBehind))));
     assert_eq!(cluster.names(&actions, Terminate), ["replica-1"]);
     assert_eq!(cluster.apply(Event::ReplicasCaughtUp), []);
 }

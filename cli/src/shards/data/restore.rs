@@ -75,10 +75,8 @@ pub(super) async fn into_new_dataset(
     dataset.create_loading(&layout).await?;
     let progress = output::progress_printer(env);
     for ((client, rdb), slots) in targets.iter().zip(&rdbs).zip(&layout) {
-        if existing
-            .record(client.journal())
-            .is_none_or(|record| record.is_loading)
-        {
+        let record = existing.record(client.journal());
+        if record.is_none_or(|record| record.is_loading) {
             let model = owners.iter().max_by_key(|(_, owned)| (owned & slots).len());
             let loaded = rdb.load_into(client, model.map_or(client, |(model, _)| model), &progress);
             let incomplete = |e: Failure| {

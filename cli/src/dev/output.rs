@@ -3,7 +3,7 @@
 //! Results go to stdout: the cluster's health, and the events after it. Progress messages go to stderr.
 
 use super::cluster::Cluster;
-use super::core::Notice;
+use super::core::{LAST_BYTES_WAIT, Notice};
 use super::health::Health;
 use super::layout::{ComponentKind, ComponentSpec, endpoints};
 use super::paths::Paths;
@@ -47,8 +47,7 @@ impl DevOutput {
     }
 
     fn table(&self, cluster: &Cluster, health: &[Health]) -> String {
-        let mut table = output::borderless_table();
-        table.set_header(["COMPONENT", "ADDRESS", "METRICS", "PID", "HEALTH"]);
+        let mut table = output::headed_table(["COMPONENT", "ADDRESS", "METRICS", "PID", "HEALTH"]);
         for (component, health) in cluster.components.iter().zip(health) {
             let pid = component.pid.map_or_else(|| "-".to_owned(), |p| p.to_string());
             let health = match health {
@@ -128,16 +127,15 @@ impl DevOutput {
             Notice::Ended { part, pid } => ("ended", Some(*part), Some(*pid), None),
             Notice::Killed { part, pid, .. } => ("killed", Some(*part), Some(*pid), None),
             Notice::NotStarted { part, restart_in, .. } => ("not_started", Some(*part), None, *restart_in),
-            Notice::ReplicasBehind { .. } => ("replicas_behind", None, None, None),
+            Notice::ReplicasBehind => ("replicas_behind", None, None, None),
         };
         let name = part.map(|p| self.parts[p].name.as_str());
-        let message = describe_notice(notice, name.unwrap_or_default());
         self.event(EventLine {
             event,
             name,
             pid,
             again_in_ms: restart_in.map(duration::ms),
-            message: &message,
+            message: &describe_notice(notice, name.unwrap_or_default()),
         });
     }
 
@@ -194,9 +192,9 @@ fn describe_notice(notice: &Notice, name: &str) -> String {
                 describe_restart(*restart_in)
             )
         }
-        Notice::ReplicasBehind { after } => format!(
+        Notice::ReplicasBehind => format!(
             "the replicas did not reach the journal's tail within {}; they will catch up at the next start",
-            duration::format(*after)
+            duration::format(LAST_BYTES_WAIT)
         ),
     }
 }

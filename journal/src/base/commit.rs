@@ -115,7 +115,7 @@ impl BaseChecker {
         if at < beginning {
             return Err(BaseCheckError::Trimmed { beginning });
         }
-        let found = self.pages.read(&self.machine, Seek::Offset(at), 1).await?;
+        let found = self.pages.read(Seek::Offset(at), 1).await?;
         let index = *found
             .first()
             .ok_or(BaseCheckError::NotThere { tail: position.tail })?;

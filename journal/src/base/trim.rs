@@ -139,8 +139,7 @@ impl Trimmer {
 
     /// Trims as much of the log as possible while keeping everything from `from` on.
     async fn trim_to(&self, from: Offset) -> Result<(), String> {
-        let (machine, pages) = (&self.consensus.machine, &self.pages);
-        let entries = pages.read(machine, Seek::Offset(from), 1).await;
+        let entries = self.pages.read(Seek::Offset(from), 1).await;
         let first_kept = match entries.map_err(|e| unreadable_log_message(&e))?.first() {
             Some(entry) => entry.log_index,
             None => self.consensus.state().next_index(),
@@ -152,7 +151,7 @@ impl Trimmer {
                 true => start,
                 false => first_kept,
             };
-            let boundary = pages.first_boundary(machine, start, last).await;
+            let boundary = self.pages.first_boundary(start, last).await;
             // Without a boundary, the file begins inside a transaction that is not finished yet. Try the previous file.
             let Some(checkpoint) = boundary.map_err(|e| unreadable_log_message(&e))? else {
                 continue;

@@ -150,7 +150,7 @@ impl JournalCopy {
     /// # Errors
     /// When the index must be rebuilt from records that can't be read.
     pub async fn index(&self, seek: Seek, entries_max: usize) -> Result<Vec<IndexEntry>, ReadError> {
-        self.pages.read(&self.consensus.machine, seek, entries_max).await
+        self.pages.read(seek, entries_max).await
     }
 
     /// The bases (RDB snapshots of the dataset) that this node holds.

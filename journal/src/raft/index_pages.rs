@@ -57,6 +57,8 @@ impl Page {
 pub(crate) struct Pages {
     env: Env,
     storage: Storage,
+    /// The live state, whose index has the newest entries.
+    machine: StateMachine,
     checkpoint_every: CheckpointEvery,
     /// The cached pages, most recently used first.
     recent: Arc<Mutex<VecDeque<Arc<Page>>>>,
@@ -67,7 +69,7 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    pub(crate) fn new(env: Env, storage: Storage, every: CheckpointEvery) -> Self {
+    pub(crate) fn new(env: Env, storage: Storage, machine: StateMachine, every: CheckpointEvery) -> Self {
         let recent = Arc::new(Mutex::new(VecDeque::new()));
         let (expiry, pages) = (RecurringJob::new(&env), recent.clone());
         let expire = move || {
@@ -80,6 +82,7 @@ impl Pages {
         Pages {
             env,
             storage,
+            machine,
             checkpoint_every: every,
             recent,
             expiry,
@@ -88,19 +91,18 @@ impl Pages {
     }
 
     /// Returns up to `entries_max` admitted entries, starting at `seek`. Only entries of complete transactions are returned. The list is
-    /// empty if the journal has no such entries at `seek` yet. `machine` is the live state, whose index has the newest entries.
+    /// empty if the journal has no such entries at `seek` yet.
     ///
     /// # Errors
     /// When the index must be rebuilt from records that can't be read.
     pub(crate) async fn read(
         &self,
-        machine: &StateMachine,
         mut seek: Seek,
         entries_max: usize,
     ) -> Result<Vec<IndexEntry>, ReadError> {
         loop {
             let end = {
-                let state = machine.state();
+                let state = self.machine.state();
                 if let Some(found) = state.index.read(seek, entries_max) {
                     return Ok(found);
                 }
@@ -108,7 +110,7 @@ impl Pages {
                 // a page and the live index.
                 state.index.begins_at()
             };
-            let page = self.find_or_build_page(machine, seek, end).await?;
+            let page = self.find_or_build_page(seek, end).await?;
             match page.read(seek, entries_max) {
                 Some(found) if !found.is_empty() => return Ok(found),
                 // The rest of this page has only lease renewals, so continue with the next page.
@@ -126,12 +128,7 @@ impl Pages {
         Some(page)
     }
 
-    async fn find_or_build_page(
-        &self,
-        machine: &StateMachine,
-        seek: Seek,
-        end: u64,
-    ) -> Result<Arc<Page>, ReadError> {
+    async fn find_or_build_page(&self, seek: Seek, end: u64) -> Result<Arc<Page>, ReadError> {
         if let Some(page) = self.find(seek) {
             return Ok(page);
         }
@@ -139,7 +136,7 @@ impl Pages {
         if let Some(page) = self.find(seek) {
             return Ok(page);
         }
-        let page = Arc::new(self.build_page(machine, seek, end).await?);
+        let page = Arc::new(self.build_page(seek, end).await?);
         let mut recent = lock(&self.recent);
         recent.push_front(page.clone());
         recent.truncate(PAGES_MAX);
@@ -148,10 +145,10 @@ impl Pages {
     }
 
     /// Returns the state at the newest checkpoint before `seek`, or at the log's beginning.
-    fn state_before(&self, machine: &StateMachine, seek: Seek) -> Result<JournalState, ReadError> {
+    fn state_before(&self, seek: Seek) -> Result<JournalState, ReadError> {
         let state_at =
             |checkpoint| JournalState::from_checkpoint(checkpoint, self.checkpoint_every, &self.env);
-        let cluster = machine.state().admission.cluster();
+        let cluster = self.machine.state().admission.cluster();
         let checkpoint = cluster.and_then(|c| Checkpoint::before(&self.storage, seek, c));
         if checkpoint.is_some() {
             return Ok(state_at(checkpoint));
@@ -161,7 +158,7 @@ impl Pages {
         };
         // A trim may be about to move the log's beginning forward. If the trim removes the part that a reader needs, the reader finds out
         // at its next step.
-        let beginning = machine.beginning().filter(|b| {
+        let beginning = self.machine.beginning().filter(|b| {
             b.applied.index == trimmed.index
                 && match seek {
                     Seek::Log(index) => index > trimmed.index,
@@ -186,13 +183,8 @@ impl Pages {
     ///
     /// # Errors
     /// When the log can't be read up to there, or does not reach back to `from`.
-    pub(crate) async fn first_boundary(
-        &self,
-        machine: &StateMachine,
-        from: u64,
-        to: u64,
-    ) -> Result<Option<Checkpoint>, ReadError> {
-        let mut state = self.state_before(machine, Seek::Log(from))?;
+    pub(crate) async fn first_boundary(&self, from: u64, to: u64) -> Result<Option<Checkpoint>, ReadError> {
+        let mut state = self.state_before(Seek::Log(from))?;
         let mut slice = TimeSlice::new(&self.env);
         let mut records = VecDeque::new();
         loop {
@@ -216,8 +208,8 @@ impl Pages {
 
     /// Builds the page for `seek` by replaying the log from the preceding checkpoint, up to `end` at most. It also recreates the missing
     /// checkpoints that it passes.
-    async fn build_page(&self, machine: &StateMachine, seek: Seek, end: u64) -> Result<Page, ReadError> {
-        let mut state = self.state_before(machine, seek)?;
+    async fn build_page(&self, seek: Seek, end: u64) -> Result<Page, ReadError> {
+        let mut state = self.state_before(seek)?;
         let mut slice = TimeSlice::new(&self.env);
         while state.next_index() < end {
             let next = state.next_index();

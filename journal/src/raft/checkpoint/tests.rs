@@ -239,16 +239,16 @@ impl TestNode {
         all
     }
 
-    fn pages(&self) -> Pages {
-        Pages::new(self.env.clone(), self.storage.clone(), EVERY)
+    fn pages(&self, machine: &StateMachine) -> Pages {
+        Pages::new(self.env.clone(), self.storage.clone(), machine.clone(), EVERY)
     }
 
     /// Reads the index from `seek` to the end. It reads a few entries at a time, as the `Tail` call does.
-    fn read_index_from(&self, pages: &Pages, machine: &StateMachine, mut seek: Seek) -> Vec<IndexEntry> {
+    fn read_index_from(&self, pages: &Pages, mut seek: Seek) -> Vec<IndexEntry> {
         let mut all = Vec::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         loop {
-            let read = runtime.block_on(pages.read(machine, seek, 3)).unwrap();
+            let read = runtime.block_on(pages.read(seek, 3)).unwrap();
             let Some(last) = read.last() else { return all };
             seek = Seek::Log(last.log_index + 1);
             all.extend(read);
@@ -327,13 +327,13 @@ proptest! {
             prop_assert_eq!(all_entries(&state.index, begins), all_entries(&node.reference.index, begins));
         }
 
-        let pages = node.pages();
+        let pages = node.pages(&machine);
         let tail = node.reference.admission.position().tail.get();
         let offsets = seeks.iter().map(|n| Seek::Offset(Offset::new(n % (tail + 1))));
         let places = seeks.iter().map(|n| Seek::Log(n % node.reference.next_index()));
         for seek in offsets.chain(places).chain([Seek::Log(0)]) {
             let want = all_entries(&node.reference.index, seek);
-            prop_assert_eq!(node.read_index_from(&pages, &machine, seek), want, "{:?}", seek);
+            prop_assert_eq!(node.read_index_from(&pages, seek), want, "{:?}", seek);
         }
     }
 
@@ -408,7 +408,7 @@ fn a_read_recreates_missing_checkpoints() {
     let all = node.metadata.all();
     damage_metadata(&node.metadata, &[KeyDamage::Lost]);
     assert_eq!(node.metadata.all(), []);
-    let read = node.read_index_from(&node.pages(), &node.machine, Seek::Log(40));
+    let read = node.read_index_from(&node.pages(&node.machine), Seek::Log(40));
     assert_eq!(read, all_entries(&node.reference.index, Seek::Log(40)));
     let again = node.metadata.all();
     assert!(!again.is_empty());

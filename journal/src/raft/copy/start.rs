@@ -76,7 +76,8 @@ impl JournalCopy {
     fn assemble(setup: CopyConfig, directory: OpenDirectory, machine: StateMachine) -> JournalCopy {
         let (env, config, named) = (setup.env, Arc::new(setup.config), setup.named);
         let (storage, bases, conditions) = (directory.storage, directory.bases, Conditions::default());
-        let pages = Arc::new(Pages::new(env.clone(), storage.clone(), config.checkpoint_every));
+        let every = config.checkpoint_every;
+        let pages = Arc::new(Pages::new(env.clone(), storage.clone(), machine.clone(), every));
         let peers = named
             .as_ref()
             .map_or_else(|| Peers::new(env.clone()), |named| named.peers.clone());

@@ -4,7 +4,7 @@
 //! Decoders ignore checksums during fuzzing.
 
 use crate::admission::LogEntry;
-use crate::raft::fuzz_checkpoint;
+use crate::raft::checkpoint;
 use bytes::Bytes;
 use target::Target;
 
@@ -29,7 +29,7 @@ pub fn run(name: &str, bytes: &[u8]) {
 /// Feeds `bytes` to the decoders of log entries and checkpoints.
 pub fn values(bytes: &[u8]) {
     let _ = LogEntry::decode(&Bytes::copy_from_slice(bytes));
-    fuzz_checkpoint(bytes);
+    checkpoint::fuzz(bytes);
 }
 
 #[cfg(test)]

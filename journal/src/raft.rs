@@ -25,8 +25,6 @@ pub(crate) mod types;
 
 pub use crate::compat::in_raft::*;
 pub use checkpoint::CheckpointEvery;
-#[cfg(any(test, fuzzing))]
-pub(crate) use checkpoint::fuzz as fuzz_checkpoint;
 pub(crate) use checkpoint::{admission_at, event_to_wire};
 pub use config::{MetadataStore, NodeConfig, NodeError, ProposeError};
 pub use copy::JournalCopy;

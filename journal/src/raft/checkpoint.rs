@@ -246,12 +246,10 @@ impl Checkpoint {
         let m = v1::Checkpoint::decode(message)
             .ok()
             .filter(|m| version_of(m, &extension, &shard, edits) == *version)?;
-        let session = match m.session {
+        let session = match m.session.as_ref().map(Command::decode) {
             None => None,
-            Some(bytes) => match Command::decode(&bytes).ok()? {
-                Command::Session(s) => Some(s),
-                _ => return None,
-            },
+            Some(Ok(Command::Session(session))) => Some(session),
+            Some(_) => return None,
         };
         let writer = match m.writer {
             None => None,
@@ -268,6 +266,10 @@ impl Checkpoint {
         // Revision 0 has no entries, and a checkpoint omits it.
         let settings = extension.settings.filter(|settings| settings.revision > 0);
         let settings = settings::from_wire(settings.unwrap_or_default());
+        let shard = match shard.record {
+            None => SlotRecord::default(),
+            Some(record) => wire::record_from(record)?,
+        };
         let boundaries = m.boundaries.chunks_exact(2);
         Some(Checkpoint {
             applied: log_id_from_wire(&m.applied?),
@@ -277,11 +279,7 @@ impl Checkpoint {
             ),
             catalog: Arc::new(Catalog::from_wire(m.catalog.unwrap_or_default())?),
             settings: Arc::new(SettingsTable::from(settings).with_edits(edits.has_settings_edits)),
-            shard: Arc::new(
-                shard
-                    .record
-                    .map_or(Some(SlotRecord::default()), wire::record_from)?,
-            ),
+            shard: Arc::new(shard),
             admission_state: AdmissionState {
                 cluster: redoubt_proto::cluster_id("cluster_id", &m.cluster_id).ok()?,
                 lineage: redoubt_proto::lineage_from(&m.lineage).ok()?,
@@ -381,14 +379,11 @@ pub(crate) async fn original_cluster_id(
     loop {
         let records = storage.read(next, u64::MAX, GENESIS_READ_BYTES).await.ok()?;
         next = records.last()?.id.index + 1;
-        let mut commands = records.iter().filter(|r| r.kind == RecordKind::Normal);
-        let began = commands.find_map(|r| match Command::decode(&r.payload) {
-            Ok(Command::Genesis(genesis)) => Some(genesis.cluster),
-            _ => None,
-        });
-        // Two successive leaders may both have written a genesis. The first one wins.
-        if began.is_some() {
-            return began;
+        for record in records.iter().filter(|r| r.kind == RecordKind::Normal) {
+            // Two successive leaders may both have written a genesis. The first one wins.
+            if let Ok(Command::Genesis(genesis)) = Command::decode(&record.payload) {
+                return Some(genesis.cluster);
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::checkpoint::CheckpointEvery;
 use crate::base::{CompactionThresholds, Retention};
 use crate::limits::ConnectionLimits;
-use crate::storage::{MapMetadata, Metadata, OpenError, Options, SledMetadata};
+use crate::storage::{OpenError, Options};
 use openraft::{Config, SnapshotPolicy};
 use redoubt_archive::Archive;
 use redoubt_env::files::is_out_of_space;
@@ -14,7 +14,6 @@ use redoubt_types::limits::{
     RAFT_BATCH_BYTES_MAX,
 };
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of log entries in one AppendEntries. The log reader limits the bytes.
@@ -143,13 +142,6 @@ pub enum ProposeError {
     /// There is no quorum, or the leader has not yet applied an entry of its own term.
     #[error("temporarily unavailable: {0}")]
     NotReady(String),
-}
-
-pub(crate) fn open_metadata(config: &NodeConfig) -> Arc<dyn Metadata> {
-    match config.metadata {
-        MetadataStore::Memory => Arc::new(MapMetadata::default()),
-        MetadataStore::Sled => Arc::new(SledMetadata::new(&config.dir.join("metadata"))),
-    }
 }
 
 pub(crate) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openraft::ConfigError> {

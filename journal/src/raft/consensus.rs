@@ -111,8 +111,7 @@ impl Consensus {
 
     /// The leader's node id and current address, if this node knows of a leader.
     pub(crate) fn leader_and_address(&self) -> Option<(u64, String)> {
-        let raft = self.raft().ok()?;
-        let metrics = raft.metrics();
+        let metrics = self.raft().ok()?.metrics();
         let metrics = metrics.borrow_watched();
         let id = metrics.current_leader?;
         let leader = metrics.membership_config.membership().get_node(&id)?;

@@ -1,10 +1,10 @@
 //! Opens the directory in which a node keeps its copy of a journal. This step of the copy's startup blocks on the disk.
 
-use super::config::{NodeConfig, NodeError, open_metadata};
+use super::config::{MetadataStore, NodeConfig, NodeError};
 use super::transport::connections::Peers;
 use crate::base::BaseStore;
 use crate::space::budget::DiskNeeds;
-use crate::storage::{Metadata, Recovered, Storage};
+use crate::storage::{MapMetadata, Metadata, Recovered, SledMetadata, Storage};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::sync::Arc;
@@ -46,9 +46,11 @@ impl CopyConfig {
     }
 
     pub(crate) fn metadata(&self) -> Arc<dyn Metadata> {
-        self.named
-            .as_ref()
-            .map_or_else(|| open_metadata(&self.config), |named| named.metadata.clone())
+        match (&self.named, self.config.metadata) {
+            (Some(named), _) => named.metadata.clone(),
+            (None, MetadataStore::Memory) => Arc::new(MapMetadata::default()),
+            (None, MetadataStore::Sled) => Arc::new(SledMetadata::new(&self.config.dir.join("metadata"))),
+        }
     }
 
     /// Opens the directory, and formats it if it is empty. Blocks.

@@ -5,7 +5,7 @@ use super::completion::wait_for_completion;
 use super::snapshots::Snapshots;
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
 use crate::admission::{Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, LogEntry};
-use crate::host::catalog::{Catalog, CatalogChange};
+use crate::host::catalog::Catalog;
 use crate::storage::Storage;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -19,6 +19,8 @@ use redoubt_types::{Epoch, Offset, SettingsTable};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
+
+pub(crate) type Snapshot = SnapshotOf<TypeConfig, Arc<Checkpoint>>;
 
 /// The journal's state after the entries that this node has applied.
 #[derive(Debug)]
@@ -129,18 +131,16 @@ impl JournalState {
 
     fn admit(&mut self, entry: &bytes::Bytes) -> io::Result<AdmissionOutcome> {
         Ok(match LogEntry::decode(entry).map_err(io::Error::other)? {
-            LogEntry::Command(Command::Catalog(change)) => self.change_catalog(&change),
+            LogEntry::Command(Command::Catalog(change)) => {
+                match Arc::make_mut(&mut self.catalog).apply(&change) {
+                    true => AdmissionOutcome::Done,
+                    false => AdmissionOutcome::Blank,
+                }
+            }
             LogEntry::Command(command) => self.admission.apply(&command),
             LogEntry::Settings(change) => change.apply(&self.admission, &mut self.settings),
             LogEntry::Shard(change) => change.apply(&self.admission, &mut self.shard),
         })
-    }
-
-    fn change_catalog(&mut self, change: &CatalogChange) -> AdmissionOutcome {
-        match Arc::make_mut(&mut self.catalog).apply(change) {
-            true => AdmissionOutcome::Done,
-            false => AdmissionOutcome::Blank,
-        }
     }
 
     /// Returns the distance between two checkpoints. Each holds all settings, so the distance grows until they add a quarter to the log.
@@ -362,10 +362,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Self> {
-        Some(self.clone())
-    }
-
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
@@ -387,15 +383,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<SnapshotOf<TypeConfig, Arc<Checkpoint>>>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         Ok(lock(&self.snapshots).current().map(snapshot_of))
     }
 }
 
-pub(crate) fn snapshot_of(checkpoint: Arc<Checkpoint>) -> SnapshotOf<TypeConfig, Arc<Checkpoint>> {
-    SnapshotOf::<TypeConfig, Arc<Checkpoint>> {
+pub(crate) fn snapshot_of(checkpoint: Arc<Checkpoint>) -> Snapshot {
+    Snapshot {
         meta: SnapshotMetaOf::<TypeConfig> {
             last_log_id: Some(checkpoint.applied),
             last_membership: checkpoint.membership.clone(),
@@ -451,7 +445,7 @@ impl StateMachine {
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = Arc<Checkpoint>;
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Arc<Checkpoint>>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let current = lock(&self.snapshots).build().ok_or_else(|| {
             io::Error::other("can't build a Raft snapshot, because the log has never been trimmed")
         })?;

@@ -12,9 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 
-/// openraft's async runtime. All other code refers to the runtime through this alias.
-pub(crate) type Runtime = openraft_rt_tokio::TokioRuntime;
-
 /// An application entry: an encoded [`crate::admission::LogEntry`]. It reaches the disk and the peers without being encoded again.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct EncodedCommand(pub(crate) Bytes);
@@ -68,7 +65,7 @@ openraft::declare_raft_types!(
         Node = Peer,
         Term = u64,
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,
-        AsyncRuntime = Runtime,
+        AsyncRuntime = openraft_rt_tokio::TokioRuntime,
 );
 
 /// Whether every voter set in `configs` has a majority of voters for which `counts` returns true. `configs` has two sets while the
@@ -162,18 +159,6 @@ pub(crate) fn membership_from_wire(message: v1::RaftMembership) -> io::Result<Me
     Membership::new(configs.collect(), nodes).map_err(io::Error::other)
 }
 
-/// Returns an entry's kind and payload in their disk and wire form.
-fn kind_and_payload(entry: &Entry) -> (RecordKind, Bytes) {
-    match &entry.payload {
-        EntryPayload::Blank => (RecordKind::Blank, Bytes::new()),
-        EntryPayload::Normal(data) => (RecordKind::Normal, data.0.clone()),
-        EntryPayload::Membership(m) => (
-            RecordKind::Membership,
-            membership_to_wire(m).encode_to_vec().into(),
-        ),
-    }
-}
-
 fn decode_entry(id: LogId, kind: RecordKind, payload: Bytes) -> io::Result<Entry> {
     let payload = match kind {
         RecordKind::Blank => EntryPayload::Blank,
@@ -187,7 +172,14 @@ fn decode_entry(id: LogId, kind: RecordKind, payload: Bytes) -> io::Result<Entry
 }
 
 pub(crate) fn entry_to_disk(entry: &Entry) -> storage::LogRecord {
-    let (kind, payload) = kind_and_payload(entry);
+    let (kind, payload) = match &entry.payload {
+        EntryPayload::Blank => (RecordKind::Blank, Bytes::new()),
+        EntryPayload::Normal(data) => (RecordKind::Normal, data.0.clone()),
+        EntryPayload::Membership(m) => (
+            RecordKind::Membership,
+            membership_to_wire(m).encode_to_vec().into(),
+        ),
+    };
     storage::LogRecord {
         id: log_id_to_disk(&entry.log_id),
         kind,
@@ -213,7 +205,7 @@ pub(crate) fn blank(index: u64) -> Entry {
 }
 
 pub(crate) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
-    let (kind, payload) = kind_and_payload(entry);
+    let storage::LogRecord { kind, payload, .. } = entry_to_disk(entry);
     let kind = match kind {
         RecordKind::Blank => WIRE_BLANK,
         RecordKind::Normal => WIRE_NORMAL,

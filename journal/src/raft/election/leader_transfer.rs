@@ -67,13 +67,7 @@ impl LeaderTransfer {
         }
         let me = self.consensus.identity().node.get();
         let mut metrics = raft.metrics();
-        let new_leader = async {
-            while metrics.borrow_watched().current_leader.is_none_or(|id| id == me) {
-                if metrics.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
+        let new_leader = metrics.wait_until(|metrics| metrics.current_leader.is_some_and(|id| id != me));
         if self.env.timeout(HAND_OVER_WITHIN, new_leader).await.is_err() {
             tracing::warn!(
                 to,
@@ -84,8 +78,7 @@ impl LeaderTransfer {
 
     /// Among the other voters that `suitable` accepts, returns the voter with the longest log. Returns `None` if this node does not lead.
     pub(crate) fn most_advanced_follower(&self, suitable: impl Fn(u64) -> bool) -> Option<u64> {
-        let raft = self.consensus.raft().ok()?;
-        let metrics = raft.metrics();
+        let metrics = self.consensus.raft().ok()?.metrics();
         let metrics = metrics.borrow_watched();
         let me = self.consensus.identity().node.get();
         if metrics.current_leader != Some(me) {

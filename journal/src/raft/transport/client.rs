@@ -7,7 +7,7 @@ use super::envelope::{call_within, envelope};
 use super::split_stream::send_as_split_stream;
 use crate::raft::checkpoint::Checkpoint;
 use crate::raft::members::address_table::Addresses;
-use crate::raft::state_machine::Progress;
+use crate::raft::state_machine::{Progress, Snapshot};
 use crate::raft::types::{
     Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
@@ -20,13 +20,12 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, OptionalSend};
 use redoubt_env::{Env, backoff};
 use redoubt_proto::v1;
+use redoubt_proto::v1::raft_append_response::Kind;
 use redoubt_proto::v1::raft_client::RaftClient;
 use redoubt_types::{ClusterId, NodeId};
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -145,7 +144,6 @@ fn higher_vote(r: &v1::RaftAppendResponse) -> PeerResult<Vote> {
 }
 
 fn append_from_wire(r: v1::RaftAppendResponse) -> PeerResult<AppendEntriesResponse<TypeConfig>> {
-    use v1::raft_append_response::Kind;
     Ok(match r.kind() {
         Kind::Success => AppendEntriesResponse::Success,
         Kind::Partial => AppendEntriesResponse::PartialSuccess(r.matching.as_ref().map(log_id_from_wire)),
@@ -157,7 +155,6 @@ fn append_from_wire(r: v1::RaftAppendResponse) -> PeerResult<AppendEntriesRespon
 }
 
 fn stream_result(r: v1::RaftAppendResponse) -> PeerResult<StreamAppendResult<TypeConfig>> {
-    use v1::raft_append_response::Kind;
     let matching = r.matching.as_ref().map(log_id_from_wire);
     Ok(match r.kind() {
         Kind::Success | Kind::Partial => Ok(matching),
@@ -358,7 +355,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, Arc<Checkpoint>>,
+        snapshot: Snapshot,
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {

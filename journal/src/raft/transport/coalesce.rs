@@ -23,51 +23,30 @@ const COMMIT_HOLD: Duration = Duration::from_millis(2);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-struct Coalescer<S> {
-    env: Env,
-    input: S,
-    held: Option<Request>,
-}
-
 /// Returns the requests of `input`, except those that a later request replaces. The returned stream may be polled after its end. It never
 /// polls `input` after `input` has ended.
 pub(crate) fn coalesced<S>(env: Env, input: S) -> impl Stream<Item = Request> + Send
 where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
-    let coalescer = Coalescer {
-        env,
-        input: input.fuse(),
-        held: None,
-    };
-    let requests = unfold(coalescer, |mut c| async move { Some((c.next().await?, c)) });
+    let requests = unfold((env, input.fuse()), |(env, mut input)| async move {
+        let request = next_request(&env, &mut input).await?;
+        Some((request, (env, input)))
+    });
     requests.fuse()
 }
 
-impl<S: Stream<Item = Request> + Unpin> Coalescer<S> {
-    async fn next(&mut self) -> Option<Request> {
-        loop {
-            let next = match self.held {
-                None => self.input.next().await,
-                Some(_) => {
-                    let sleep = pin!(self.env.sleep(COMMIT_HOLD));
-                    match select(self.input.next(), sleep).await {
-                        Either::Left((next, _)) => next,
-                        Either::Right(((), _)) => return self.held.take(),
-                    }
-                }
-            };
-            match next {
-                // Send the held request even if nothing follows: it may be the leader's only request.
-                None => return self.held.take(),
-                Some(request) if request.entries.is_empty() => self.held = Some(request),
-                Some(request) => {
-                    self.held = None;
-                    return Some(request);
-                }
-            }
+async fn next_request<S: Stream<Item = Request> + Unpin>(env: &Env, input: &mut S) -> Option<Request> {
+    let mut request = input.next().await?;
+    while request.entries.is_empty() {
+        let sleep = pin!(env.sleep(COMMIT_HOLD));
+        match select(input.next(), sleep).await {
+            Either::Left((Some(newer), _)) => request = newer,
+            // Send the held request even if nothing follows: it may be the leader's only request.
+            Either::Left((None, _)) | Either::Right(_) => break,
         }
     }
+    Some(request)
 }
 
 #[cfg(test)]

@@ -120,21 +120,16 @@ impl<A: Fn() -> String> SplitStream<A> {
                     None => self.responses = None,
                 }
             }
-            let Ok(Remainder {
-                mut first,
-                mut later_requests,
-                is_heavy,
-            }) = self.remainder.try_recv()
-            else {
+            let Ok(mut rest) = self.remainder.try_recv() else {
                 return Ok(None);
             };
-            if first.is_none() {
-                first = later_requests.next().await;
+            if rest.first.is_none() {
+                rest.first = rest.later_requests.next().await;
             }
-            let Some(first) = first else { return Ok(None) };
+            let Some(first) = rest.first else { return Ok(None) };
             let bytes = first.encoded_len();
             let meter = TrafficMeter {
-                is_dedicated: is_heavy || bytes > LIGHT_BYTES,
+                is_dedicated: rest.is_heavy || bytes > LIGHT_BYTES,
                 since: self.env.now(),
                 bytes,
             };
@@ -144,20 +139,18 @@ impl<A: Fn() -> String> SplitStream<A> {
             let part = StreamPart {
                 env: self.env.clone(),
                 meter,
-                later_requests,
+                later_requests: rest.later_requests,
                 remainder_sender,
             };
             let requests = stream::iter([first])
                 .chain(stream::unfold(part, StreamPart::next_request))
                 .fuse();
-            self.responses = Some(match is_dedicated {
-                true => self.peers.replicate(&address, requests).await?,
-                false => {
-                    self.peers
-                        .append_entries(self.peers.shared_client(&address), requests)
-                        .await?
-                }
-            });
+            let peers = &self.peers;
+            let call = match is_dedicated {
+                true => peers.replicate(&address, requests),
+                false => peers.append_entries(peers.shared_client(&address), requests),
+            };
+            self.responses = Some(call.await?);
         }
     }
 }

@@ -261,7 +261,8 @@ impl Survivor {
         };
         run_storage_operation(|done| storage.save_vote(vote, done))?;
 
-        let membership = single_node_membership(&self.name, me, address)?;
+        let nodes = BTreeMap::from([(me, Peer::new(&self.name, address))]);
+        let membership = Membership::new(vec![BTreeSet::from([me])], nodes).map_err(io::Error::other)?;
         // The membership comes last, because it marks the recovery as finished.
         let payloads = release.into_iter().chain([EntryPayload::Membership(membership)]);
         let records = (self.end.index + 1..).zip(payloads).map(|(index, payload)| {
@@ -285,11 +286,6 @@ fn release_of_last_writer(env: &Env, dir: &Path) -> Result<Option<Command>, Surv
         epoch: writer.epoch,
         holder: writer.holder,
     }))
-}
-
-fn single_node_membership(name: &str, id: u64, address: &str) -> io::Result<Membership> {
-    let peer = Peer::new(name, address);
-    Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)])).map_err(io::Error::other)
 }
 
 /// Returns the result of a storage operation that completes within the submitting call ([`Execution::Immediate`]).

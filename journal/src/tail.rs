@@ -222,17 +222,11 @@ impl Cursor {
             read = self.read_next_entries().await;
         }
         // A reader may be so slow that the records it needs next have been trimmed from the log.
-        let beginning = self.copy.state().beginning();
-        match read {
-            Err(TailError::Damaged {
-                source: ReadError::NotFound { .. },
-                ..
-            }) if self.at < beginning => Err(TailError::BeforeBeginning {
-                from: self.at,
-                beginning,
-            }),
-            read => read,
+        let (from, beginning) = (self.at, self.copy.state().beginning());
+        if from < beginning && is_not_found(&read) {
+            return Err(TailError::BeforeBeginning { from, beginning });
         }
+        read
     }
 
     async fn read_next_entries(&mut self) -> Result<bool, TailError> {
@@ -290,10 +284,11 @@ impl Cursor {
 /// Such a trim does not always remove bytes that the reader still needs. For example, the reader's last entry is record 68, and only lease
 /// renewals follow. A trim up to record 90 then removes record 69, although the journal still begins at the reader's offset.
 fn seek_after_trim(seek: Seek, at: Offset, read: &Result<bool, TailError>) -> Option<Seek> {
-    let Err(TailError::Damaged { source, .. }) = read else {
-        return None;
-    };
-    matches!((seek, source), (Seek::Log(_), ReadError::NotFound { .. })).then_some(Seek::Offset(at))
+    (matches!(seek, Seek::Log(_)) && is_not_found(read)).then_some(Seek::Offset(at))
+}
+
+fn is_not_found(read: &Result<bool, TailError>) -> bool {
+    matches!(read, Err(TailError::Damaged { source, .. }) if matches!(source, ReadError::NotFound { .. }))
 }
 
 #[cfg(test)]

@@ -88,21 +88,12 @@ impl EntryIndex {
         self.begins = (log_index, tail);
     }
 
-    /// Whether `seek` is at or after the start of this index.
-    fn covers(&self, seek: Seek) -> bool {
-        match seek {
-            Seek::Offset(offset) => offset >= self.begins.1,
-            Seek::Log(index) => index >= self.begins.0,
-        }
-    }
-
     /// Returns up to `count_max` entries of whole transactions, starting at `seek`. The list is empty at or past the end. Returns `None` if
     /// `seek` is before the start of this index.
     pub fn read(&self, seek: Seek, count_max: usize) -> Option<Vec<IndexEntry>> {
-        if !self.covers(seek) {
-            return None;
-        }
         let at = match seek {
+            Seek::Offset(offset) if offset < self.begins.1 => return None,
+            Seek::Log(index) if index < self.begins.0 => return None,
             Seek::Offset(offset) if offset >= self.end => self.whole.len(),
             Seek::Offset(offset) => self
                 .whole

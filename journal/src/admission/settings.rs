@@ -103,10 +103,8 @@ impl SettingsChange {
         let (kind, message) = match &self.content {
             SettingsContent::Whole(settings) => {
                 let settings = Some(to_wire(settings));
-                (
-                    kind::SETTINGS,
-                    v1::SettingsChange { epoch, settings }.encode_to_vec(),
-                )
+                let message = v1::SettingsChange { epoch, settings };
+                (kind::SETTINGS, message.encode_to_vec())
             }
             SettingsContent::Edit { revision, edit } => (
                 kind::SETTINGS_EDIT,

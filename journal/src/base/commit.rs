@@ -55,15 +55,6 @@ pub enum BaseCommand {
     Adopt(Adopt),
 }
 
-impl BaseCommand {
-    fn base(&self) -> &Base {
-        match self {
-            BaseCommand::New(new) => &new.base,
-            BaseCommand::Adopt(adopt) => &adopt.base,
-        }
-    }
-}
-
 impl From<BaseCommand> for Command {
     fn from(command: BaseCommand) -> Self {
         match command {
@@ -251,8 +242,10 @@ impl Compaction {
         &self,
         command: BaseCommand,
     ) -> Result<Result<AdmissionOutcome, String>, ProposeError> {
-        let base = command.base().clone();
-        let adopts = matches!(command, BaseCommand::Adopt(_));
+        let (base, adopts) = match &command {
+            BaseCommand::New(new) => (&new.base, false),
+            BaseCommand::Adopt(adopt) => (&adopt.base, true),
+        };
         let raft = self.consensus.raft()?;
         let voters = || -> Vec<BTreeSet<u64>> {
             let metrics = raft.metrics();
@@ -261,19 +254,17 @@ impl Compaction {
         };
         let (configs, peers) = (voters(), self.consensus.members());
         let me = self.consensus.identity().node;
-        let requests = peers.iter().filter(|(id, _)| *id != me).map(|(id, peer)| {
-            let base = &base;
-            async move {
-                let vouched = self
-                    .consensus
-                    .ask_peer_to_verify_base(*id, &peer.address, base, adopts);
-                (id.get(), vouched.await)
-            }
+        let others = peers.iter().filter(|(id, _)| *id != me);
+        let requests = others.map(|(id, peer)| async move {
+            let vouched = self
+                .consensus
+                .ask_peer_to_verify_base(*id, &peer.address, base, adopts);
+            (id.get(), vouched.await)
         });
         let mut responses: Vec<(u64, Result<(), String>)> = join_all(requests).await;
         let own_result = match adopts {
-            true => self.checker.vouch_for_first(&base),
-            false => self.checker.vouch_for(&base).await,
+            true => self.checker.vouch_for_first(base),
+            false => self.checker.vouch_for(base).await,
         };
         responses.push((me.get(), own_result.map_err(|e| e.to_string())));
         let vouch = |id: u64| responses.iter().any(|(node_id, a)| *node_id == id && a.is_ok());

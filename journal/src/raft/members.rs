@@ -153,10 +153,8 @@ impl MemberChanges {
             members: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
         };
         self.consensus.addresses().apply_membership(membership);
-        let step = next_step(&membership_view, change, |name| {
-            self.consensus.addresses().was_removed(name)
-        });
-        let step = match step {
+        let was_removed = |name: &str| self.consensus.addresses().was_removed(name);
+        let step = match next_step(&membership_view, change, was_removed) {
             Ok(step) => step,
             Err(why) => return Ok(Err(why)),
         };
@@ -219,14 +217,15 @@ impl MemberChanges {
             }
         }
         let silent = self.silent_voters(&voters).await;
+        let why_silent = Vec::from_iter(silent.values().map(String::as_str)).join(" ");
         if new.is_some_and(|new| silent.contains_key(&new)) {
-            return in_progress(describe_silent_voters(&silent));
+            return in_progress(why_silent);
         }
         if !has_joint_majority(std::slice::from_ref(&voters), |id| !silent.contains_key(&id)) {
             let (responding_count, voter_count) = (voters.len() - silent.len(), voters.len());
             let text = format!(
                 "only {responding_count} of the {voter_count} future voters answer, which is not a majority: {}",
-                describe_silent_voters(&silent)
+                why_silent
             );
             // If a voter is being added, wait for the silent nodes to return. If a voter is being removed, refuse, because the cluster
             // would lose its quorum.
@@ -278,18 +277,16 @@ impl MemberChanges {
         let me = self.consensus.identity().node;
         let members = self.consensus.members().into_iter();
         let members = members.filter(|(id, _)| voters.contains(&id.get()));
-        let requests = members.map(|(id, peer)| {
-            let base = &base;
-            async move {
-                let held = if id == me {
-                    self.checker.vouch_for(base).await.map_err(|e| e.to_string())
-                } else {
-                    self.consensus
-                        .ask_peer_to_verify_base(id, &peer.address, base, false)
-                        .await
-                };
-                (id.get(), held.map_err(|e| format!("{}: {e}", peer.name)))
-            }
+        let base = &base;
+        let requests = members.map(|(id, peer)| async move {
+            let held = if id == me {
+                self.checker.vouch_for(base).await.map_err(|e| e.to_string())
+            } else {
+                self.consensus
+                    .ask_peer_to_verify_base(id, &peer.address, base, false)
+                    .await
+            };
+            (id.get(), held.map_err(|e| format!("{}: {e}", peer.name)))
         });
         let responses = join_all(requests).await;
         let holds = |id| responses.iter().any(|(from, held)| *from == id && held.is_ok());
@@ -302,9 +299,4 @@ impl MemberChanges {
             why.join("; ")
         ))
     }
-}
-
-fn describe_silent_voters(silent: &BTreeMap<u64, String>) -> String {
-    let why: Vec<&str> = silent.values().map(String::as_str).collect();
-    why.join(" ")
 }

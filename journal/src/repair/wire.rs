@@ -76,16 +76,12 @@ pub(super) fn from_grpc(
     let Some(why) = response.refused else {
         return Ok(response);
     };
-    let is_trimmed = match metadata.get(CODE_KEY) {
-        Some(code) => code == CODE_TRIMMED,
+    match metadata.get(CODE_KEY) {
+        Some(code) if code == CODE_TRIMMED => Err(FetchError::Trimmed),
         // An older peer sends only the text.
-        None => why == FetchError::Trimmed.to_string(),
-    };
-    Err(if is_trimmed {
-        FetchError::Trimmed
-    } else {
-        FetchError::Other(why)
-    })
+        None if why == FetchError::Trimmed.to_string() => Err(FetchError::Trimmed),
+        _ => Err(FetchError::Other(why)),
+    }
 }
 
 #[cfg(test)]

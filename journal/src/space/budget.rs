@@ -21,7 +21,7 @@ use crate::base::BaseStore;
 use crate::host::catalog::{CatalogChange, DEFAULT_NUMBER};
 use crate::raft::config::{NodeConfig, ProposeError};
 use crate::raft::consensus::{Consensus, Raft};
-use crate::storage::{NextBase, Storage};
+use crate::storage::{FreeSpace, NextBase, Storage};
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
@@ -265,7 +265,12 @@ impl DiskSpace {
 
     /// The condition of this node's disk.
     pub(crate) fn condition(&self) -> Condition {
-        Condition::from_storage(&self.storage)
+        match *self.storage.space().borrow() {
+            FreeSpace::None => Condition::Full,
+            FreeSpace::Low => Condition::Low,
+            FreeSpace::Plenty if self.storage.is_slow() => Condition::Slow,
+            FreeSpace::Plenty => Condition::Well,
+        }
     }
 
     /// Checks that there is space for data, as far as this leader of `term` knows (H4).
@@ -279,10 +284,8 @@ impl DiskSpace {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
-        match self.conditions.disks().has_space(me, term, configs, now) {
-            true => Ok(()),
-            false => Err(ProposeError::NoRoom),
-        }
+        let has_space = self.conditions.disks().has_space(me, term, configs, now);
+        has_space.then_some(()).ok_or(ProposeError::NoRoom)
     }
 
     /// Checks that there is space for `command`, as far as this leader of `term` knows (H4).

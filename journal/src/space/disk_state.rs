@@ -11,7 +11,6 @@
 
 use super::budget::DiskBudget;
 use crate::raft::types::has_joint_majority;
-use crate::storage::{FreeSpace, Storage};
 use redoubt_env::blocking::lock;
 use redoubt_proto::v1;
 use redoubt_types::BootTime;
@@ -38,16 +37,6 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// Returns the current condition of `storage`.
-    pub(crate) fn from_storage(storage: &Storage) -> Condition {
-        match *storage.space().borrow() {
-            FreeSpace::None => Condition::Full,
-            FreeSpace::Low => Condition::Low,
-            FreeSpace::Plenty if storage.is_slow() => Condition::Slow,
-            FreeSpace::Plenty => Condition::Well,
-        }
-    }
-
     /// The condition's name.
     pub fn name(self) -> &'static str {
         match self {
@@ -122,12 +111,10 @@ impl FollowerDisks {
         configs: &[BTreeSet<u64>],
         now: BootTime,
     ) -> bool {
-        if self.leading_since.is_none_or(|(led, _)| led != term) {
-            self.leading_since = Some((term, now));
-        }
-        let is_early_in_term = self
-            .leading_since
-            .is_some_and(|(_, since)| now.since(since) < SILENCE_MAX);
+        let in_this_term = self.leading_since.filter(|(led, _)| *led == term);
+        let since = in_this_term.map_or(now, |(_, since)| since);
+        self.leading_since = Some((term, since));
+        let is_early_in_term = now.since(since) < SILENCE_MAX;
         has_joint_majority(configs, |id| {
             if id == me {
                 return own_condition.has_space();

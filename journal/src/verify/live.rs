@@ -157,18 +157,16 @@ impl LiveCheck {
         mut chain: Chain,
         until: Offset,
     ) -> Result<Chain, Found> {
-        let unchecked = |e: &dyn std::fmt::Display| Found::Unchecked(e.to_string());
-        let damaged = |e: &dyn std::fmt::Display| Found::Damage(e.to_string());
         let opened = Cursor::open(self.copy.clone(), at, true).await;
-        let (mut cursor, ..) = opened.map_err(|e| unchecked(&e))?;
+        let (mut cursor, ..) = opened.map_err(|e| Found::Unchecked(e.to_string()))?;
         let mut slice = TimeSlice::new(self.copy.env());
         while at < until {
             slice.yield_if_used_up().await;
             let entry = match cursor.next().await {
                 Ok(TailEvent::Entry(_, entry)) => entry,
                 Ok(_) => continue,
-                Err(e) if e.is_damage() => return Err(damaged(&e)),
-                Err(e) => return Err(unchecked(&e)),
+                Err(e) if e.is_damage() => return Err(Found::Damage(e.to_string())),
+                Err(e) => return Err(Found::Unchecked(e.to_string())),
             };
             if (entry.start, entry.chain) != (at, chain) || payload_crc(&entry.payload) != entry.payload_crc {
                 return Err(Found::Damage(format!(

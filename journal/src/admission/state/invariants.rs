@@ -45,10 +45,8 @@ impl Admission {
                 "bytes are pending between two transactions"
             );
         }
-        let (old_tail, is_grant) = (
-            before.position.tail,
-            matches!(outcome, AdmissionOutcome::Granted(_)),
-        );
+        let old_tail = before.position.tail;
+        let is_grant = matches!(outcome, AdmissionOutcome::Granted(_));
         assert_eq!(
             after.epoch != before.epoch,
             is_grant,

@@ -185,13 +185,10 @@ impl Caller {
                 is_duplicate: true,
             });
         }
-        match at_new_address {
-            Ok(_) => Ok(is_silent),
-            Err(why) => Err(AddressRefusal {
-                why: format!("{name} can't be reached at {address}: {why}"),
-                is_duplicate: false,
-            }),
-        }
+        at_new_address.map(|_| is_silent).map_err(|why| AddressRefusal {
+            why: format!("{name} can't be reached at {address}: {why}"),
+            is_duplicate: false,
+        })
     }
 }
 
@@ -271,7 +268,7 @@ impl AddressKeeper {
         let last_leader_contact = {
             let mut table = self.consensus.addresses();
             table.apply_membership(membership);
-            table.last_leader_contact.map_or(history.since, |(at, _)| at)
+            table.leader_contact_at().unwrap_or(history.since)
         };
         let is_lost = now.since(last_leader_contact) >= LOST_AFTER;
         let listed = membership.get_node(&me);
@@ -331,16 +328,11 @@ impl AddressKeeper {
         // An address learned from others may be outdated, so write it only if the member responds there.
         let caller = self.caller().ok_or("this node belongs to no cluster")?;
         let me = caller.me.get();
-        let caller = &caller;
+        let (caller, peers) = (&caller, &self.consensus.peers);
         let checks = moved.iter().map(|(id, peer)| async move {
             let is_reachable = match *id == me {
                 true => self.is_reachable_by_peer(caller).await,
-                false => {
-                    let met = caller
-                        .call(&self.consensus.peers, Some(*id), &peer.address, false)
-                        .await;
-                    met.is_ok()
-                }
+                false => caller.call(peers, Some(*id), &peer.address, false).await.is_ok(),
             };
             is_reachable.then_some(*id)
         });
@@ -398,18 +390,15 @@ impl AddressKeeper {
         let responses = join_all(called).await;
         let answered = responses.iter().filter_map(|(_, _, met)| met.as_ref().ok());
         let found: BTreeSet<u64> = answered.map(|met| met.from.node_id).collect();
+        let is_lost = |id: u64| id != caller.me.get() && !found.contains(&id);
         let mut why = Vec::new();
         for (name, address, met) in responses {
             match met {
                 Ok(met) => {
-                    {
-                        let mut table = self.consensus.addresses();
-                        table.record_address(met.from.node_id, &address);
-                        let me = caller.me.get();
-                        let lost = |id: u64| id != me && !found.contains(&id);
-                        for other in met.members.iter().filter(|m| lost(m.node_id)) {
-                            table.record_address(other.node_id, &other.address);
-                        }
+                    let mut table = self.consensus.addresses();
+                    table.record_address(met.from.node_id, &address);
+                    for other in met.members.iter().filter(|m| is_lost(m.node_id)) {
+                        table.record_address(other.node_id, &other.address);
                     }
                     if met.caller_is_unknown {
                         why.push(format!("{name} says that this node is no longer a member"));

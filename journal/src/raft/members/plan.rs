@@ -85,11 +85,6 @@ impl MembershipView {
         self.configs.last().cloned().unwrap_or_default()
     }
 
-    fn names(&self) -> String {
-        let names: Vec<_> = self.members.values().map(|peer| peer.name.as_str()).collect();
-        names.join(", ")
-    }
-
     fn ids_named(&self, name: &str) -> Vec<u64> {
         let called =
             |(id, peer): (&u64, &Peer)| (peer.name == name || format_node_id(*id) == name).then_some(*id);
@@ -97,7 +92,8 @@ impl MembershipView {
     }
 
     fn unknown_member_message(&self, name: &str) -> String {
-        format!("no member is called {name}: the members are {}", self.names())
+        let names: Vec<_> = self.members.values().map(|peer| peer.name.as_str()).collect();
+        format!("no member is called {name}: the members are {}", names.join(", "))
     }
 
     fn single_id_named(&self, name: &str) -> Result<Option<u64>, String> {
@@ -117,9 +113,7 @@ impl MembershipView {
     /// Returns the step that makes the member `new` a voter, in place of `replaced` if that is given.
     fn promote_step(&self, new: u64, replaced: Option<u64>) -> Step {
         let mut voters = self.voters();
-        if let Some(old) = replaced {
-            voters.remove(&old);
-        }
+        voters.retain(|id| Some(*id) != replaced);
         voters.insert(new);
         Step::SetVoters {
             voters,
@@ -255,9 +249,7 @@ fn replace(
     others.retain(|other| *other != id);
     let known = membership.members.get(&id);
     let votes = membership.voters().contains(&id);
-    if let Some(known) = known
-        && known.address != new.address
-    {
+    if known.is_some_and(|known| known.address != new.address) {
         return Ok(Step::SetAddress(id, Peer::of(new)));
     }
     match (&others[..], known) {

@@ -25,7 +25,7 @@ pub(crate) mod types;
 
 pub use crate::compat::in_raft::*;
 pub use checkpoint::CheckpointEvery;
-pub(crate) use checkpoint::{admission_at, event_to_wire};
+pub(crate) use checkpoint::event_to_wire;
 pub use config::{MetadataStore, NodeConfig, NodeError, ProposeError};
 pub use copy::JournalCopy;
 pub use members::{Change, ChangeProgress, MEMBERS_MAX, MemberHealth};

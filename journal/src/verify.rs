@@ -10,6 +10,7 @@ pub use copies::NamedCopy;
 pub use live::{Found, live};
 
 use crate::admission::{Admission, LogEntry, Position};
+use crate::raft::checkpoint::Checkpoint;
 use crate::storage::{MapMetadata, OpenError, ReadError, RecordKind, Salvage};
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, NodeId};
@@ -107,8 +108,11 @@ pub fn is_damage(error: &OpenError) -> bool {
 fn replay(salvage: &Salvage, mut replayed: impl FnMut(u64)) -> Result<Option<Position>, String> {
     let (mut admission, mut next) = match salvage.beginning() {
         None => (Admission::new(), 0),
-        Some(state) => crate::raft::admission_at(state)
-            .ok_or("this release can't read the checkpoint at the start of the trimmed log")?,
+        Some(state) => {
+            let start = Checkpoint::decode(state)
+                .ok_or("this release can't read the checkpoint at the start of the trimmed log")?;
+            (Admission::from(start.admission_state), start.applied.index + 1)
+        }
     };
     while next < salvage.committed_end() {
         let records = match salvage.read(next, salvage.committed_end(), READ_BYTES) {

@@ -19,11 +19,6 @@ const MAGIC: &[u8; 8] = b"RDBTBSUM";
 const VERSION: u32 = 1;
 const MANIFEST_AT: usize = 16;
 
-/// The number of chunks in an RDB of size `bytes`.
-fn chunk_count(bytes: u64) -> u64 {
-    bytes.div_ceil(BASE_CHUNK_BYTES as u64)
-}
-
 pub(super) fn encode(base: &Base, sums: &[u32]) -> Vec<u8> {
     let manifest = redoubt_proto::base(base).encode_to_vec();
     let mut b = Vec::with_capacity(MANIFEST_AT + manifest.len() + 4 * sums.len() + 4);
@@ -53,7 +48,8 @@ pub(super) fn decode(b: &[u8]) -> Option<(Base, Vec<u32>)> {
     let (manifest, sums) = rest.split_at_checked(word(12)? as usize)?;
     let base = redoubt_proto::base_from(&v1::Base::decode(manifest).ok()?).ok()?;
     let (sums, remainder) = sums.as_chunks::<4>();
-    if !remainder.is_empty() || sums.len() as u64 != chunk_count(base.bytes) {
+    let chunk_count = base.bytes.div_ceil(BASE_CHUNK_BYTES as u64);
+    if !remainder.is_empty() || sums.len() as u64 != chunk_count {
         return None;
     }
     Some((base, sums.iter().map(|s| u32::from_le_bytes(*s)).collect()))

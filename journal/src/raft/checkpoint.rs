@@ -16,7 +16,7 @@ use super::types::{
     LogId, StoredMembership, log_id_from_wire, log_id_to_disk, log_id_to_wire, membership_from_wire,
     membership_to_wire,
 };
-use crate::admission::{Admission, AdmissionState, Command, Event, EventKind, Seek, WriterState};
+use crate::admission::{AdmissionState, Command, Event, EventKind, Seek, WriterState};
 use crate::host::catalog::Catalog;
 use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
@@ -122,20 +122,15 @@ impl Checkpoint {
 
     /// Returns the newest checkpoint before `seek`.
     pub(crate) fn before(storage: &Storage, seek: Seek, cluster: ClusterId) -> Option<Self> {
-        let max_index = match seek {
-            Seek::Log(index) => index.checked_sub(1)?,
+        match seek {
+            Seek::Log(index) => Self::at_or_before(storage, index.checked_sub(1)?, cluster),
             Seek::Offset(offset) => {
                 let last = storage.kept(&key_by_tail(Offset::ZERO, 0), &key_by_tail(offset, u64::MAX));
-                index_of(&last?.0)?
+                let found = Self::at_or_before(storage, index_of(&last?.0)?, cluster);
+                // The key that maps a tail to an index is unreliable metadata too, so verify the result.
+                found.filter(|found| found.admission_state.tail <= offset)
             }
-        };
-        let found = Self::at_or_before(storage, max_index, cluster)?;
-        // The key that maps a tail to an index is unreliable metadata too, so verify the result.
-        let lies_before = match seek {
-            Seek::Log(_) => true,
-            Seek::Offset(offset) => found.admission_state.tail <= offset,
-        };
-        lies_before.then_some(found)
+        }
     }
 
     /// Removes this checkpoint and all earlier ones. Call it after the log has been trimmed through this checkpoint's entry.
@@ -386,12 +381,6 @@ pub(crate) async fn original_cluster_id(
             }
         }
     }
-}
-
-/// Decodes the state at a log's beginning, and returns it with the index of the first record. Returns `None` if the bytes are invalid.
-pub(crate) fn admission_at(beginning: &[u8]) -> Option<(Admission, u64)> {
-    let checkpoint = Checkpoint::decode(beginning)?;
-    Some((checkpoint.admission_state.into(), checkpoint.applied.index + 1))
 }
 
 /// Decodes `bytes` as a checkpoint, for `cargo fuzz`.

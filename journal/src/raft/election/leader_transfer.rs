@@ -67,7 +67,7 @@ impl LeaderTransfer {
         }
         let me = self.consensus.identity().node.get();
         let mut metrics = raft.metrics();
-        let new_leader = metrics.wait_until(|metrics| metrics.current_leader.is_some_and(|id| id != me));
+        let new_leader = metrics.wait_until(move |now| now.current_leader.is_some_and(|id| id != me));
         if self.env.timeout(HAND_OVER_WITHIN, new_leader).await.is_err() {
             tracing::warn!(
                 to,

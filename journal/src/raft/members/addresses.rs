@@ -354,8 +354,7 @@ impl AddressKeeper {
     async fn is_reachable_by_peer(&self, caller: &Caller) -> bool {
         let others = self.consensus.other_members();
         let called = others.map(|(id, peer)| async move {
-            let address = self.consensus.address_of(id.get(), &peer);
-            let met = self.announce_to(caller, Some(id.get()), &address).await;
+            let met = self.announce_to(caller, Some(id.get()), &peer.address).await;
             met.is_ok_and(|met| met.refused.is_none())
         });
         let found = join_all(called).await;

@@ -16,7 +16,7 @@ use super::types::{
     LogId, StoredMembership, log_id_from_wire, log_id_to_disk, log_id_to_wire, membership_from_wire,
     membership_to_wire,
 };
-use crate::admission::{Admission, AdmissionState, Command, Event, EventKind, Seek, WriterState};
+use crate::admission::{AdmissionState, Command, Event, EventKind, Seek, WriterState};
 use crate::host::catalog::Catalog;
 use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
@@ -122,20 +122,15 @@ impl Checkpoint {
 
     /// Returns the newest checkpoint before `seek`.
     pub(crate) fn before(storage: &Storage, seek: Seek, cluster: ClusterId) -> Option<Self> {
-        let max_index = match seek {
-            Seek::Log(index) => index.checked_sub(1)?,
+        match seek {
+            Seek::Log(index) => Self::at_or_before(storage, index.checked_sub(1)?, cluster),
             Seek::Offset(offset) => {
                 let last = storage.kept(&key_by_tail(Offset::ZERO, 0), &key_by_tail(offset, u64::MAX));
-                index_of(&last?.0)?
+                let found = Self::at_or_before(storage, index_of(&last?.0)?, cluster);
+                // The key that maps a tail to an index is unreliable metadata too, so verify the result.
+                found.filter(|found| found.admission_state.tail <= offset)
             }
-        };
-        let found = Self::at_or_before(storage, max_index, cluster)?;
-        // The key that maps a tail to an index is unreliable metadata too, so verify the result.
-        let lies_before = match seek {
-            Seek::Log(_) => true,
-            Seek::Offset(offset) => found.admission_state.tail <= offset,
-        };
-        lies_before.then_some(found)
+        }
     }
 
     /// Removes this checkpoint and all earlier ones. Call it after the log has been trimmed through this checkpoint's entry.
@@ -246,12 +241,10 @@ impl Checkpoint {
         let m = v1::Checkpoint::decode(message)
             .ok()
             .filter(|m| version_of(m, &extension, &shard, edits) == *version)?;
-        let session = match m.session {
+        let session = match m.session.as_ref().map(Command::decode) {
             None => None,
-            Some(bytes) => match Command::decode(&bytes).ok()? {
-                Command::Session(s) => Some(s),
-                _ => return None,
-            },
+            Some(Ok(Command::Session(session))) => Some(session),
+            Some(_) => return None,
         };
         let writer = match m.writer {
             None => None,
@@ -268,6 +261,10 @@ impl Checkpoint {
         // Revision 0 has no entries, and a checkpoint omits it.
         let settings = extension.settings.filter(|settings| settings.revision > 0);
         let settings = settings::from_wire(settings.unwrap_or_default());
+        let shard = match shard.record {
+            None => SlotRecord::default(),
+            Some(record) => wire::record_from(record)?,
+        };
         let boundaries = m.boundaries.chunks_exact(2);
         Some(Checkpoint {
             applied: log_id_from_wire(&m.applied?),
@@ -277,11 +274,7 @@ impl Checkpoint {
             ),
             catalog: Arc::new(Catalog::from_wire(m.catalog.unwrap_or_default())?),
             settings: Arc::new(SettingsTable::from(settings).with_edits(edits.has_settings_edits)),
-            shard: Arc::new(
-                shard
-                    .record
-                    .map_or(Some(SlotRecord::default()), wire::record_from)?,
-            ),
+            shard: Arc::new(shard),
             admission_state: AdmissionState {
                 cluster: redoubt_proto::cluster_id("cluster_id", &m.cluster_id).ok()?,
                 lineage: redoubt_proto::lineage_from(&m.lineage).ok()?,
@@ -381,22 +374,13 @@ pub(crate) async fn original_cluster_id(
     loop {
         let records = storage.read(next, u64::MAX, GENESIS_READ_BYTES).await.ok()?;
         next = records.last()?.id.index + 1;
-        let mut commands = records.iter().filter(|r| r.kind == RecordKind::Normal);
-        let began = commands.find_map(|r| match Command::decode(&r.payload) {
-            Ok(Command::Genesis(genesis)) => Some(genesis.cluster),
-            _ => None,
-        });
-        // Two successive leaders may both have written a genesis. The first one wins.
-        if began.is_some() {
-            return began;
+        for record in records.iter().filter(|r| r.kind == RecordKind::Normal) {
+            // Two successive leaders may both have written a genesis. The first one wins.
+            if let Ok(Command::Genesis(genesis)) = Command::decode(&record.payload) {
+                return Some(genesis.cluster);
+            }
         }
     }
-}
-
-/// Decodes the state at a log's beginning, and returns it with the index of the first record. Returns `None` if the bytes are invalid.
-pub(crate) fn admission_at(beginning: &[u8]) -> Option<(Admission, u64)> {
-    let checkpoint = Checkpoint::decode(beginning)?;
-    Some((checkpoint.admission_state.into(), checkpoint.applied.index + 1))
 }
 
 /// Decodes `bytes` as a checkpoint, for `cargo fuzz`.

@@ -17,3 +17,10 @@ pub enum Error {
         source: io::Error,
     },
 }
+
+impl Error {
+    pub(crate) fn listen(address: impl ToString, source: io::Error) -> Self {
+        let address = address.to_string();
+        Error::Listen { address, source }
+    }
+}

@@ -164,17 +164,8 @@ async fn run_until(
     let mut shard = None;
     if let Some(bus) = shard_bus {
         journal = journal.as_shard_writer();
-        shard = Some(
-            ShardCell::open(
-                &env,
-                &config,
-                bus,
-                &journal,
-                reached_at.as_deref(),
-                options.peer_port.clone(),
-            )
-            .await?,
-        );
+        let (reached_at, peer_port) = (reached_at.as_deref(), options.peer_port.clone());
+        shard = Some(ShardCell::open(&env, &config, bus, &journal, reached_at, peer_port).await?);
     }
     if reached_at.is_none() {
         tracing::warn!(
@@ -200,12 +191,8 @@ async fn run_until(
     let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone(), client_limit.clone());
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
         let location = cell_status.writer_location.clone();
-        env.spawn(sentinel::run(
-            context(),
-            readers.sentinel,
-            ports.clone(),
-            location,
-        ))
+        let sentinel = sentinel::run(context(), readers.sentinel, ports.clone(), location);
+        env.spawn(sentinel)
     });
     let _stale_reads = readers.stale_reads.map(|listener| {
         let limits = ports.limits(stale_readers.unwrap_or_default(), 0);
@@ -282,10 +269,7 @@ async fn serve_metrics(
     let page = move || std::future::ready(sources.page());
     let health_routes = move |path, query| health.clone().respond(path, query);
     let serving = redoubt_metrics::serve_with(env, port.clone(), page, health_routes).await;
-    serving.map_err(|source| Error::Listen {
-        address: port.address.clone(),
-        source,
-    })
+    serving.map_err(|source| Error::listen(&port.address, source))
 }
 
 /// Makes SIGHUP reload the certificates.

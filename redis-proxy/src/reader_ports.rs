@@ -58,10 +58,7 @@ async fn listen(
     address: &str,
     tls: Option<&TlsServer>,
 ) -> Result<Box<dyn Listener>, Error> {
-    let failed = |source| Error::Listen {
-        address: address.to_owned(),
-        source,
-    };
+    let failed = |source| Error::listen(address, source);
     let listener = env.net().listen(address).await.map_err(failed)?;
     prepared(env, config, listener, false, tls, Role::Reader).map_err(failed)
 }

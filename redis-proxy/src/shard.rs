@@ -132,11 +132,8 @@ impl ShardCell {
                 "a cell without Sentinel and stale-reads ports, which cluster clients don't use",
             ));
         }
-        let replay = config
-            .replay
-            .parse()
-            .ok()
-            .filter(|replay: &SocketAddr| replay.ip() == bus.ip());
+        let replay = config.replay.parse::<SocketAddr>().ok();
+        let replay = replay.filter(|replay| replay.ip() == bus.ip());
         let replay = replay.ok_or_else(|| refusal("the same IP address as --replay"))?;
         let reached_at =
             reached_at.ok_or_else(|| refusal("--advertise, the address at which clients reach this cell"))?;
@@ -150,10 +147,7 @@ impl ShardCell {
                 .map_or(reached_at.to_owned(), |port| port.address_of(reached_at)),
             peer_port,
             proxy_protocol: config.proxy_protocol,
-            stand_in: stand_in.map_err(|source| Error::Listen {
-                address: bus.to_string(),
-                source,
-            })?,
+            stand_in: stand_in.map_err(|source| Error::listen(bus, source))?,
             routes: watch::Sender::new(Routes::new(config.journal.clone())),
         }))
     }
@@ -164,11 +158,8 @@ impl ShardCell {
 
     /// Wraps a client's connection, so that its `MOVED` replies name the dataset's shards.
     pub(crate) fn redirecting(&self, conn: Box<dyn Conn>) -> Box<dyn Conn> {
-        Box::new(redirect::Redirecting::new(
-            conn,
-            self.env.clone(),
-            self.routes.subscribe(),
-        ))
+        let routes = self.routes.subscribe();
+        Box::new(redirect::Redirecting::new(conn, self.env.clone(), routes))
     }
 }
 

@@ -70,15 +70,11 @@ impl AdoptedServer {
                     refusal.send_replace(why);
                 }
                 // The last result stays, so a server that has stopped answering can still be replaced.
-                Err(error) => retry.failed(
-                    self.cell.env.now(),
-                    remedy::warning(
-                        Topic::Retry,
-                        "can't compare the adopted server's slots with the shard's slot record",
-                        &error,
-                        &self.upstream,
-                    ),
-                ),
+                Err(error) => {
+                    let failed = "can't compare the adopted server's slots with the shard's slot record";
+                    let warning = remedy::warning(Topic::Retry, failed, &error, &self.upstream);
+                    retry.failed(self.cell.env.now(), warning);
+                }
             }
             if is_requested && refusal.borrow().is_empty() {
                 return;

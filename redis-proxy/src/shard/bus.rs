@@ -73,28 +73,17 @@ impl StandIn {
         epoch: u64,
     ) -> io::Result<Box<dyn Conn>> {
         let address = SocketAddr::new(self.replay.ip(), server_bus_port).to_string();
-        let mut conn = env
-            .timeout(CONNECT_DEADLINE, env.net().connect(&address))
-            .await
-            .map_err(io::Error::other)??;
+        let connected = env.timeout(CONNECT_DEADLINE, env.net().connect(&address)).await;
+        let mut conn = connected.map_err(io::Error::other)??;
         let slots = if planted::on("s05_update_claims_some_slots") {
             0xfe
         } else {
             0xff
         };
-        let claim = [
-            &epoch.to_be_bytes()[..],
-            STAND_IN.as_bytes(),
-            &[slots; SLOT_BITMAP_BYTES],
-        ]
-        .concat();
-        conn.write_all(&packet(
-            UPDATE,
-            (self.replay.port(), self.bus_port),
-            epoch,
-            &claim,
-        ))
-        .await?;
+        let mut claim = [&epoch.to_be_bytes()[..], STAND_IN.as_bytes()].concat();
+        claim.put_bytes(slots, SLOT_BITMAP_BYTES);
+        let update = packet(UPDATE, (self.replay.port(), self.bus_port), epoch, &claim);
+        conn.write_all(&update).await?;
         Ok(conn)
     }
 
@@ -148,12 +137,8 @@ async fn read_packets(conn: Box<dyn Conn>, modes: &watch::Receiver<Mode>, pong: 
         let (length, _version_and_port, kind) =
             (fields.get_u32() as usize, fields.get_u32(), fields.get_u16());
         let (length, mut body) = (length.checked_sub(HEADER_BYTES)?, Vec::new());
-        (&mut conn)
-            .take(length as u64)
-            .read_to_end(&mut body)
-            .await
-            .ok()
-            .filter(|read| *read == length)?;
+        let read = (&mut conn).take(length as u64).read_to_end(&mut body).await;
+        read.ok().filter(|read| *read == length)?;
         let mode = modes.borrow().clone();
         match (kind, mode) {
             (PING | MEET, Mode::Meeting) => conn.write_all(pong).await.ok()?,

@@ -18,9 +18,8 @@ pub(crate) async fn serve_if_link(
         if !begins_with(&mut arrival.conn, &mut arrival.input, GREETING).await? {
             return Some(arrival);
         }
-        serve_link(common, Link::accepted(arrival.conn, arrival.input))
-            .await
-            .and(None)
+        serve_link(common, Link::accepted(arrival.conn, arrival.input)).await;
+        None
     };
     tokio::select! {
         biased;

@@ -63,12 +63,9 @@ impl Link {
         let mut link = Link(self.0.with_reply_limit(GREETING_BYTES_MAX));
         let (received, expected) = (link.receive().await?.concat(), expected.concat());
         // Compare all bytes, so that the time does not show how many were right.
-        match received
-            .iter()
-            .zip(&expected)
-            .fold(received.len() ^ expected.len(), |differences, (a, b)| {
-                differences | usize::from(a ^ b)
-            }) {
+        let pairs = received.iter().zip(&expected);
+        let differing_bits = pairs.fold(0_u8, |bits, (a, b)| bits | (a ^ b));
+        match (received.len() ^ expected.len()) | usize::from(differing_bits) {
             0 => Ok(Link(link.0.with_reply_limit(usize::MAX))),
             _ => Err(broken(
                 "the program at that address is not the shard's current proxy",

@@ -135,11 +135,8 @@ impl Mover {
         };
         let (cause, remedy) = split_remedy(why);
         let cause = format!("can't assign the shard's slots to the server: {cause}");
-        Warning::new(
-            topic,
-            cause,
-            remedy.unwrap_or("Run `redoubt failover`, and restart the former master's server."),
-        )
+        let remedy = remedy.unwrap_or("Run `redoubt failover`, and restart the former master's server.");
+        Warning::new(topic, cause, remedy)
     }
 
     /// Makes the next step correct the server's slots, if anything but the mover has changed them.
@@ -190,15 +187,12 @@ impl Mover {
 
     /// Returns the record, unless a later master has changed it. This session must not act on that master's moves.
     fn record(&self) -> Result<SlotRecord, Failure> {
-        let is_own = |record: &SlotRecord| {
-            record
-                .master
-                .as_ref()
-                .is_some_and(|master| master.epoch == self.session.epoch)
-        };
-        Ok(Some(self.cell.record()).filter(is_own).ok_or_else(|| {
-            WriterError::Fenced("the shard's slot record shows that a newer master has taken over".to_owned())
-        })?)
+        let record = self.cell.record();
+        if record.master.as_ref().map(|master| master.epoch) == Some(self.session.epoch) {
+            return Ok(record);
+        }
+        let why = "the shard's slot record shows that a newer master has taken over";
+        Err(WriterError::Fenced(why.to_owned()).into())
     }
 
     /// Commits `change`, unless the record no longer `needs` it.
@@ -251,11 +245,8 @@ impl Mover {
     }
 
     async fn set_slots(&mut self, slots: (Slots, Slots)) -> Result<(), Failure> {
-        if self.server_slots.as_ref() == Some(&slots) {
-            return Ok(());
-        }
-        if self.shard.is_adopted {
-            // The stock cluster sets this server's slots, and `adopted.rs` compares them with the record.
+        // The stock cluster sets an adopted server's slots, and `adopted.rs` compares them with the record.
+        if self.shard.is_adopted || self.server_slots.as_ref() == Some(&slots) {
             return Ok(());
         }
         let (cell, (own, importing)) = (Arc::clone(&self.cell), &slots);

@@ -87,13 +87,8 @@ async fn send_to(cell: Arc<ShardCell>, master: Master, mut queued: mpsc::Receive
             };
             link.send(&batch).await.map(|()| link)
         };
-        match cell
-            .env
-            .timeout(SEND_DEADLINE, send)
-            .await
-            .map_err(broken)
-            .flatten()
-        {
+        let sent = cell.env.timeout(SEND_DEADLINE, send).await;
+        match sent.map_err(broken).flatten() {
             Ok(link) => open_link = Some(link),
             Err(error) => log.warn(format!(
                 "can't forward Pub/Sub messages to the shard at {}, so its subscribers miss them: {error}",

@@ -27,12 +27,8 @@ impl ShardCell {
 
     /// Returns the newest known record of this shard.
     pub(super) fn record(&self) -> SlotRecord {
-        self.routes
-            .borrow()
-            .map()
-            .record(self.journal())
-            .cloned()
-            .unwrap_or_default()
+        let routes = self.routes.borrow();
+        routes.map().record(self.journal()).cloned().unwrap_or_default()
     }
 
     /// Returns this shard's record, as a quorum confirms it.

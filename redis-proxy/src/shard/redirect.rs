@@ -47,14 +47,10 @@ pub(super) struct Redirecting {
 
 /// Returns the slot and the length of the `MOVED` with which `replies` begin.
 fn parse_moved(replies: &[u8]) -> Option<(u16, usize)> {
-    let slot = replies
-        .strip_prefix(b"-MOVED ")?
-        .split(|byte| *byte == b' ')
-        .next()?;
-    Some((
-        std::str::from_utf8(slot).ok()?.parse().ok()?,
-        replies.iter().position(|byte| *byte == b'\n')? + 1,
-    ))
+    let rest = replies.strip_prefix(b"-MOVED ")?;
+    let slot = rest.split(|byte| *byte == b' ').next()?;
+    let slot = str::from_utf8(slot).ok()?.parse().ok()?;
+    Some((slot, replies.iter().position(|byte| *byte == b'\n')? + 1))
 }
 
 impl Redirecting {

@@ -63,26 +63,15 @@ impl Routes {
     }
 
     fn list_slots(&mut self) {
-        let served = Vec::from_iter(
-            self.map
-                .shards
-                .iter()
-                .map(|shard| self.map.served_by(&shard.journal)),
-        );
+        let map = &self.map;
+        let served = Vec::from_iter(map.shards.iter().map(|shard| map.served_by(&shard.journal)));
         self.served = served.iter().collect();
-        let (before, mut taken) = (
-            std::mem::take(&mut self.listed),
-            &self.served | &self.map.contested(),
-        );
-        for (shard, served) in self.map.shards.iter().zip(served) {
-            let earlier = before
-                .iter()
-                .filter(|(journal, _)| *journal == shard.journal)
-                .map(|(_, slots)| slots);
-            let leaving = &earlier
-                .chain(shard.record.given_move().map(|given| &given.slots))
-                .collect::<Slots>()
-                - &taken;
+        let before = std::mem::take(&mut self.listed);
+        let mut taken = &self.served | &map.contested();
+        for (shard, served) in map.shards.iter().zip(served) {
+            let earlier = before.iter().filter(|(journal, _)| *journal == shard.journal);
+            let given = shard.record.given_move().map(|given| &given.slots);
+            let leaving = &Slots::from_iter(earlier.map(|(_, slots)| slots).chain(given)) - &taken;
             taken = &taken | &leaving;
             self.listed.push((shard.journal.clone(), &served | &leaving));
         }
@@ -90,26 +79,19 @@ impl Routes {
 
     /// Returns the shards that clients see, with their masters and slots.
     pub(super) fn shards(&self) -> impl Iterator<Item = (&Shard, &Master, &Slots)> {
-        let shards = self
-            .map
-            .shards
-            .iter()
-            .zip(&self.listed)
-            .filter(|(shard, _)| !shard.record.is_retired);
+        let shards = self.map.shards.iter().zip(&self.listed);
+        let shards = shards.filter(|(shard, _)| !shard.record.is_retired);
         shards.filter_map(|(shard, (_, slots))| Some((shard, shard.record.master.as_ref()?, slots)))
     }
 
     pub(super) fn route(&self, slot: u16) -> Route<'_> {
-        match self.shards().find(|(_, _, slots)| slots.contains(slot)) {
-            None => Route::Closed,
-            Some(_) if self.frozen.contains(slot) => Route::Wait,
-            Some((shard, ..))
-                if !self.served.contains(slot)
-                    || (shard.journal == self.own && !self.open.contains(slot)) =>
-            {
-                Route::Wait
-            }
-            Some((_, master, _)) => Route::To(&master.cell.address),
+        let Some((shard, master, _)) = self.shards().find(|(_, _, slots)| slots.contains(slot)) else {
+            return Route::Closed;
+        };
+        let is_open = shard.journal != self.own || self.open.contains(slot);
+        match is_open && self.served.contains(slot) && !self.frozen.contains(slot) {
+            true => Route::To(&master.cell.address),
+            false => Route::Wait,
         }
     }
 

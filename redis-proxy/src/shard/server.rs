@@ -13,6 +13,7 @@ use redoubt_shards::Slots;
 use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
 use redoubt_types::warning::with_remedy;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 /// How many slots change their owner in one write. The server reads that much at once.
@@ -87,11 +88,8 @@ impl ClusterServer {
     /// Returns a parameter's value, which is empty if this version lacks the parameter.
     pub(super) async fn parameter(&mut self, name: &str) -> Result<String, Failure> {
         let reply = self.call(&format!("CONFIG GET {name}")).await?;
-        Ok(reply
-            .field(name)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_owned())
+        let value = reply.field(name).and_then(Value::as_str);
+        Ok(value.unwrap_or_default().to_owned())
     }
 
     pub(super) async fn nodes(&mut self) -> Result<Nodes, Failure> {
@@ -119,13 +117,8 @@ impl ClusterServer {
         let assigned = &before.own_slots | &before.stand_in_slots;
         let release = |slots: &Slots| on_ranges("DELSLOTSRANGE", &(slots & &assigned));
         // These two commands also end an import.
-        self.run_at_once(
-            release(&gained)
-                .into_iter()
-                .chain(on_ranges("ADDSLOTSRANGE", &gained))
-                .collect(),
-        )
-        .await?;
+        let gain = [release(&gained), on_ranges("ADDSLOTSRANGE", &gained)];
+        self.run_at_once(gain.into_iter().flatten().collect()).await?;
         let is_quiet = lost.len() > LOGGED_SLOTS_MAX && self.parameter("loglevel").await? == "notice";
         if is_quiet {
             self.call("CONFIG SET loglevel warning").await?;
@@ -152,10 +145,8 @@ impl ClusterServer {
             .await?;
         let after = self.nodes().await?;
         if !after.has_exactly(own, importing) {
-            return Err(io::Error::other(
-                "another client changed the server's slots while the proxy set them",
-            )
-            .into());
+            let why = "another client changed the server's slots while the proxy set them";
+            return Err(io::Error::other(why).into());
         }
         Ok(())
     }
@@ -165,10 +156,8 @@ impl ClusterServer {
         if commands.is_empty() || !self.has_clients {
             return self.call_all(&commands).await.map(drop);
         }
-        match self
-            .call_all(&[&[words("MULTI")], &commands[..], &[words("EXEC")]].concat())
-            .await
-        {
+        let transaction: Vec<Command> = [&[words("MULTI")], &commands[..], &[words("EXEC")]].concat();
+        match self.call_all(&transaction).await {
             // A server at its memory limit queues no command. It still runs the commands of one read together.
             Err(Failure::ErrorReply(reply)) if reply.cause == Cause::Oom => {
                 self.call_all(&commands).await.map(drop)
@@ -192,11 +181,8 @@ pub(super) fn refusal(command: &str, error: &str) -> String {
 
 /// Returns a `CLUSTER` subcommand that takes ranges, unless `slots` is empty.
 pub(super) fn on_ranges(subcommand: &str, slots: &Slots) -> Option<Command> {
-    let ranges = String::from_iter(
-        slots
-            .ranges()
-            .map(|range| format!(" {} {}", range.start, range.end - 1)),
-    );
+    let bounds = |range: Range<u16>| format!(" {} {}", range.start, range.end - 1);
+    let ranges = String::from_iter(slots.ranges().map(bounds));
     (!slots.is_empty()).then(|| words(format!("CLUSTER {subcommand}{ranges}")))
 }
 

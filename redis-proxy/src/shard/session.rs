@@ -10,13 +10,14 @@ use crate::hold::clean_reads::command_keys::KeyedCommands;
 use crate::session::EndReason;
 use crate::upstream::Control;
 use bytes::Bytes;
+use redoubt_env::blocking::lock;
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_env::simulation;
 use redoubt_resp::reply::Value;
 use redoubt_shards::{Answer, Question, Slots};
 use redoubt_types::Offset;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// The result of the takeover.
@@ -102,7 +103,7 @@ impl ShardSession {
     }
 
     pub(super) fn guard<T>(&self, action: impl FnOnce(&mut SlotGuard) -> T) -> T {
-        action(&mut self.guard.lock().unwrap_or_else(PoisonError::into_inner))
+        action(&mut lock(&self.guard))
     }
 
     /// Returns the slots that the server must serve, and that no move is about to take.
@@ -118,23 +119,19 @@ impl ShardSession {
     }
 
     pub(super) fn touched(&self) -> MutexGuard<'_, Option<TouchedKeys>> {
-        self.touched.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.touched)
     }
 
     /// Registers a caching client. Its connection must close when the future is ready, and must keep the guard until then.
     pub(crate) fn register_cache(&self) -> (BoxFuture<'static, ()>, watch::Receiver<()>) {
-        let guard = self
-            .caches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .subscribe();
+        let guard = lock(&self.caches).subscribe();
         let mut requests = guard.clone();
         (Box::pin(async move { drop(requests.changed().await) }), guard)
     }
 
     /// Closes the clients that cache now, and waits until they are gone (S13).
     pub(super) async fn close_caches(&self) {
-        let caches = std::mem::take(&mut *self.caches.lock().unwrap_or_else(PoisonError::into_inner));
+        let caches = std::mem::take(&mut *lock(&self.caches));
         caches.send_replace(());
         caches.closed().await;
     }

@@ -93,11 +93,8 @@ impl ShardTakeover {
             let remedy = format!(
                 "Stop this cell once all shards have handed over. If it was not adopted: {START_AGAIN}"
             );
-            return Err(refused(
-                "the server belongs to a Redis Cluster that Redoubt does not manage, so it can't be a standby",
-                &remedy,
-            )
-            .into());
+            let cause = "the server belongs to a Redis Cluster that Redoubt does not manage, so it can't be a standby";
+            return Err(refused(cause, &remedy).into());
         }
         let now = self.cell.env.now();
         if self.checked == Some(run_id) && state.replication.link_up && now >= self.check_at {
@@ -120,12 +117,9 @@ impl ShardTakeover {
         if !nodes.is_stock() {
             self.check_isolation(&mut server, &nodes).await?;
             if record.is_loading && !planted::on("s18_loading_shard_is_served") {
+                let cause = "the shard waits for its keys from a restore or an adoption";
                 let remedy = "Let `redoubt shards restore` or `redoubt shards adopt` finish, or repeat it.";
-                return Err(refused(
-                    "the shard waits for its keys from a restore or an adoption",
-                    remedy,
-                )
-                .into());
+                return Err(refused(cause, remedy).into());
             }
             // A master that was promoted may hold the only copy of some writes, so the takeover decides about it.
             let is_new = state.is_master() && state.replication.replid2.is_none();
@@ -150,11 +144,8 @@ impl ShardTakeover {
             && last_writer.lineage.len() > 1
             && self.inspect(run_id).await?.1.stand_in.is_none()
         {
-            return Err(refused(
-                "a script or a direct client has removed the proxy from the server's CLUSTER NODES, so the server can't serve",
-                START_AGAIN,
-            )
-            .into());
+            let cause = "a script or a direct client has removed the proxy from the server's CLUSTER NODES, so the server can't serve";
+            return Err(refused(cause, START_AGAIN).into());
         }
         if session.run_id == run_id || (is_known && can_be_fed) {
             return Ok(None);
@@ -255,11 +246,8 @@ impl ShardTakeover {
 
     /// Starts the shard's tasks for a session that is about to serve.
     pub(crate) fn start(&mut self, session: &Arc<Session>) -> Option<Task<()>> {
-        Some(tasks::start(
-            Arc::clone(&self.cell),
-            session,
-            self.prepared.take()?,
-        ))
+        let prepared = self.prepared.take()?;
+        Some(tasks::start(Arc::clone(&self.cell), session, prepared))
     }
 
     /// Connects to the process `run_id`, and reads its view of the cluster.
@@ -299,11 +287,8 @@ impl ShardTakeover {
                 missing.push(format!("`{name} {wanted}`"));
             }
         }
-        let timeout_ms = server
-            .parameter("cluster-node-timeout")
-            .await?
-            .parse()
-            .unwrap_or(0);
+        let timeout = server.parameter("cluster-node-timeout").await?;
+        let timeout_ms = timeout.parse().unwrap_or(0);
         if timeout_ms > VALKEY_NODE_TIMEOUT_MS_MAX && server.text("INFO").await?.contains("valkey_version:") {
             missing.push(format!("`cluster-node-timeout {NODE_TIMEOUT_MS_MIN}`"));
         }
@@ -336,12 +321,8 @@ impl ShardTakeover {
         if nodes.stand_in.is_none() {
             stand_in.mode.send_replace(Mode::Meeting);
             // An earlier handshake would never time out.
-            let mut commands = Vec::from_iter(
-                nodes
-                    .handshakes
-                    .iter()
-                    .map(|id| words(format!("CLUSTER FORGET {id}"))),
-            );
+            let forget = |id: &String| words(format!("CLUSTER FORGET {id}"));
+            let mut commands = Vec::from_iter(nodes.handshakes.iter().map(forget));
             commands.push(words(format!(
                 "CLUSTER MEET {} {} {}",
                 stand_in.replay.ip(),
@@ -378,10 +359,8 @@ pub(super) async fn connect(env: &Env, upstream: &Upstream, run_id: RunId) -> Re
     };
     let info = server.text("INFO").await?;
     let info = parse_info(info.as_bytes());
-    match (
-        info.get("run_id") == Some(run_id.as_str()),
-        info.get("cluster_enabled"),
-    ) {
+    let is_same_process = info.get("run_id") == Some(run_id.as_str());
+    match (is_same_process, info.get("cluster_enabled")) {
         (false, _) => Err(Failure::Interrupted("the server has restarted".to_owned())),
         (true, Some("1")) => Ok(server),
         (true, _) => Err(refused(
@@ -394,28 +373,20 @@ pub(super) async fn connect(env: &Env, upstream: &Upstream, run_id: RunId) -> Re
 /// Returns the port on which the server's bus listens. `CLUSTER NODES` shows `cluster-announce-bus-port` instead.
 async fn bus_port(server: &mut ClusterServer) -> Result<u16, Failure> {
     let port = match server.parameter("cluster-port").await?.parse() {
-        Ok(0) | Err(_) => server
-            .parameter("port")
-            .await?
-            .parse::<u16>()
-            .ok()
-            .and_then(|port| port.checked_add(BUS_PORT_OFFSET)),
+        Ok(0) | Err(_) => {
+            let port = server.parameter("port").await?.parse::<u16>().ok();
+            port.and_then(|port| port.checked_add(BUS_PORT_OFFSET))
+        }
         Ok(port) => Some(port),
     };
-    port.ok_or_else(|| {
-        refused(
-            "the server's bus port is unknown",
-            "Restart the server with `cluster-port PORT`.",
-        )
-    })
+    let remedy = "Restart the server with `cluster-port PORT`.";
+    port.ok_or_else(|| refused("the server's bus port is unknown", remedy))
 }
 
 /// Closes the connections of earlier sessions. Their unread commands could otherwise change slots or keys later (S12).
 async fn close_clients(server: &mut ClusterServer) -> Result<(), Failure> {
-    server
-        .call_all(&[words("CLIENT KILL TYPE normal"), words("CLIENT KILL TYPE pubsub")])
-        .await
-        .map(drop)
+    let commands = ["CLIENT KILL TYPE normal", "CLIENT KILL TYPE pubsub"].map(words);
+    server.call_all(&commands).await.map(drop)
 }
 
 async fn wait_until(

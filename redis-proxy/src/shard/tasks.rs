@@ -24,12 +24,8 @@ pub(super) fn start(cell: Arc<ShardCell>, session: &Arc<Session>, prepared: Prep
     let (jobs, asked) = mpsc::channel(1);
     let [(arrivals, arrived), (publications, published)] =
         [(); 2].map(|()| mpsc::channel(publish::BATCH_MAX));
-    let shard = Arc::new(ShardSession::new(
-        Arc::clone(&cell),
-        &prepared,
-        jobs.clone(),
-        arrivals,
-    ));
+    let shard = ShardSession::new(Arc::clone(&cell), &prepared, jobs.clone(), arrivals);
+    let shard = Arc::new(shard);
     session.learn_commands(&prepared.commands);
     session.services.shard.get_or_init(|| Arc::clone(&shard));
     session.peers.set_shard(ClusterView(cell.routes.subscribe()));

@@ -11,6 +11,7 @@ use redoubt_env::net::host_of;
 use redoubt_resp::reply::{Value, parse_frame};
 use redoubt_shards::{CellAddress, SLOT_COUNT, Shard, Slots};
 use std::fmt;
+use std::ops::Range;
 use tokio::sync::watch;
 
 /// Shows a shard's clients the whole dataset.
@@ -50,11 +51,8 @@ pub(super) fn endpoint(address: &str) -> String {
 }
 
 fn port_of(address: &str) -> u16 {
-    address
-        .rsplit(':')
-        .next()
-        .and_then(|port| port.parse().ok())
-        .unwrap_or(0)
+    let port = address.rsplit(':').next();
+    port.and_then(|port| port.parse().ok()).unwrap_or(0)
 }
 
 fn groups<'a>(routes: &'a Routes) -> Vec<Group<'a>> {
@@ -63,15 +61,11 @@ fn groups<'a>(routes: &'a Routes) -> Vec<Group<'a>> {
             id: id_of(&format!("{} {}", shard.journal, cell.address)),
             address: &cell.address,
         };
-        let nodes = [&master.cell]
-            .into_iter()
-            .chain(&shard.record.standbys)
-            .map(node)
-            .collect();
+        let cells = [&master.cell].into_iter().chain(&shard.record.standbys);
         Group {
             shard,
             slots,
-            nodes,
+            nodes: cells.map(node).collect(),
             is_own: shard.journal == routes.own,
         }
     }))
@@ -104,21 +98,15 @@ fn rewrite(frame: &[u8], routes: &Routes) -> Option<Vec<u8>> {
         (_, Some(id)) if id == routes.server_id => {
             bulk(&groups.iter().find(|group| group.is_own)?.nodes[0].id)
         }
-        (_, Some(content)) if Nodes::parse(content)?.own_id == routes.server_id => text(
-            groups
-                .iter()
-                .flat_map(node_lines)
-                .map(|line| line + "\n")
-                .collect(),
-        ),
+        (_, Some(content)) if Nodes::parse(content)?.own_id == routes.server_id => {
+            let lines = groups.iter().flat_map(node_lines);
+            text(lines.map(|line| line + "\n").collect())
+        }
         _ => {
             // The reply to `CLUSTER REPLICAS`.
             let id = reply.as_error()?.strip_prefix("ERR Unknown node ")?;
-            array(
-                node_lines(groups.iter().find(|group| group.nodes[0].id == id)?)[1..]
-                    .iter()
-                    .map(bulk),
-            )
+            let group = groups.iter().find(|group| group.nodes[0].id == id)?;
+            array(node_lines(group).into_iter().skip(1).map(bulk))
         }
     };
     let mut encoded = BytesMut::new();
@@ -127,11 +115,10 @@ fn rewrite(frame: &[u8], routes: &Routes) -> Option<Vec<u8>> {
 }
 
 fn slots(groups: &[Group<'_>]) -> Reply {
-    let mut ranges = Vec::from_iter(
-        groups
-            .iter()
-            .flat_map(|group| group.slots.ranges().map(move |range| (range, group))),
-    );
+    let mut ranges = Vec::new();
+    for group in groups {
+        ranges.extend(group.slots.ranges().map(|range| (range, group)));
+    }
     ranges.sort_by_key(|(range, _)| range.start);
     let node = |node: &Node<'_>| {
         array([
@@ -141,23 +128,17 @@ fn slots(groups: &[Group<'_>]) -> Reply {
             Reply::Map(Vec::new()),
         ])
     };
-    array(ranges.into_iter().map(|(range, group)| {
-        array(
-            [range.start, range.end - 1]
-                .map(integer)
-                .into_iter()
-                .chain(group.nodes.iter().map(node)),
-        )
-    }))
+    array(
+        ranges
+            .into_iter()
+            .map(|(range, group)| array(bounds(range).chain(group.nodes.iter().map(node)))),
+    )
 }
 
 /// Only newer servers give each shard an id.
 fn shards(groups: &[Group<'_>], has_ids: bool) -> Reply {
     array(groups.iter().map(|group| {
-        let slots = group
-            .slots
-            .ranges()
-            .flat_map(|range| [range.start, range.end - 1].map(integer));
+        let slots = group.slots.ranges().flat_map(bounds);
         let nodes = group.nodes.iter().enumerate().map(|(position, node)| {
             Reply::Map(vec![
                 ("id", bulk(&node.id)),
@@ -195,30 +176,26 @@ fn node_lines(group: &Group<'_>) -> Vec<String> {
 fn info(text: &str, groups: &[Group<'_>]) -> String {
     let assigned: usize = groups.iter().map(|group| group.slots.len()).sum();
     let generation = |group: &Group<'_>| group.shard.record.generation;
-    String::from_iter(
-        text.lines()
-            .filter_map(|line| line.split_once(':'))
-            .map(|(name, value)| {
-                let value = match name {
-                    "cluster_state" if assigned < usize::from(SLOT_COUNT) => "fail".to_owned(),
-                    "cluster_slots_assigned" | "cluster_slots_ok" => assigned.to_string(),
-                    "cluster_known_nodes" => groups.iter().flat_map(|group| &group.nodes).count().to_string(),
-                    "cluster_size" => groups
-                        .iter()
-                        .filter(|group| !group.slots.is_empty())
-                        .count()
-                        .to_string(),
-                    "cluster_current_epoch" => groups.iter().map(generation).max().unwrap_or(0).to_string(),
-                    "cluster_my_epoch" => groups
-                        .iter()
-                        .find(|group| group.is_own)
-                        .map_or(0, generation)
-                        .to_string(),
-                    _ => value.to_owned(),
-                };
-                format!("{name}:{value}\r\n")
-            }),
-    )
+    let with_slots = groups.iter().filter(|group| !group.slots.is_empty()).count();
+    let own = groups.iter().find(|group| group.is_own);
+    let fields = text.lines().filter_map(|line| line.split_once(':'));
+    String::from_iter(fields.map(|(name, value)| {
+        let value = match name {
+            "cluster_state" if assigned < usize::from(SLOT_COUNT) => "fail".to_owned(),
+            "cluster_slots_assigned" | "cluster_slots_ok" => assigned.to_string(),
+            "cluster_known_nodes" => groups.iter().flat_map(|group| &group.nodes).count().to_string(),
+            "cluster_size" => with_slots.to_string(),
+            "cluster_current_epoch" => groups.iter().map(generation).max().unwrap_or(0).to_string(),
+            "cluster_my_epoch" => own.map_or(0, generation).to_string(),
+            _ => value.to_owned(),
+        };
+        format!("{name}:{value}\r\n")
+    }))
+}
+
+/// Returns the first and the last slot of `range`.
+fn bounds(range: Range<u16>) -> impl Iterator<Item = Reply> {
+    [range.start, range.end - 1].map(integer).into_iter()
 }
 
 fn integer(number: u16) -> Reply {

@@ -3,10 +3,11 @@
 
 use super::first_key::{Delay, FirstKeys};
 use futures_util::future::join_all;
+use redoubt_env::blocking::lock;
 use redoubt_resp::request::RequestHead;
 use redoubt_shards::{Slots, slot_of};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 /// Each unanswered command keeps a receiver.
@@ -25,13 +26,9 @@ impl Unanswered {
         Unanswered { first_keys, senders }
     }
 
-    fn senders(&self) -> MutexGuard<'_, Senders> {
-        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a future that waits for the replies to the commands so far, unless these slots have no such command.
     pub(super) fn take(&self, delay: Delay, slots: &Slots) -> Option<impl Future<Output = ()> + use<>> {
-        let mut all = self.senders();
+        let mut all = lock(&self.senders);
         let senders = slots.iter().filter_map(|slot| all.remove(&(delay, slot)));
         let senders = Vec::from_iter(senders.filter(|sender| !sender.is_closed()));
         (!senders.is_empty()).then_some(async move {
@@ -69,12 +66,8 @@ impl UnansweredCommands {
         let whole = whole();
         let args = whole.as_ref().unwrap_or(head).args.iter().skip(1);
         if let Some(key) = first_keys.first_key(head.name(), args.map(|arg| &arg[..])) {
-            let receiver = self
-                .session
-                .senders()
-                .entry((delay, slot_of(key)))
-                .or_default()
-                .subscribe();
+            let mut senders = lock(&self.session.senders);
+            let receiver = senders.entry((delay, slot_of(key))).or_default().subscribe();
             self.commands.push_back((number, receiver));
         }
     }

@@ -44,11 +44,8 @@ fn strings(array: Value) -> Option<Vec<Bytes>> {
 impl ClusterServer {
     /// Returns up to `count` keys of each slot.
     pub(super) async fn keys(&mut self, slots: &[u16], count: u32) -> Result<Vec<Bytes>, Failure> {
-        let commands = Vec::from_iter(
-            slots
-                .iter()
-                .map(|slot| words(format!("CLUSTER GETKEYSINSLOT {slot} {count}"))),
-        );
+        let list = |slot: u16| words(format!("CLUSTER GETKEYSINSLOT {slot} {count}"));
+        let commands = Vec::from_iter(slots.iter().copied().map(list));
         let lists: Option<Vec<_>> = self.call_all(&commands).await?.into_iter().map(strings).collect();
         Ok(lists
             .ok_or_else(|| io::Error::other("the reply to CLUSTER GETKEYSINSLOT is unreadable"))?
@@ -57,31 +54,17 @@ impl ClusterServer {
 
     /// Runs commands whose slots may be importing.
     pub(super) async fn call_asking(&mut self, commands: Vec<Command>) -> Result<Vec<Value>, Failure> {
-        let commands = Vec::from_iter(
-            commands
-                .into_iter()
-                .flat_map(|command| [vec!["ASKING".into()], command]),
-        );
-        Ok(self
-            .call_all(&commands)
-            .await?
-            .into_iter()
-            .skip(1)
-            .step_by(2)
-            .collect())
+        let asking = |command: Command| [vec![Bytes::from("ASKING")], command];
+        let commands = Vec::from_iter(commands.into_iter().flat_map(asking));
+        let replies = self.call_all(&commands).await?;
+        Ok(replies.into_iter().skip(1).step_by(2).collect())
     }
 
     /// Returns the approximate memory of each key.
     pub(super) async fn sizes(&mut self, keys: &[Bytes]) -> Result<Vec<u64>, Failure> {
-        let commands = keys
-            .iter()
-            .map(|key| vec!["MEMORY".into(), "USAGE".into(), key.clone()]);
-        Ok(self
-            .call_asking(commands.collect())
-            .await?
-            .iter()
-            .map(number)
-            .collect())
+        let usage = |key: &Bytes| vec!["MEMORY".into(), "USAGE".into(), key.clone()];
+        let replies = self.call_asking(keys.iter().map(usage).collect()).await?;
+        Ok(replies.iter().map(number).collect())
     }
 
     /// Like [`ClusterServer::call_asking`], for keys of this size. The server's silence meanwhile does not end the session.
@@ -126,11 +109,8 @@ impl ClusterServer {
                     break;
                 }
                 for keys in keys.chunks(BATCH_KEYS_MAX) {
-                    let commands = keys
-                        .iter()
-                        .map(|key| vec!["UNLINK".into(), key.clone()])
-                        .collect();
-                    self.call_asking(commands).await?;
+                    let unlink = |key: &Bytes| vec!["UNLINK".into(), key.clone()];
+                    self.call_asking(keys.iter().map(unlink).collect()).await?;
                     session.commit_barrier().await;
                 }
             }

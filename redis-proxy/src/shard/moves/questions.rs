@@ -28,11 +28,8 @@ const SLOW_SLOTS_MAX: usize = 5;
 pub(in crate::shard) async fn relay_questions(cell: &ShardCell, epoch: Epoch, jobs: &mpsc::Sender<Job>) {
     let mut answer = None;
     loop {
-        match cell
-            .client
-            .next_question(epoch, answer.take(), 2 * RPC_DEADLINE)
-            .await
-        {
+        let asked = cell.client.next_question(epoch, answer.take(), 2 * RPC_DEADLINE);
+        match asked.await {
             Ok(Some((id, question))) => {
                 let (sender, answered) = oneshot::channel();
                 // A full queue drops the job, and with it the sender.

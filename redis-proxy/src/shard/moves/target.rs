@@ -6,7 +6,7 @@ use super::{ADOPTED, Mover, RETRY_PAUSE};
 use crate::limits::JOURNAL_DEADLINE;
 use crate::shard::Failure;
 use crate::shard::link::{Link, broken};
-use crate::shard::server::{ClusterServer, Command};
+use crate::shard::server::{ClusterServer, Command, words};
 use crate::takeover::core::WALL_WAIT_MAX;
 use bytes::Bytes;
 use redoubt_client::Freshness;
@@ -57,18 +57,15 @@ fn restores(parts: &[Bytes], slots: &Slots) -> Option<Vec<Command>> {
 
 /// Returns the server's free memory if it has a limit, and the number of keys that it has evicted.
 async fn memory(server: &mut ClusterServer) -> Result<(Option<u64>, u64), Failure> {
-    let [limit, used, exempt, evicted] = server
-        .numbers([
-            "maxmemory",
-            "used_memory",
-            "mem_not_counted_for_evict",
-            "evicted_keys",
-        ])
-        .await?;
-    Ok((
-        (limit > 0).then(|| (limit + exempt).saturating_sub(used)),
-        evicted,
-    ))
+    let fields = [
+        "maxmemory",
+        "used_memory",
+        "mem_not_counted_for_evict",
+        "evicted_keys",
+    ];
+    let [limit, used, exempt, evicted] = server.numbers(fields).await?;
+    let free = (limit > 0).then(|| (limit + exempt).saturating_sub(used));
+    Ok((free, evicted))
 }
 
 /// Refuses an argument at which the server would close the connection, because that would end the session.
@@ -76,11 +73,8 @@ async fn check_length(server: &mut ClusterServer, bytes: usize) -> Result<(), Fa
     let needed = bytes + INPUT_MARGIN_BYTES;
     for name in ["proto-max-bulk-len", "client-query-buffer-limit"] {
         if needed > INPUT_LIMIT_MIN
-            && server
-                .parameter(name)
-                .await?
-                .parse()
-                .is_ok_and(|limit: usize| limit < needed)
+            && let Ok(limit) = server.parameter(name).await?.parse::<usize>()
+            && limit < needed
         {
             return Err(Failure::Refused(format!(
                 "a key is too large for the target's server: raise its {name} to at least {needed} bytes"
@@ -121,12 +115,8 @@ impl Mover {
         let limits = room.with_space(space, dataset_bytes).encode();
         let limits = &limits[..if wants_all_limits { limits.len() } else { 1 }];
         link.send(&[&["OK".into()], limits].concat()).await?;
-        let message = self
-            .cell
-            .env
-            .timeout(OFFER_SILENCE_MAX, link.receive())
-            .await
-            .map_err(broken)??;
+        let message = self.cell.env.timeout(OFFER_SILENCE_MAX, link.receive()).await;
+        let message = message.map_err(broken)??;
         let incoming = parse_accept(&message).ok_or_else(invalid)?;
         if !planted::on("s20_leftovers_are_deleted") {
             self.check_no_leftovers(&incoming.slots).await?;
@@ -186,10 +176,8 @@ impl Mover {
     async fn next_message(&self, link: &mut Link, incoming: &Incoming) -> Result<Option<Command>, Failure> {
         let mut routes = self.cell.routes.subscribe();
         let decided = routes.wait_for(|routes| {
-            let is_recent = routes
-                .map()
-                .record(&incoming.source)
-                .is_some_and(|source| source.revision >= incoming.id);
+            let source = routes.map().record(&incoming.source);
+            let is_recent = source.is_some_and(|source| source.revision >= incoming.id);
             is_recent && routes.map().outcome(&routes.own, incoming) != Outcome::Undecided
         });
         tokio::select! {
@@ -208,12 +196,8 @@ impl Mover {
     ) -> Result<(), Failure> {
         match (&message[0][..], &message[1..]) {
             (b"FUNCTIONS", [dump]) => {
-                let restore = vec![
-                    "FUNCTION".into(),
-                    "RESTORE".into(),
-                    dump.clone(),
-                    "REPLACE".into(),
-                ];
+                let mut restore = words("FUNCTION RESTORE");
+                restore.extend([dump.clone(), "REPLACE".into()]);
                 server.call_all(&[restore]).await?;
                 self.session.commit_barrier().await;
                 Ok(())
@@ -265,15 +249,12 @@ impl Mover {
         let Some(incoming) = self.record()?.incoming else {
             return Ok(());
         };
-        let (mut map, own) = (
-            self.cell.fetch(Freshness::Confirmed(&incoming.source)).await?,
-            self.cell.journal().clone(),
-        );
+        let mut map = self.cell.fetch(Freshness::Confirmed(&incoming.source)).await?;
         if map.record(&incoming.source).is_none() {
             // Only this request proves that a journal does not exist.
             map = self.cell.fetch(Freshness::AllConfirmed).await?;
         }
-        let change = match map.outcome(&own, &incoming) {
+        let change = match map.outcome(self.cell.journal(), &incoming) {
             Outcome::Undecided if !planted::on("s11_target_gives_up_alone") => return Ok(()),
             Outcome::Given(generation, frozen_at) => {
                 self.pause_at("pause_before_take").await;

@@ -12,17 +12,12 @@ const ONLY_IN_VALKEY: &str = "dual-channel-replication-enabled";
 
 /// Returns the entries that make `kept` equal to the server.
 pub(super) async fn read(control: &mut Control, kept: &SettingsTable) -> Result<Vec<Setting>, CallError> {
-    let mut values = server::read_parameters(control, &[b"*"])
-        .await?
-        .unwrap_or_default();
+    let mut values = server::read_all_parameters(control).await?;
     let mut deleted = Vec::new();
     if let Some(users) = server::read_all_users(control).await? {
         let kept_users = kept.entries().filter(|entry| entry.name.is_user());
-        deleted.extend(
-            kept_users
-                .filter(|entry| !users.contains_key(&entry.name))
-                .map(|entry| (entry.name.clone(), None)),
-        );
+        let gone = kept_users.filter(|entry| !users.contains_key(&entry.name));
+        deleted.extend(gone.map(|entry| (entry.name.clone(), None)));
         values.extend(users);
     }
     let entry = |(name, value)| Setting {
@@ -45,12 +40,11 @@ fn chosen(values: Values, kept: &SettingsTable) -> impl Iterator<Item = (Setting
             }
             SettingName::Parameter(parameter) => {
                 let mut lines = DEFAULTS.lines().filter_map(|line| line.split_once('='));
-                lines
-                    .find(|(known, _)| known.as_bytes() == parameter)
-                    .is_some_and(|(_, defaults)| {
-                        let (of_redis, of_valkey) = defaults.split_once('|').unwrap_or((defaults, defaults));
-                        value != if is_valkey { of_valkey } else { of_redis }
-                    })
+                let line = lines.find(|(known, _)| known.as_bytes() == parameter);
+                line.is_some_and(|(_, defaults)| {
+                    let (of_redis, of_valkey) = defaults.split_once('|').unwrap_or((defaults, defaults));
+                    value != if is_valkey { of_valkey } else { of_redis }
+                })
             }
         };
         is_chosen || kept.get(name).is_some()

@@ -276,19 +276,16 @@ impl Applier {
     ) -> Result<(), ApplyError> {
         // A leader that has asked no quorum may lag.
         if update.revision < state.table.revision() {
-            return Err(WriterError::Unavailable(
-                "the journal's leader has an older revision of the settings than this proxy".to_owned(),
-            )
-            .into());
+            let why = "the journal's leader has an older revision of the settings than this proxy";
+            return Err(WriterError::Unavailable(why.to_owned()).into());
         }
         let changes =
             (state.complete.take() == Some(run_id) && !update.is_whole).then(|| update.edit.clone());
         state.table.update(update);
-        let undo = state
-            .undo
-            .clone()
-            .filter(|(process, _)| *process == run_id && state.table.is_on());
-        let undo = undo.map(|(_, entries)| entries).unwrap_or_default();
+        let undo = match &state.undo {
+            Some((process, entries)) if *process == run_id && state.table.is_on() => entries.clone(),
+            _ => Vec::new(),
+        };
         let is_idle = undo.is_empty() && changes == Some(SettingsEdit::default());
         if !is_idle && !planted::on("h32_settings_are_not_applied") {
             let mut control = self.connect(run_id).await?;

@@ -161,10 +161,8 @@ impl Changes {
         let Change::ResetsChannels(user, kept) = change else {
             return Some(change);
         };
-        let mut rules = self
-            .known
-            .get(&SettingName::User(user.clone()))?
-            .split(|b| b" ()".contains(b));
+        let listing = self.known.get(&SettingName::User(user.clone()))?;
+        let mut rules = listing.split(|b| b" ()".contains(b));
         let is_lost =
             |rule: &[u8]| rule.starts_with(b"&") && kept.iter().all(|kept| kept != rule && kept != b"&*");
         rules.any(is_lost).then_some(Change::Closes(user))
@@ -189,11 +187,9 @@ impl Changes {
             self.checking.entry(name.clone()).or_default();
         }
         self.lingering.retain(|_, until| now < *until);
-        self.checking.extend(
-            std::mem::take(&mut self.accepted)
-                .into_iter()
-                .map(|name| (name, true)),
-        );
+        for name in std::mem::take(&mut self.accepted) {
+            self.checking.insert(name, true);
+        }
         self.maybe_closed
             .retain(|_, until| now < *until.get_or_insert(now.plus(DOUBT_FOR)));
         self.checking_closed.append(&mut self.closed);

@@ -34,12 +34,8 @@ pub(crate) enum Change {
 
 /// Returns the classes in a value of [`EVENTS`] that its listing may lack.
 pub(super) fn unlisted_events(value: &[u8]) -> Vec<u8> {
-    Vec::from_iter(
-        UNLISTED_EVENTS
-            .iter()
-            .copied()
-            .filter(|class| value.contains(class)),
-    )
+    let classes = UNLISTED_EVENTS.iter().copied();
+    classes.filter(|class| value.contains(class)).collect()
 }
 
 /// Returns the effects of the command. `whole` returns all of its arguments.
@@ -71,12 +67,10 @@ pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<Requ
                 .or(subscribers.map(|_| SUBSCRIBERS));
             Vec::from_iter(closed.map(|user| Change::Closes(user.to_vec())))
         }
-        () if head.is(1, "setuser") => args
-            .first()
-            .map(user)
-            .into_iter()
-            .chain(reset_channels(args))
-            .collect(),
+        () if head.is(1, "setuser") => {
+            let changed = args.first().map(user);
+            changed.into_iter().chain(reset_channels(args)).collect()
+        }
         () if head.is(1, "deluser") => args
             .iter()
             .flat_map(|name| [user(name), Change::Closes(name.to_vec())])

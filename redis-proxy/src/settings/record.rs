@@ -11,12 +11,13 @@ use crate::service::remedy::REACH_THE_NODES;
 use crate::upstream::Control;
 use crate::upstream::protected_connections::{UserLimit, UserSpace};
 use redoubt_client::{Client, SettingsState, WriterError};
+use redoubt_env::blocking::lock;
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{Epoch, Setting, SettingName, Settings, SettingsEdit, SettingsTable};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The space that the proxy expects a change to need until it is committed. A usual user on Redis 7.0 needs that much.
@@ -112,11 +113,11 @@ impl Recorder {
     }
 
     pub(super) fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.changes)
     }
 
     fn journal(&self) -> MutexGuard<'_, SettingsState> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.journal)
     }
 
     /// Commits every change that the server has executed so far. Waits for as long as the journal is unavailable.

@@ -74,16 +74,11 @@ pub(super) fn definition(listing: &[u8]) -> Vec<Vec<u8>> {
 
 fn rules_of(selector: &[u8]) -> impl Iterator<Item = &[u8]> {
     let rules = selector.split(|b| *b == b' ');
-    let patterns = rules
-        .clone()
-        .filter(|rule| matches!(rule, [b'~' | b'%', ..]))
-        .count();
-    rules.map(move |rule| {
-        if rule == b"~*" && patterns > 1 {
-            b"%RW~*"
-        } else {
-            rule
-        }
+    let is_pattern = |rule: &&[u8]| matches!(rule, [b'~' | b'%', ..]);
+    let patterns = rules.clone().filter(is_pattern).count();
+    rules.map(move |rule| match rule {
+        b"~*" if patterns > 1 => &b"%RW~*"[..],
+        rule => rule,
     })
 }
 

@@ -67,9 +67,13 @@ async fn call<A: AsRef<[u8]>>(control: &mut Control, commands: &[Vec<A>]) -> Res
     Ok(all)
 }
 
+async fn call_one(control: &mut Control, command: &[&[u8]]) -> Result<Value, CallError> {
+    Ok(call(control, &[command.to_vec()]).await?.remove(0))
+}
+
 pub(super) async fn is_master(control: &mut Control) -> Result<bool, CallError> {
-    let replies = call(control, &[BARRIER.to_vec()]).await?;
-    let replication = parse_replication(replies[0].as_bytes().unwrap_or_default());
+    let reply = call_one(control, BARRIER).await?;
+    let replication = parse_replication(reply.as_bytes().unwrap_or_default());
     Ok(replication.map_err(io::Error::other)?.role == Role::Master)
 }
 
@@ -80,33 +84,29 @@ pub(super) async fn has_user_rights(control: &mut Control, own_user: &str) -> Re
         vec!["ACL", "SETUSER", own_user],
         vec!["ACL", "DELUSER", "no user"],
     ];
-    let may_write = call(control, &commands)
-        .await?
-        .iter()
-        .all(|reply| reply.as_error().is_none());
+    let replies = call(control, &commands).await?;
+    let may_write = replies.iter().all(|reply| reply.as_error().is_none());
     let own_user = SettingName::User(own_user.into());
     Ok(may_write && read_users(control, &[&own_user]).await?.is_some())
 }
 
 /// Reads all users at once. Returns `None` if the server refuses.
 pub(super) async fn list_users(control: &mut Control) -> Result<Option<Values>, CallError> {
-    let replies = call(control, &[vec!["ACL", "LIST"]]).await?;
+    let reply = call_one(control, &[b"ACL", b"LIST"]).await?;
     let user = |line: &Value| {
         let mut words = line.as_bytes()?.splitn(3, |b| *b == b' ');
         Some((SettingName::User(words.nth(1)?.into()), words.next()?.into()))
     };
-    Ok(replies[0]
-        .as_array()
-        .map(|lines| lines.iter().filter_map(user).collect()))
+    let lines = reply.as_array();
+    Ok(lines.map(|lines| lines.iter().filter_map(user).collect()))
 }
 
 /// Returns the names of all users, or `None` if the server refuses.
 pub(super) async fn user_names(control: &mut Control) -> Result<Option<BTreeSet<SettingName>>, CallError> {
-    let replies = call(control, &[vec!["ACL", "USERS"]]).await?;
+    let reply = call_one(control, &[b"ACL", b"USERS"]).await?;
     let name = |name: &Value| Some(SettingName::User(name.as_bytes()?.into()));
-    Ok(replies[0]
-        .as_array()
-        .map(|names| names.iter().filter_map(name).collect()))
+    let names = reply.as_array();
+    Ok(names.map(|names| names.iter().filter_map(name).collect()))
 }
 
 /// Reads the users among `names` that exist. Returns `None` if the server refuses.
@@ -158,9 +158,9 @@ pub(super) async fn read_users_except(
 
 /// Returns how many commands have changed a user or closed connections. The server counts no command that it has refused.
 pub(super) async fn count_executed(control: &mut Control) -> Result<u64, CallError> {
-    let replies = call(control, &[vec![&b"INFO"[..], b"commandstats", OWN]]).await?;
+    let reply = call_one(control, &[b"INFO", b"commandstats", OWN]).await?;
     let executed = |command: &str| {
-        let stats = parse_info(replies[0].as_bytes()?).get(command)?;
+        let stats = parse_info(reply.as_bytes()?).get(command)?;
         let number = |name: &str| {
             stats
                 .split(',')
@@ -182,11 +182,8 @@ pub(super) async fn check_definitions(
     control: &mut Control,
     entries: &[Setting],
 ) -> Result<Option<(SettingName, String)>, CallError> {
-    let users = Vec::from_iter(
-        entries
-            .iter()
-            .filter(|entry| entry.name.is_user() && entry.value.is_some()),
-    );
+    let defines_user = |entry: &&Setting| entry.name.is_user() && entry.value.is_some();
+    let users = Vec::from_iter(entries.iter().filter(defines_user));
     let check = |entry: &&Setting| [command(entry), vec![UNKNOWN_RULE.into()]].concat();
     let replies = call(control, &Vec::from_iter(users.iter().map(check))).await?;
     Ok(users.iter().zip(&replies).find_map(|(entry, reply)| {
@@ -212,7 +209,8 @@ pub(super) async fn read_parameters(
     control: &mut Control,
     patterns: &[&[u8]],
 ) -> Result<Option<Values>, CallError> {
-    let replies = call(control, &[[&[&b"CONFIG"[..], b"GET"], patterns].concat()]).await?;
+    let command: Vec<&[u8]> = [&[&b"CONFIG"[..], b"GET"], patterns].concat();
+    let reply = call_one(control, &command).await?;
     let pair = |pair: &[Value]| {
         let name = parameter(pair[0].as_bytes()?).filter(|name| !name.is_user())?;
         let value = match name.as_bytes() {
@@ -221,9 +219,13 @@ pub(super) async fn read_parameters(
         };
         Some((name, value))
     };
-    Ok(replies[0]
-        .as_array()
-        .map(|words| words.chunks_exact(2).filter_map(pair).collect()))
+    let words = reply.as_array();
+    Ok(words.map(|words| words.chunks_exact(2).filter_map(pair).collect()))
+}
+
+/// Reads all parameters except the local ones. The result is empty if the server refuses.
+pub(super) async fn read_all_parameters(control: &mut Control) -> Result<Values, CallError> {
+    Ok(read_parameters(control, &[b"*"]).await?.unwrap_or_default())
 }
 
 /// The proxy manages the output limit of replicas itself.
@@ -240,11 +242,8 @@ pub(super) async fn write(
     control: &mut Control,
     entries: &[&Setting],
 ) -> Result<Option<(SettingName, String)>, CallError> {
-    let replies = call(
-        control,
-        &Vec::from_iter(entries.iter().map(|entry| command(entry))),
-    )
-    .await?;
+    let commands = Vec::from_iter(entries.iter().map(|entry| command(entry)));
+    let replies = call(control, &commands).await?;
     // No client can have changed a fixed parameter. It is recorded only because the server has queued its `CONFIG SET` in a transaction.
     let is_fixed = |error: &str| error.ends_with("immutable config") || error.ends_with("protected config");
     Ok(entries.iter().zip(&replies).find_map(|(entry, reply)| {

@@ -24,10 +24,9 @@ pub(crate) async fn read(
     };
     Ok(users.map(|mut users| {
         if users.len() > FEW_USERS {
-            users
-                .iter_mut()
-                .filter(|(name, _)| **name != default)
-                .for_each(|(_, rules)| rules.clear());
+            for (_, rules) in users.iter_mut().filter(|(name, _)| **name != default) {
+                rules.clear();
+            }
         }
         user_summary(&users, version)
     }))

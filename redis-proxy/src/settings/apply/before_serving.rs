@@ -22,11 +22,8 @@ pub(crate) struct ServingGuard(OwnedMutexGuard<ApplierState>);
 impl ServingGuard {
     /// Notes the changes that the ended session has not committed. They would otherwise appear if the server served again.
     pub(crate) fn end(mut self, session: &Session) {
-        let recorder = session
-            .services
-            .recorder
-            .get()
-            .filter(|_| !planted::on("h32_uncommitted_changes_stay"));
+        let recorder = session.services.recorder.get();
+        let recorder = recorder.filter(|_| !planted::on("h32_uncommitted_changes_stay"));
         self.0.undo = recorder.map(|recorder| (session.run_id, recorder.changes().undo()));
     }
 }
@@ -43,10 +40,8 @@ impl Applier {
     ) -> Result<(ServingGuard, Recorder), ApplyError> {
         let mut state = Arc::clone(&self.state).lock_owned().await;
         let is_new = self.is_journal_new.load(Ordering::Relaxed);
-        let mut update = self
-            .client
-            .settings_since(state.table.revision(), JOURNAL_DEADLINE)
-            .await?;
+        let revision = state.table.revision();
+        let mut update = self.client.settings_since(revision, JOURNAL_DEADLINE).await?;
         if is_new && update.revision == 0 {
             match turn_on(&self.client, epoch, JOURNAL_DEADLINE).await {
                 // The recorder tries again, and warns.
@@ -100,20 +95,13 @@ impl Applier {
                 };
             }
         }
-        known.extend(
-            server::read_parameters(&mut control, &[b"*"])
-                .await?
-                .unwrap_or_default(),
-        );
+        known.extend(server::read_all_parameters(&mut control).await?);
         let mut journal = SettingsState::default();
         (journal.revision, journal.is_on, journal.bytes) =
             (table.revision(), table.is_on(), table.live_bytes());
         let changes = Changes::new(known, table, server::count_executed(&mut control).await?);
-        let parts = (
-            self.env.clone(),
-            self.client.clone(),
-            Arc::clone(&self.has_changed),
-        );
+        let has_changed = Arc::clone(&self.has_changed);
+        let parts = (self.env.clone(), self.client.clone(), has_changed);
         let recorder = Recorder::new(parts, changes, journal, has_rights, is_new);
         Ok((ServingGuard(state), recorder))
     }
@@ -136,9 +124,8 @@ impl Applier {
                 self.client
                     .edit_settings(epoch, revision, &edit, JOURNAL_DEADLINE)
                     .await?;
-                state
-                    .table
-                    .update(self.client.settings_since(revision, JOURNAL_DEADLINE).await?);
+                let update = self.client.settings_since(revision, JOURNAL_DEADLINE).await?;
+                state.table.update(update);
             }
         }
         state.complete = Some(run_id);

@@ -45,10 +45,8 @@ impl Recorder {
     async fn recheck_limit(&self, session: &Session) -> Option<()> {
         if self.limit()? == UserLimit::NoRights {
             let mut control = prove(session, &self.env).await.ok()?.control;
-            if server::has_user_rights(&mut control, session.upstream.own_user())
-                .await
-                .ok()?
-            {
+            let own_user = session.upstream.own_user();
+            if server::has_user_rights(&mut control, own_user).await.ok()? {
                 let is_known = |name: &SettingName| self.changes().has_user(name);
                 let users = server::read_users_except(&mut control, is_known).await.ok()??;
                 self.changes().learn(users);

@@ -274,11 +274,9 @@ impl Adopter<'_> {
     async fn commit_base(&self, snapshot: Snapshot, grant: &Grant) -> Result<Base, AdoptError> {
         let (replid, at, captured) = (snapshot.replid, snapshot.at, self.env.wall());
         let path = self.fresh_file_path("rdb")?;
-        let (summary, checksum) = snapshot
-            .write_to(&path, |bytes| {
-                (self.progress)(format!("received {bytes} bytes of the server's dataset"))
-            })
-            .await?;
+        let on_progress =
+            |bytes: u64| (self.progress)(format!("received {bytes} bytes of the server's dataset"));
+        let (summary, checksum) = snapshot.write_to(&path, on_progress).await?;
         let base = Base {
             name: BaseName { at, checksum },
             replid,

@@ -321,11 +321,9 @@ impl Config {
     /// When the TLS files can't be loaded, or clients have no port at all.
     pub fn tls(&self, env: &Env) -> Result<Option<TlsServer>, String> {
         let (Some(_), Some(cert), Some(key)) = (&self.tls_listen, &self.tls_cert, &self.tls_key) else {
-            let has_no_port = !self.listens_plainly();
-            return if has_no_port {
-                Err("--listen none needs --tls-listen, or clients have no port".to_owned())
-            } else {
-                Ok(None)
+            return match self.listens_plainly() {
+                true => Ok(None),
+                false => Err("--listen none needs --tls-listen, or clients have no port".to_owned()),
             };
         };
         let files = ServerFiles {

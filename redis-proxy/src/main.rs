@@ -38,10 +38,8 @@ fn main() -> ExitCode {
 async fn run(arguments: Arguments, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let env = Env::real();
     let (reloads, _reloading) = service.reload_at_hangup(&env)?;
-    let env = arguments
-        .config
-        .cluster_tls
-        .reloadable_towards_nodes(&env, &reloads);
+    let tls = &arguments.config.cluster_tls;
+    let env = tls.reloadable_towards_nodes(&env, &reloads);
     let env =
         env.map_err(|error| format!("can't set up TLS for connections to the journal nodes: {error}"))?;
     let proxy = redoubt_proxy::run_with(arguments, env.clone(), Box::pin(wait_for_stop_signal()), reloads);

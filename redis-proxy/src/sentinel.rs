@@ -134,7 +134,7 @@ async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn
                 close_with(&common.env, &mut conn, &output).await;
                 return Err(error);
             }
-            if session.has_quit() {
+            if session.has_quit {
                 close_with(&common.env, &mut conn, &output).await;
                 return Ok(());
             }

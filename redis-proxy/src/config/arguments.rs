@@ -27,10 +27,8 @@ pub struct Arguments {
 
 /// The bus has no authentication, and the server remembers its port.
 fn parse_bus(text: &str) -> Result<SocketAddr, &'static str> {
-    let address = text
-        .parse()
-        .ok()
-        .filter(|address: &SocketAddr| address.ip().is_loopback() && address.port() != 0);
+    let address = text.parse::<SocketAddr>().ok();
+    let address = address.filter(|address| address.ip().is_loopback() && address.port() != 0);
     address.ok_or("expected a loopback address with a fixed port, such as 127.0.0.1:7401")
 }
 

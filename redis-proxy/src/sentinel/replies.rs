@@ -118,13 +118,11 @@ impl Context<'_> {
     fn replica_entry(&self, replica: &Instance) -> Reply {
         let master = self.view.master.as_ref().map(|master| &master.address);
         let down_time = self.milliseconds_since(replica.down_since.unwrap_or(self.now));
+        let link_status = if replica.is_down() { "err" } else { "ok" };
         let mut fields = self.common_fields(replica.address.to_string(), replica, "slave", None);
         fields.extend([
             ("master-link-down-time", down_time),
-            (
-                "master-link-status",
-                bulk(if replica.is_down() { "err" } else { "ok" }),
-            ),
+            ("master-link-status", bulk(link_status)),
             ("master-host", bulk(master.map_or("?", |master| &master.host))),
             ("master-port", bulk(master.map_or(0, |master| master.port))),
             ("slave-priority", bulk(100)),

@@ -90,7 +90,7 @@ pub(super) struct Session {
     name: Bytes,
     resp: Protocol,
     subscriptions: Subscriptions,
-    has_quit: bool,
+    pub(super) has_quit: bool,
 }
 
 impl Session {
@@ -99,10 +99,6 @@ impl Session {
             id,
             ..Session::default()
         }
-    }
-
-    pub(super) fn has_quit(&self) -> bool {
-        self.has_quit
     }
 
     pub(super) fn write(&self, reply: &Reply, out: &mut BytesMut) {

@@ -62,10 +62,8 @@ impl Subscriptions {
     pub(super) fn messages(&self, event: &Event) -> Vec<Reply> {
         let channel = event.channel.as_bytes();
         let direct = self.channels.contains(channel).then(|| vec![bulk("message")]);
-        let patterns = self
-            .patterns
-            .iter()
-            .filter(|pattern| glob::matches(pattern, channel));
+        let is_match = |pattern: &&Bytes| glob::matches(pattern, channel);
+        let patterns = self.patterns.iter().filter(is_match);
         let patterns = patterns.map(|pattern| vec![bulk("pmessage"), Reply::Bulk(pattern.clone())]);
         let complete = |head| Reply::Push([head, vec![bulk(event.channel), bulk(&event.message)]].concat());
         direct.into_iter().chain(patterns).map(complete).collect()

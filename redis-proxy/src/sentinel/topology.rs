@@ -118,22 +118,14 @@ impl Topology {
             }
             return;
         };
+        let last_epoch = self.master.as_ref().map(|master| master.epoch);
         if writer.serves()
             && let (Some(cell), Some(session)) = (&writer.holder_address, &writer.session)
             && let Some(address) = Address::parse(cell)
-            && self
-                .master
-                .as_ref()
-                .is_none_or(|old| old.epoch < session.epoch.get())
+            && last_epoch.is_none_or(|last| last < session.epoch.get())
         {
             self.master = Some(Master {
-                instance: Instance {
-                    address,
-                    run_id: session.run_id.to_string(),
-                    offset: 0,
-                    last_up: now,
-                    down_since: None,
-                },
+                instance: Instance::new(address, session.run_id.to_string(), now),
                 cell: cell.clone(),
                 holder: writer.holder,
                 tls: None,
@@ -146,7 +138,7 @@ impl Topology {
             let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
             replicas
                 .filter(|peer| peer.cell == *cell)
-                .for_each(|peer| peer.mark_down(now));
+                .for_each(|peer| peer.instance.mark_down(now));
         }
         if let Some(master) = &mut self.master {
             master.find_tls(&self.cells);
@@ -202,16 +194,13 @@ impl Topology {
             (master.instance.last_up, master.instance.down_since) = (now, None);
             (master.not_serving_since, master.odown_since) = (None, None);
         } else if now.since(*master.not_serving_since.get_or_insert(now)) >= DOWN_AFTER || has_outage {
-            master.instance.down_since.get_or_insert(now);
+            master.instance.mark_down(now);
             master.odown_since.get_or_insert(now);
         }
     }
 
     fn update_replica(&mut self, ports: PortKind, cell: &Cell, writer: &Writer, now: BootTime) {
-        let is_master = self
-            .master
-            .as_ref()
-            .is_some_and(|master| master.cell == cell.address);
+        let is_master = matches!(&self.master, Some(master) if master.cell == cell.address);
         // A former master's last report still says that its cell could take over. Such a report must not mark the cell's replica as up.
         let was_master = cell.upstream.as_ref().is_some_and(|server| server.is_master);
         let takes_over = writer.holder == Some(cell.holder) && !writer.released && !is_master;
@@ -227,7 +216,7 @@ impl Topology {
             peer.instance.offset = cell.offset.get();
             match is_up {
                 true => (peer.instance.last_up, peer.instance.down_since) = (now, None),
-                false => peer.mark_down(now),
+                false => peer.instance.mark_down(now),
             }
         }
     }
@@ -243,10 +232,10 @@ impl Topology {
             // Without a quorum the master holds its replies, and the standbys refuse reads. The other Sentinels stay up, because they may
             // still reach a quorum.
             if let Some(master) = &mut self.master {
-                master.instance.down_since.get_or_insert(now);
+                master.instance.mark_down(now);
             }
             let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
-            replicas.for_each(|peer| peer.mark_down(now));
+            replicas.for_each(|peer| peer.instance.mark_down(now));
         }
     }
 

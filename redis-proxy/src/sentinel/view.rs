@@ -78,6 +78,21 @@ pub(super) struct Instance {
 }
 
 impl Instance {
+    /// Creates an instance that is up.
+    pub(super) fn new(address: Address, run_id: String, now: BootTime) -> Self {
+        Instance {
+            address,
+            run_id,
+            offset: 0,
+            last_up: now,
+            down_since: None,
+        }
+    }
+
+    pub(super) fn mark_down(&mut self, now: BootTime) {
+        self.down_since.get_or_insert(now);
+    }
+
     pub(super) fn is_down(&self) -> bool {
         self.down_since.is_some()
     }

@@ -163,12 +163,8 @@ impl Fault {
                     Refusal::Oom | Refusal::NoReplicas => Topic::WritesFail,
                     _ => Topic::Outage,
                 };
-                remedy::warning(
-                    topic,
-                    "the server refuses a write",
-                    &Diagnosis::of_reply(error, error),
-                    server,
-                )
+                let error = Diagnosis::of_reply(error, error);
+                remedy::warning(topic, "the server refuses a write", &error, server)
             }
             Fault::LessMemory(error) => Fault::Refused(Refusal::Oom, error.clone()).warning(server),
             Fault::WritesHeld => Warning::new(

@@ -29,10 +29,8 @@ struct GaveWay {
 impl GiveWayLimit {
     /// Records that the cell has given way because of `fault`.
     pub(crate) fn record(&mut self, fault: Fault, now: BootTime) {
-        let earlier = self
-            .0
-            .extract_if(.., |earlier| earlier.fault.is_like(&fault))
-            .next();
+        let is_alike = |earlier: &mut GaveWay| earlier.fault.is_like(&fault);
+        let earlier = self.0.extract_if(.., is_alike).next();
         let earlier = earlier.filter(|earlier| now.since(earlier.not_before) <= FORGET_AFTER);
         let pause = earlier.map_or(FIRST_PAUSE, |earlier| earlier.pause * 2);
         let not_before = now.plus(pause);
@@ -44,10 +42,8 @@ impl GiveWayLimit {
     }
 
     fn allows(&self, fault: &Fault, since: BootTime) -> bool {
-        !self
-            .0
-            .iter()
-            .any(|earlier| earlier.fault.is_like(fault) && since < earlier.not_before)
+        let mut alike = self.0.iter().filter(|earlier| earlier.fault.is_like(fault));
+        alike.all(|earlier| since >= earlier.not_before)
     }
 }
 
@@ -100,21 +96,18 @@ impl Meter {
         };
         let since = earlier.as_ref().map_or(began, |earlier| earlier.since);
         // One failed probe never causes a handover, because the proxy itself may have been paused meanwhile.
-        let repeated = earlier.filter(|earlier| earlier.fault.is_like(&fault));
+        let repeated_since =
+            earlier.and_then(|earlier| earlier.fault.is_like(&fault).then_some(earlier.same_since));
         let is_allowed = self.limit.allows(&fault, since);
-        let is_due = fault.is_local()
-            && repeated
-                .as_ref()
-                .is_some_and(|earlier| now.since(earlier.same_since) >= fault.patience());
-        let same_since = repeated.map_or(began, |earlier| earlier.same_since);
-        let fault = &self
-            .failing
-            .insert(Failing {
-                since,
-                fault,
-                same_since,
-            })
-            .fault;
+        let is_due =
+            fault.is_local() && repeated_since.is_some_and(|first| now.since(first) >= fault.patience());
+        let same_since = repeated_since.unwrap_or(began);
+        let failing = Failing {
+            since,
+            fault,
+            same_since,
+        };
+        let fault = &self.failing.insert(failing).fault;
         (now.since(since) >= fault.patience()).then_some(Lasting {
             fault,
             gives_way: is_due && is_allowed,

@@ -210,12 +210,8 @@ impl Probe {
 
     /// Sends the write, or else `PING`. Returns the server's refusal, if there is one.
     async fn write(&mut self, control: &mut Control) -> Result<Option<(Refusal, String)>, Fault> {
-        let slots = self
-            .session
-            .services
-            .shard
-            .get()
-            .map(|shard| shard.settled_slots());
+        let shard = self.session.services.shard.get();
+        let slots = shard.map(|shard| shard.settled_slots());
         let command: &[&[u8]] = match self.key.as_mut().and_then(|key| key_in(key, slots.as_ref())) {
             Some(key) => &[b"SETRANGE", key.as_bytes(), b"0", b""],
             None => &[b"PING", OWN],
@@ -259,21 +255,16 @@ impl Probe {
     async fn wait_for_commit(&mut self, offset: Offset, answered_at: BootTime) -> Result<(), Fault> {
         let mut release_point = self.session.hold.release_point();
         let is_released = |point: &ReleasePoint| point.is_present(answered_at) && point.committed() >= offset;
-        if self
-            .env
-            .timeout(PATIENCE, release_point.wait_for(is_released))
-            .await
-            .is_ok()
-        {
+        let released = release_point.wait_for(is_released);
+        if self.env.timeout(PATIENCE, released).await.is_ok() {
             return Ok(());
         }
         // In quorum mode no lease reaches into the future, so this asks for a renewal within the second half of the wait.
         let has_lease = release_point.borrow().is_present(answered_at.plus(PATIENCE / 2));
-        Err(if has_lease {
-            Fault::NoCommit
-        } else {
-            Fault::NoLease
-        })
+        match has_lease {
+            true => Err(Fault::NoCommit),
+            false => Err(Fault::NoLease),
+        }
     }
 }
 

@@ -83,11 +83,8 @@ pub(crate) fn for_cause(cause: &Cause, server: &Upstream) -> String {
 
 /// Returns the warning that `failed` because of `error`.
 pub(crate) fn warning(topic: Topic, failed: &str, error: &impl HasCause, server: &Upstream) -> Warning {
-    Warning::new(
-        topic,
-        format!("{failed}: {error}"),
-        for_cause(&error.root_cause(), server),
-    )
+    let remedy = for_cause(&error.root_cause(), server);
+    Warning::new(topic, format!("{failed}: {error}"), remedy)
 }
 
 /// Returns why a standby is unfit whose server gets nothing from the replay at the address `replay`.

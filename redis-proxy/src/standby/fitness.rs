@@ -54,10 +54,8 @@ pub(super) async fn rehearse(
 ) -> Result<(), String> {
     const MIN_REPLICAS: &str = "min-replicas-to-write";
     let fails = |failed: &str, error: Diagnosis| {
-        Err(with_remedy(
-            &format!("{failed}: {error}"),
-            &remedy::for_cause(&error.cause, upstream),
-        ))
+        let remedy = remedy::for_cause(&error.cause, upstream);
+        Err(with_remedy(&format!("{failed}: {error}"), &remedy))
     };
     let mut requests: Vec<&[&[u8]]> = vec![&[b"PING", OWN], &[b"CONFIG", b"GET", b"min-replicas-to-write"]];
     if with_commands {

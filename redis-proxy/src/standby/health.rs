@@ -103,20 +103,18 @@ impl Health {
             Ok(reason) => (200, reason),
             Err(reason) => (503, reason),
         };
-        Some(json_response(
-            status,
-            &json!({
-                "cell": self.context.config.name,
-                "role": if self.serving_session().is_some() { "primary" } else { "standby" },
-                "reason": reason,
-                "primary": primary.as_ref().map(|w| json!({
-                    "cell": w.holder_name,
-                    "address": w.holder_address,
-                    "epoch": w.epoch.map(|e| e.get()),
-                    "since": w.since.ms(),
-                })),
-            }),
-        ))
+        let body = json!({
+            "cell": self.context.config.name,
+            "role": if self.serving_session().is_some() { "primary" } else { "standby" },
+            "reason": reason,
+            "primary": primary.as_ref().map(|w| json!({
+                "cell": w.holder_name,
+                "address": w.holder_address,
+                "epoch": w.epoch.map(|e| e.get()),
+                "since": w.since.ms(),
+            })),
+        });
+        Some(json_response(status, &body))
     }
 
     fn serving_session(&self) -> Option<Arc<Session>> {

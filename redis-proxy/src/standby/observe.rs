@@ -300,9 +300,7 @@ impl Observer {
     }
 
     fn with_remedy(&self, error: &impl HasCause) -> String {
-        with_remedy(
-            &error.to_string(),
-            &remedy::for_cause(&error.root_cause(), &self.context.upstream),
-        )
+        let remedy = remedy::for_cause(&error.root_cause(), &self.context.upstream);
+        with_remedy(&error.to_string(), &remedy)
     }
 }

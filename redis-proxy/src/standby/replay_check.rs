@@ -38,10 +38,8 @@ pub(crate) async fn run(context: Arc<CellContext>, server: watch::Receiver<Serve
             Err(error) if has_passed || may_reach => {
                 // The failure began with the check.
                 for at in [began, env.now()] {
-                    retry.failed(
-                        at,
-                        Warning::new(Topic::Replay, format!("{replay}: {error}"), &remedy),
-                    );
+                    let warning = Warning::new(Topic::Replay, format!("{replay}: {error}"), &remedy);
+                    retry.failed(at, warning);
                 }
             }
             _ => retry.succeeded(),

@@ -188,11 +188,8 @@ impl Reporter {
         let loops = self.env.failing_loops().into_iter();
         let loops = loops
             .filter(|warning| warning.topic != Topic::Nodes && Some(warning) != service.warning.as_ref());
-        let measured = service
-            .warning
-            .clone()
-            .into_iter()
-            .chain(loops.take(LOOPS_REPORTED_MAX));
+        let measured = service.warning.iter().cloned();
+        let measured = measured.chain(loops.take(LOOPS_REPORTED_MAX));
         let measured = Vec::from_iter(measured.map(|warning| warning.to_string()));
         let expiring = self.reloads.certificate_warnings(&self.env);
         let warnings = [measured, seen.warnings.messages(), expiring].concat();

@@ -150,13 +150,10 @@ pub(crate) async fn follow_renewals(context: Arc<CellContext>, location: watch::
             if let Some((earlier, asked_before)) = &last
                 && has_renewed(earlier, &journal)
             {
-                let renewed = (
-                    journal.writer.epoch,
-                    BootTime::plus(*asked_before, journal.writer.lease),
-                );
+                let until = BootTime::plus(*asked_before, journal.writer.lease);
                 // Clients poll this value, so no task needs waking.
                 location.send_if_modified(|known| {
-                    known.renewed = renewed;
+                    known.renewed = (journal.writer.epoch, until);
                     false
                 });
             }

@@ -65,13 +65,11 @@ impl Audit {
         let plain = config.listens_plainly().then_some(&config.listen);
         let plain = plain.into_iter().chain(&config.stale_reads).find(is_remote);
         let tls = config.tls_listen.as_ref().filter(is_remote);
+        let peers = config.peer_listen.as_ref().filter(is_remote);
         Audit {
             env,
             upstream,
-            remote_port: plain
-                .or(tls)
-                .or(config.peer_listen.as_ref().filter(is_remote))
-                .cloned(),
+            remote_port: plain.or(tls).or(peers).cloned(),
             open_port: plain.or(tls.filter(|_| config.tls_client_ca.is_none())).cloned(),
             checked: None,
             warnings: Warnings::default(),
@@ -115,10 +113,8 @@ impl Audit {
                 let why = format!(
                     "the server's `{name} local` applies to every client of {port}, because the server sees only the proxy"
                 );
-                found.push((
-                    name,
-                    with_remedy(&why, &format!("Restart the server with `{name} no`.")),
-                ));
+                let remedy = format!("Restart the server with `{name} no`.");
+                found.push((name, with_remedy(&why, &remedy)));
             }
         }
         self.warnings.unsafe_settings = found;

@@ -259,7 +259,12 @@ impl Takeover {
     }
 
     fn wait(&mut self, pause: Duration, why: String) -> Action {
-        self.phase = Phase::Idle;
+        self.wait_in(Phase::Idle, pause, why)
+    }
+
+    /// Waits, and then continues in `phase`.
+    fn wait_in(&mut self, phase: Phase, pause: Duration, why: String) -> Action {
+        self.phase = phase;
         Action::Wait {
             pause,
             why,

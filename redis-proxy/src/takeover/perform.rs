@@ -164,18 +164,12 @@ impl Performer {
 
     async fn look(&mut self) -> Result<Event, Event> {
         let client = &self.context.client;
-        let state = self
-            .server
-            .inspect()
-            .await
-            .map_err(|e| Event::Failed(e.to_string()))?;
+        let state = self.server.inspect().await;
+        let state = state.map_err(|e| Event::Failed(e.to_string()))?;
         if let Some(shard) = &mut self.shard {
             shard.check(&state).await?;
         } else if self.server.is_in_cluster_mode
-            && client
-                .shard(JOURNAL_DEADLINE)
-                .await
-                .is_ok_and(|shard| shard.is_some())
+            && matches!(client.shard(JOURNAL_DEADLINE).await, Ok(Some(_)))
         {
             return Err(Event::JournalGone(format!(
                 "journal {} is a shard: its proxies need --shard-bus",

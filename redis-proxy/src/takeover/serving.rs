@@ -141,11 +141,8 @@ impl Cell {
         let probe = Probe::new(Arc::clone(context), Arc::clone(&session), refusals);
         let _probe = env.spawn(probe.run(self.give_way_limit.clone(), self.signals.service.clone()));
         let mut hand_over = self.signals.hand_over.subscribe();
-        let mut adopted = self
-            .performer
-            .shard
-            .as_mut()
-            .and_then(|shard| shard.adopted.take());
+        let shard_takeover = self.performer.shard.as_mut();
+        let mut adopted = shard_takeover.and_then(|shard| shard.adopted.take());
         let handed_over = async {
             if let Some(adopted) = &mut adopted {
                 adopted

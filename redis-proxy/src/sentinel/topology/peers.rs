@@ -20,12 +20,6 @@ pub(super) struct Peer {
     reported: BootTime,
 }
 
-impl Peer {
-    pub(super) fn mark_down(&mut self, now: BootTime) {
-        self.instance.down_since.get_or_insert(now);
-    }
-}
-
 /// The ports of one kind.
 #[derive(Debug, Default)]
 pub(super) struct Peers(pub(super) BTreeMap<Address, Peer>);
@@ -36,13 +30,7 @@ impl Peers {
     pub(super) fn record(&mut self, port: &str, id: &str, cell: &Cell, now: BootTime) -> Option<&mut Peer> {
         let address = Address::parse(port)?;
         let peer = self.0.entry(address.clone()).or_insert_with(|| Peer {
-            instance: Instance {
-                address,
-                run_id: id_of(id),
-                offset: 0,
-                last_up: now,
-                down_since: None,
-            },
+            instance: Instance::new(address, id_of(id), now),
             cell: String::new(),
             reported: now,
         });
@@ -71,7 +59,7 @@ impl Peers {
             if fresh.iter().any(has_port) || !(is_complete || has_reported) {
                 return true;
             }
-            peer.mark_down(now);
+            peer.instance.mark_down(now);
             now.since(peer.reported) < FORGET_AFTER
         });
     }

@@ -182,16 +182,12 @@ impl Connection<'_> {
         let mut statuses = self.common.subscriber_status.subscribe();
         let until = self.common.env.now().plus(RELEASE_DEADLINE);
         while statuses.changed().await.is_ok() {
-            let SubscriberStatus {
-                refusal,
-                is_master,
-                closings,
-            } = statuses.borrow_and_update().clone();
-            match refusal {
-                Some(why) if is_master || self.common.env.now() >= until => return Some(why),
+            let status = statuses.borrow_and_update().clone();
+            match status.refusal {
+                Some(why) if status.is_master || self.common.env.now() >= until => return Some(why),
                 Some(_) => {}
                 None => {
-                    self.subscription = Some((statuses, closings));
+                    self.subscription = Some((statuses, status.closings));
                     break;
                 }
             }
@@ -230,10 +226,8 @@ impl Connection<'_> {
             self.command.is_some() || self.replies.is_idle() || self.input.len() < REQUEST_HOLD_BYTES_MAX;
         let may_read = self.is_sending && has_space;
         self.input.reserve(CLIENT_READ_BYTES_MIN);
-        let (common, login) = (
-            self.common,
-            self.server.as_ref().and_then(|it| Some((it.run_id, it.round?))),
-        );
+        let common = self.common;
+        let login = self.server.as_ref().and_then(|it| Some((it.run_id, it.round?)));
         let revoked = async {
             match login {
                 Some((run_id, round)) => logins::round_ends(common, run_id, round).await,

@@ -98,16 +98,10 @@ impl Takeover {
             let why = format!("the replay has not brought the server to the journal's tail: {why}");
             return self.release(feed.held.grant.epoch, why, false);
         }
-        let is_first = moment.now.since(feed.since) < FAST_INSPECT_FOR;
-        self.phase = Phase::Feeding(feed);
-        Action::Wait {
-            pause: if is_first {
-                FAST_INSPECT_EVERY
-            } else {
-                INSPECT_EVERY
-            },
-            why,
-            refused: false,
-        }
+        let pause = match moment.now.since(feed.since) < FAST_INSPECT_FOR {
+            true => FAST_INSPECT_EVERY,
+            false => INSPECT_EVERY,
+        };
+        self.wait_in(Phase::Feeding(feed), pause, why)
     }
 }

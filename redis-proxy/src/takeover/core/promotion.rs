@@ -142,12 +142,7 @@ impl Takeover {
             "by this host's clock, the previous writer's lease ends only in {missing:?}, so serving begins \
              up to 30 s later. If this repeats, run NTP on all hosts"
         );
-        self.phase = Phase::AwaitingWallClock(held, state);
-        Action::Wait {
-            pause,
-            why,
-            refused: false,
-        }
+        self.wait_in(Phase::AwaitingWallClock(held, state), pause, why)
     }
 
     pub(super) fn serve(&mut self, held: HeldEpoch, state: &ServerState) -> Action {

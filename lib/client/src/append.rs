@@ -91,23 +91,14 @@ impl Appender {
         if let Some(error) = &self.final_error {
             return Err(error.clone());
         }
-        match self
-            .driver
-            .run_until(|| lock(&self.queues).responses.pop_front())
-            .await
-        {
-            Ok(appended) => {
-                if let Some(len) = self.outstanding.pop_front() {
-                    self.outstanding_bytes -= len;
-                }
-                self.committed = appended.end;
-                Ok(appended)
-            }
-            Err(error) => {
-                self.final_error = Some(error.clone());
-                Err(error)
-            }
+        let take_response = || lock(&self.queues).responses.pop_front();
+        let response = self.driver.run_until(take_response).await;
+        let appended = response.inspect_err(|error| self.final_error = Some(error.clone()))?;
+        if let Some(len) = self.outstanding.pop_front() {
+            self.outstanding_bytes -= len;
         }
+        self.committed = appended.end;
+        Ok(appended)
     }
 }
 

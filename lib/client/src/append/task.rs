@@ -1,7 +1,7 @@
 //! Runs an append stream: finds the leader, sends it the window's entries and handles its responses.
 
 use super::stream::AppendStream;
-use super::window::{AppendResponse, AppendStart, Appended, OutgoingEntry, ResponseOutcome, Window};
+use super::window::{AppendResponse, AppendStart, Appended, OutgoingEntry, StreamEnd, Window};
 use crate::client::Client;
 use crate::error::{AppendError, ClientError};
 use crate::fault::NodeFault;
@@ -34,25 +34,12 @@ pub(super) struct Queues {
     pub(super) responses: VecDeque<Result<Appended, AppendError>>,
 }
 
-/// Why the stream to one node ended.
-enum StreamEnd {
-    /// The node failed, broke the protocol, or refused. All unanswered entries must be sent again.
-    Node(NodeError),
-    /// The node refused an entry, and the refusal may be permanent. To find out, the task must ask a quorum for the journal's position.
-    CheckQuorum(Refusal),
-    /// The append stream ends permanently.
-    Final(AppendError),
-}
-
-impl StreamEnd {
-    fn fault(why: impl Into<String>) -> Self {
-        StreamEnd::Node(NodeError::fault(why))
-    }
-}
-
 impl<E: Into<NodeError>> From<E> for StreamEnd {
     fn from(error: E) -> Self {
-        StreamEnd::Node(error.into())
+        match error.into() {
+            NodeError::Refused(refused) => StreamEnd::Resend(refused),
+            NodeError::Fault(fault) => StreamEnd::Fault(fault),
+        }
     }
 }
 
@@ -88,7 +75,7 @@ impl AppendTask {
     }
 
     pub(super) async fn run(mut self) {
-        loop {
+        let error = loop {
             poll_fn(|_| {
                 self.take_pushed_entries();
                 match self.window.is_empty() {
@@ -106,30 +93,25 @@ impl AppendTask {
             };
             let Err(stream_end) = self.run_stream(node).await;
             match stream_end {
-                StreamEnd::Node(NodeError::Fault(fault)) => {
-                    self.client.inner.nodes.record_failure(node, &fault)
-                }
-                StreamEnd::Node(NodeError::Refused(refused)) => {
+                StreamEnd::Fault(fault) => self.client.inner.nodes.record_failure(node, &fault),
+                StreamEnd::Resend(refused) => {
                     self.record_refusal(node, &refused);
                     // A single node may lack the journal for a while. Ask the other nodes whether the journal was deleted or replaced.
                     if refused.scope() == RefusalScope::ThisNode
                         && let Err(ClientError::Refused { reason, message }) =
                             self.client.describe(RPC_DEADLINE).await
                     {
-                        return self.finish(AppendError::Refused { reason, message });
+                        break AppendError::Refused { reason, message };
                     }
                 }
                 StreamEnd::CheckQuorum(refused) => {
                     if let Some(error) = self.check_with_quorum(refused).await {
-                        return self.finish(error);
+                        break error;
                     }
                 }
-                StreamEnd::Final(error) => return self.finish(error),
+                StreamEnd::Final(error) => break error,
             }
-        }
-    }
-
-    fn finish(self, error: AppendError) {
+        };
         lock(&self.queues).responses.push_back(Err(error));
     }
 
@@ -271,18 +253,11 @@ impl AppendTask {
             },
             None => return Err(StreamEnd::fault("the node's answer to Append is empty")),
         };
-        match self.window.on_response(response) {
-            ResponseOutcome::Appended(mut appended) => {
-                if planted::on("h14_sent_at_of_answer") {
-                    appended.sent_at = self.client.inner.env.now();
-                }
-                lock(&self.queues).responses.push_back(Ok(appended));
-                Ok(())
-            }
-            ResponseOutcome::Resend(refused) => Err(NodeError::Refused(refused).into()),
-            ResponseOutcome::CheckQuorum(refused) => Err(StreamEnd::CheckQuorum(refused)),
-            ResponseOutcome::Final(error) => Err(StreamEnd::Final(error)),
-            ResponseOutcome::ProtocolViolation(why) => Err(StreamEnd::fault(why)),
+        let mut appended = self.window.on_response(response)?;
+        if planted::on("h14_sent_at_of_answer") {
+            appended.sent_at = self.client.inner.env.now();
         }
+        lock(&self.queues).responses.push_back(Ok(appended));
+        Ok(())
     }
 }

@@ -7,6 +7,7 @@
 //! This module is pure: it does no I/O and reads no clock.
 
 use crate::error::AppendError;
+use crate::fault::NodeFault;
 use crate::reason::Reason;
 use crate::refusal::Refusal;
 use bytes::Bytes;
@@ -74,11 +75,9 @@ pub(crate) enum AppendResponse {
     },
 }
 
-/// The meaning of a response.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum ResponseOutcome {
-    /// The first unanswered entry is committed.
-    Appended(Appended),
+/// Why the stream to one node ends.
+#[derive(Debug)]
+pub(crate) enum StreamEnd {
     /// Nothing is lost. All unanswered entries must be sent again on a new stream.
     Resend(Refusal),
     /// Like `Resend`, but the caller should first ask the quorum for the journal's position. That position may show that resending is
@@ -86,8 +85,14 @@ pub(crate) enum ResponseOutcome {
     CheckQuorum(Refusal),
     /// The append stream ends permanently.
     Final(AppendError),
-    /// The node broke the protocol, so its stream can't be trusted any more.
-    ProtocolViolation(String),
+    /// The node failed or broke the protocol, so its stream can't be trusted any more. All unanswered entries must be sent again.
+    Fault(NodeFault),
+}
+
+impl StreamEnd {
+    pub(crate) fn fault(why: impl Into<String>) -> Self {
+        StreamEnd::Fault(NodeFault::new(why))
+    }
 }
 
 /// The unanswered entries of one append stream, and the state of their retries.
@@ -184,44 +189,44 @@ impl Window {
         self.committed
     }
 
-    /// Handles the next response of the current stream.
-    pub(crate) fn on_response(&mut self, response: AppendResponse) -> ResponseOutcome {
+    /// Handles the next response of the current stream. Succeeds if the first unanswered entry is committed.
+    pub(crate) fn on_response(&mut self, response: AppendResponse) -> Result<Appended, StreamEnd> {
         let (AppendResponse::Admitted { id, .. } | AppendResponse::Refused { id, .. }) = response;
         let first = match self.unanswered.front() {
             Some(first) if self.sent > 0 && first.entry.id == id => first,
             Some(first) => {
                 let (expected, sent) = (first.entry.id, self.sent);
                 let why = format!("the node answered request {id} instead of {expected} ({sent} were sent)");
-                return ResponseOutcome::ProtocolViolation(why);
+                return Err(StreamEnd::fault(why));
             }
             None => {
                 let why = format!("the node answered request {id}, but no request was pending");
-                return ResponseOutcome::ProtocolViolation(why);
+                return Err(StreamEnd::fault(why));
             }
         };
         match response {
             AppendResponse::Admitted { end, .. } if end != first.end => {
-                ResponseOutcome::ProtocolViolation(format!(
+                let why = format!(
                     "the node accepted append request {id} up to offset {end} instead of {}",
                     first.end
-                ))
+                );
+                Err(StreamEnd::fault(why))
             }
             AppendResponse::Admitted { tail, duplicate, .. } => self.on_admitted(tail, duplicate),
             AppendResponse::Refused { refused, .. } => self.on_refused(refused),
         }
     }
 
-    fn on_admitted(&mut self, tail: Offset, duplicate: bool) -> ResponseOutcome {
+    fn on_admitted(&mut self, tail: Offset, duplicate: bool) -> Result<Appended, StreamEnd> {
         let Some(first) = self.unanswered.pop_front() else {
-            return ResponseOutcome::ProtocolViolation(
-                "the node acknowledged an entry that was never sent".to_owned(),
-            );
+            let why = "the node acknowledged an entry that was never sent";
+            return Err(StreamEnd::fault(why));
         };
         self.sent -= 1;
         self.committed = first.end;
         self.probing = false;
         self.probe_refusals = 0;
-        ResponseOutcome::Appended(Appended {
+        Ok(Appended {
             end: first.end,
             tail,
             duplicate,
@@ -229,17 +234,17 @@ impl Window {
         })
     }
 
-    fn on_refused(&mut self, refused: Refusal) -> ResponseOutcome {
+    fn on_refused(&mut self, refused: Refusal) -> Result<Appended, StreamEnd> {
         match refused.reason {
-            Reason::Fenced => return ResponseOutcome::Final(AppendError::Fenced(refused.message)),
+            Reason::Fenced => return Err(StreamEnd::Final(AppendError::Fenced(refused.message))),
             // These conditions are temporary.
             Reason::NotReady | Reason::NoRoom => {
                 self.probe_refusals = 0;
-                return ResponseOutcome::Resend(refused);
+                return Err(StreamEnd::Resend(refused));
             }
             // These refusals concern the node, not the entry.
             Reason::NotLeader | Reason::NotBootstrapped | Reason::WrongCluster | Reason::UnknownJournal => {
-                return ResponseOutcome::Resend(refused);
+                return Err(StreamEnd::Resend(refused));
             }
             _ => {}
         }
@@ -254,21 +259,19 @@ impl Window {
         if !self.probing {
             self.probing = true;
             self.probe_refusals = 0;
-            return ResponseOutcome::Resend(refused);
+            return Err(StreamEnd::Resend(refused));
         }
         self.probe_refusals += 1;
         if self.probe_refusals < PROBE_REFUSALS_MAX {
-            return ResponseOutcome::Resend(refused);
+            return Err(StreamEnd::Resend(refused));
         }
         if refused.reason == Reason::Mismatch {
             // A deposed leader that has not noticed yet may refuse an entry that the quorum would accept. So ask the quorum.
             self.probe_refusals = 0;
-            return ResponseOutcome::CheckQuorum(refused);
+            return Err(StreamEnd::CheckQuorum(refused));
         }
-        ResponseOutcome::Final(AppendError::Refused {
-            reason: refused.reason,
-            message: refused.message,
-        })
+        let Refusal { reason, message, .. } = refused;
+        Err(StreamEnd::Final(AppendError::Refused { reason, message }))
     }
 
     /// Whether every retry will be refused, given the quorum's `position`. A retry can succeed only if the position is the start of the

@@ -1,7 +1,7 @@
 //! Tests the append window against a model of the journal's admission. The model simulates lost requests and responses, leader changes,
 //! late requests from broken streams, deposed leaders and a takeover by another writer.
 
-use super::window::ResponseOutcome::{Appended, CheckQuorum, Final, ProtocolViolation, Resend};
+use super::window::StreamEnd::{CheckQuorum, Fault, Final, Resend};
 use super::window::{AppendResponse, OutgoingEntry, Window};
 use crate::error::AppendError;
 use crate::reason::Reason::{
@@ -166,7 +166,7 @@ impl Simulation {
         };
         let before = self.window.committed();
         match self.window.on_response(response) {
-            Appended(appended) => {
+            Ok(appended) => {
                 assert_eq!(Some((appended.end, appended.duplicate)), admitted);
                 assert_eq!(
                     appended.sent_at,
@@ -175,8 +175,8 @@ impl Simulation {
                 );
                 assert_eq!(self.window.committed(), appended.end);
             }
-            Resend(_) => self.break_stream(),
-            CheckQuorum(_) => {
+            Err(Resend(_)) => self.break_stream(),
+            Err(CheckQuorum(_)) => {
                 // Ask the quorum. Retrying is hopeless only if another writer has written.
                 if self.window.is_retry_useless(&self.model.position()) {
                     assert!(self.model.fenced, "nobody else wrote");
@@ -184,15 +184,15 @@ impl Simulation {
                 }
                 self.break_stream();
             }
-            Final(error) => {
+            Err(Final(error)) => {
                 assert!(
                     matches!(error, AppendError::Fenced(_)) && self.model.fenced,
                     "{error:?}"
                 );
                 self.final_error = Some(error);
             }
-            ProtocolViolation(why) => {
-                panic!("an honest node was taken for a broken one: {why}")
+            Err(Fault(fault)) => {
+                panic!("an honest node was taken for a broken one: {}", fault.text)
             }
         }
         if admitted.is_none() {
@@ -336,7 +336,7 @@ fn h02_the_tail_in_a_refusal_commits_nothing() {
     let beyond = position_at(500, Chain::from_u64(7));
     for reason in [Mismatch, Lineage, NotReady, Checksum] {
         let outcome = window.on_response(refused(1, reason, Some(beyond)));
-        assert!(!matches!(outcome, Appended(_)), "{reason}: {outcome:?}");
+        assert!(outcome.is_err(), "{reason}: {outcome:?}");
         assert_eq!(window.committed(), Offset::new(10));
         window.on_stream_opened();
         window.next_to_send(at(3)).unwrap();
@@ -350,7 +350,7 @@ fn a_mismatched_entry_is_resent_alone_twice_before_the_quorum_decides() {
     let mismatch = || refused(1, Mismatch, Some(foreign_position));
     for _ in 0..2 {
         let outcome = window.on_response(mismatch());
-        assert!(matches!(outcome, Resend(_)));
+        assert!(matches!(outcome, Err(Resend(_))));
         window.on_stream_opened();
         let again = window.next_to_send(at(5)).unwrap();
         assert_eq!(
@@ -361,7 +361,7 @@ fn a_mismatched_entry_is_resent_alone_twice_before_the_quorum_decides() {
         assert_eq!(window.next_to_send(at(5)), None, "nothing else is in flight");
     }
     let outcome = window.on_response(mismatch());
-    assert!(matches!(outcome, CheckQuorum(_)));
+    assert!(matches!(outcome, Err(CheckQuorum(_))));
     assert!(window.is_retry_useless(&foreign_position));
     let (ab, abcd) = (Chain::EMPTY.extend(b"ab"), Chain::EMPTY.extend(b"abcd"));
     for own_position in [
@@ -379,7 +379,7 @@ fn a_mismatched_entry_is_resent_alone_twice_before_the_quorum_decides() {
         tail: Offset::new(12),
         duplicate: true,
     };
-    assert!(matches!(window.on_response(admitted), Appended(a) if a.sent_at == at(9) && a.duplicate));
+    assert!(matches!(window.on_response(admitted), Ok(a) if a.sent_at == at(9) && a.duplicate));
     assert_eq!(
         window.next_to_send(at(9)).unwrap().id,
         2,
@@ -393,13 +393,13 @@ fn an_invalid_entry_ends_the_stream_after_two_resends() {
         let mut window = window_with_two_sent();
         for _ in 0..2 {
             let outcome = window.on_response(refused(1, reason, None));
-            assert!(matches!(outcome, Resend(_)), "{reason}");
+            assert!(matches!(outcome, Err(Resend(_))), "{reason}");
             window.on_stream_opened();
             window.next_to_send(at(5)).unwrap();
         }
         let outcome = window.on_response(refused(1, reason, None));
         assert!(
-            matches!(&outcome, Final(AppendError::Refused { reason: r, .. }) if *r == reason),
+            matches!(&outcome, Err(Final(AppendError::Refused { reason: r, .. })) if *r == reason),
             "{outcome:?}"
         );
     }
@@ -416,11 +416,11 @@ fn unexpected_responses_are_protocol_violations() {
     for wrong in [admitted(2, 14), admitted(1, 14), admitted(9, 12)] {
         let mut window = window_with_two_sent();
         let outcome = window.on_response(wrong);
-        assert!(matches!(outcome, ProtocolViolation(_)));
+        assert!(matches!(outcome, Err(Fault(_))));
         assert_eq!(window.committed(), Offset::new(10));
     }
     let mut window = window_with_two_sent();
     window.on_stream_opened();
     let outcome = window.on_response(admitted(1, 12));
-    assert!(matches!(outcome, ProtocolViolation(_)), "not sent on this stream");
+    assert!(matches!(outcome, Err(Fault(_))), "not sent on this stream");
 }

@@ -173,18 +173,18 @@ impl Client {
             }
         }))
         .await;
-        let (mut all, mut lowest_beginning, mut failed) = (BTreeMap::new(), None, None);
+        let (mut all, mut beginnings) = (BTreeMap::new(), Vec::new());
+        let mut failure = ClientError::Unavailable("no endpoints".to_owned());
         for response in responses {
             match response {
                 Ok((bases, beginning)) => {
                     all.extend(bases.into_iter().map(|base| (base.name, base)));
-                    lowest_beginning = Some(lowest_beginning.map_or(beginning, |b: Offset| b.min(beginning)));
+                    beginnings.push(beginning);
                 }
-                Err(e) => failed = Some(e),
+                Err(error) => failure = error,
             }
         }
-        let no_endpoints = || ClientError::Unavailable("no endpoints".to_owned());
-        let beginning = lowest_beginning.ok_or_else(|| failed.unwrap_or_else(no_endpoints))?;
+        let beginning = beginnings.into_iter().min().ok_or(failure)?;
         Ok((all.into_values().collect(), beginning))
     }
 
@@ -215,11 +215,8 @@ impl Client {
             journal: self.inner.journal.clone(),
             base: Some(redoubt_proto::base(base)),
         };
-        let send = |part| {
-            let parts = parts.clone();
-            async move { parts.send(v1::PutBaseRequest { part: Some(part) }).await.is_ok() }
-        };
-        let is_start_queued = send(put_base_request::Part::Start(start)).await;
+        let send = |part| parts.send(v1::PutBaseRequest { part: Some(part) });
+        let is_start_queued = send(put_base_request::Part::Start(start)).await.is_ok();
         debug_assert!(is_start_queued, "the channel has room for its first part");
         let request = journal.put_base(ReceiverStream::new(part_receiver));
         let mut responses = nodes.call(BASE_SILENCE_MAX, request).await?;
@@ -262,7 +259,7 @@ impl Client {
                             *from += chunk.bytes.len() as u64;
                             // This send does not wait. The code above waited for a free slot in the channel, and then released that slot
                             // without using it.
-                            send(put_base_request::Part::Chunk(chunk)).await;
+                            let _ = send(put_base_request::Part::Chunk(chunk)).await;
                         }
                         // The node has closed the stream. Its last response says why.
                         Some(Ok(_)) => chunks = None,

@@ -144,13 +144,10 @@ impl Client {
     /// different clusters, or an empty node is not among the cluster's first voters.
     pub async fn bootstrap(&self, deadline: Duration) -> Result<ClusterId, ClientError> {
         let until = self.inner.env.now().plus(deadline);
-        loop {
+        let cluster = loop {
             let found = self.identify_all(until).await?;
             let (seed, is_new_seed) = match plan(&found, self.inner.cluster.get().copied())? {
-                BootstrapPlan::AlreadyDone(cluster) => {
-                    self.inner.bind_cluster(cluster)?;
-                    return Ok(cluster);
-                }
+                BootstrapPlan::AlreadyDone(cluster) => break cluster,
                 BootstrapPlan::Repeat(seed) => (seed, false),
                 BootstrapPlan::Create(members) => {
                     let seed = Seed {
@@ -162,10 +159,7 @@ impl Client {
                 }
             };
             match self.send_seed(&seed, &found, until).await? {
-                Ok(()) => {
-                    self.inner.bind_cluster(seed.cluster)?;
-                    return Ok(seed.cluster);
-                }
+                Ok(()) => break seed.cluster,
                 // The first node accepted another client's seed after we identified it. No node has our seed, so identify the nodes again
                 // and complete the other bootstrap.
                 Err((0, refused)) if is_new_seed && self.time_left(until).is_some() => {
@@ -177,7 +171,9 @@ impl Client {
                 }
                 Err((_, refused)) => return Err(refused.into()),
             }
-        }
+        };
+        self.inner.bind_cluster(cluster)?;
+        Ok(cluster)
     }
 
     /// Sends the seed to its members in the order of their ids. So if two bootstraps run at once, both start with the same node, and that

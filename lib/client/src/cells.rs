@@ -90,9 +90,7 @@ impl Client {
                 hand_over: response.hand_over.and_then(Epoch::new),
                 tail: state.map(|state| state.tail()),
                 outage: state.and_then(|state| state.outage.as_deref()).map(printable),
-                writer_wall: state
-                    .and_then(|state| state.writer_wall_ms)
-                    .map(WallTime::from_ms),
+                writer_wall: state.and_then(|state| state.writer_wall_ms.map(WallTime::from_ms)),
             })
         };
         self.call_leader(deadline, send_request).await

@@ -225,14 +225,10 @@ impl Client {
         use crate::reason::Reason::{Damaged, NotBootstrapped, NotReady, UnknownJournal};
         match self.describe_at(self.node(endpoint)?, false, RPC_DEADLINE).await {
             Ok(found) => Ok(Some(found)),
-            Err(NodeError::Refused(refused))
-                if matches!(
-                    refused.reason,
-                    NotReady | NotBootstrapped | UnknownJournal | Damaged
-                ) =>
-            {
-                Ok(None)
-            }
+            Err(NodeError::Refused(Refusal {
+                reason: NotReady | NotBootstrapped | UnknownJournal | Damaged,
+                ..
+            })) => Ok(None),
             Err(NodeError::Fault(fault)) if fault.code.is_opening_by_itself() => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -356,9 +352,8 @@ impl Client {
     ) -> Result<v1::IdentifyResponse, NodeFault> {
         let nodes = &self.inner.nodes;
         let mut cluster = nodes.cluster(node)?;
-        nodes
-            .call(timeout, cluster.identify(v1::IdentifyRequest {}))
-            .await
+        let rpc = cluster.identify(v1::IdentifyRequest {});
+        nodes.call(timeout, rpc).await
     }
 
     pub(crate) async fn describe_at(

@@ -10,6 +10,7 @@
 use redoubt_env::backoff;
 use redoubt_types::BootTime;
 use redoubt_types::limits::{NODE_BACKOFF_MAX, NODE_BACKOFF_MIN, ROUND_PAUSE_MAX, ROUND_PAUSE_MIN};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Default)]
@@ -132,7 +133,7 @@ pub(crate) enum SearchStep {
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSearch {
     target: SearchTarget,
-    tried: Vec<bool>,
+    tried: BTreeSet<usize>,
     /// The nodes that were backing off when their turn came. They wait for the next round. Otherwise a node that answers and then fails
     /// would get its next turn before the nodes after it get their first.
     skipped: Vec<usize>,
@@ -144,7 +145,7 @@ impl NodeSearch {
     pub(crate) fn new(target: SearchTarget) -> Self {
         NodeSearch {
             target,
-            tried: Vec::new(),
+            tried: BTreeSet::new(),
             skipped: Vec::new(),
             rounds: 0,
         }
@@ -152,29 +153,27 @@ impl NodeSearch {
 
     /// Returns the next step, given the nodes' health at `now`.
     pub(crate) fn next(&mut self, health: &Health, now: BootTime) -> SearchStep {
-        self.tried.resize(health.nodes.len(), false);
         // The client asks a presumed leader even during its backoff. `record_failure` clears the presumed leader, so the hint is newer than the
         // failure.
         if self.target == SearchTarget::Leader
             && let Some(leader) = health.leader
-            && !self.tried[leader]
+            && self.tried.insert(leader)
         {
-            self.tried[leader] = true;
             return SearchStep::Node(leader);
         }
         for node in health.nodes_in_turn() {
-            if self.tried[node] || self.skipped.contains(&node) {
+            if self.tried.contains(&node) || self.skipped.contains(&node) {
                 continue;
             }
             if !health.is_backing_off(node, now) {
-                self.tried[node] = true;
+                self.tried.insert(node);
                 return SearchStep::Node(node);
             }
             self.skipped.push(node);
         }
         let pause = backoff(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX, self.rounds);
         self.rounds += 1;
-        self.tried.fill(false);
+        self.tried.clear();
         self.skipped.clear();
         SearchStep::Pause(pause)
     }

@@ -264,7 +264,7 @@ impl Nodes {
 
     /// Creates a channel that connects on first use, with these flow-control windows for each stream and for the connection.
     fn connect(&self, node: usize, stream_window: u32, connection_window: u32) -> Result<Channel, NodeFault> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.endpoint(node)))
+        let mut endpoint = Endpoint::from_shared(format!("http://{}", self.endpoint(node)))
             .map_err(|e| NodeFault::new(format!("`{}` is not a valid host:port: {e}", self.endpoint(node))))?
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window)
@@ -272,12 +272,10 @@ impl Nodes {
             .http2_keep_alive_interval(KEEPALIVE_EVERY)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
-        let endpoint = match self.user_agent {
-            Some(agent) => endpoint
-                .user_agent(agent)
-                .map_err(|e| NodeFault::new(e.to_string()))?,
-            None => endpoint,
-        };
+        if let Some(agent) = self.user_agent {
+            let named = endpoint.user_agent(agent);
+            endpoint = named.map_err(|e| NodeFault::new(e.to_string()))?;
+        }
         let saw_alert = self.saw_tls_alert.clone();
         let (env, address) = (self.env.clone(), self.endpoint(node).to_owned());
         let connector = tower::service_fn(move |_: Uri| {

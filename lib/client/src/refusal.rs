@@ -38,12 +38,10 @@ impl Refusal {
 
     pub(crate) fn from_wire(r: &v1::Refusal) -> Self {
         Refusal {
-            reason: Reason::from_wire(r.reason),
-            message: printable(&r.message),
             leader: r.leader.as_deref().map(printable),
             position: r.position.as_ref().and_then(|p| crate::convert::position(p).ok()),
             retry_after: r.retry_after_ms.map(Duration::from_millis),
-            is_from_catalog: false,
+            ..Refusal::new(Reason::from_wire(r.reason), printable(&r.message))
         }
     }
 

@@ -55,7 +55,7 @@ impl Client {
     ) -> ReplayResponse {
         let nodes = &self.inner.nodes;
         let now = self.inner.env.now();
-        let request = v1::ReportReplicasRequest {
+        let request = &v1::ReportReplicasRequest {
             cluster_id: self.inner.cluster_id(),
             journal: self.inner.journal.clone(),
             replay: replay.to_owned(),
@@ -63,19 +63,17 @@ impl Client {
             differing: differing.to_vec(),
             warnings: warnings.to_vec(),
         };
-        let reports = (0..nodes.known_count()).map(|node| {
-            let request = request.clone();
-            async move {
-                if nodes.health().is_backing_off(node, now) {
-                    return None;
-                }
-                let sent = async {
-                    let mut journal = nodes.journal(node)?;
-                    nodes.call(RPC_DEADLINE, journal.report_replicas(request)).await
-                };
-                let sent = sent.await;
-                sent.inspect_err(|fault| nodes.record_failure(node, fault)).ok()
+        let reports = (0..nodes.known_count()).map(|node| async move {
+            if nodes.health().is_backing_off(node, now) {
+                return None;
             }
+            let sent = async {
+                let mut journal = nodes.journal(node)?;
+                let rpc = journal.report_replicas(request.clone());
+                nodes.call(RPC_DEADLINE, rpc).await
+            };
+            let sent = sent.await;
+            sent.inspect_err(|fault| nodes.record_failure(node, fault)).ok()
         });
         let mut merged = ReplayResponse::default();
         for response in join_all(reports).await.into_iter().flatten() {

@@ -70,10 +70,8 @@ impl Client {
                 journal: self.inner.journal.clone(),
                 newer_than,
             };
-            if let Some(response) = nodes
-                .call_if_known(timeout, service.get_settings(request))
-                .await?
-            {
+            let rpc = service.get_settings(request);
+            if let Some(response) = nodes.call_if_known(timeout, rpc).await? {
                 Refusal::check(&response.refused)?;
                 return Ok((response.settings.map(from_wire), None));
             }
@@ -107,10 +105,8 @@ impl Client {
                     settings: Some(to_wire(settings)),
                 }),
             };
-            let Some(response) = nodes
-                .call_if_known(timeout, service.put_settings(request))
-                .await?
-            else {
+            let rpc = service.put_settings(request);
+            let Some(response) = nodes.call_if_known(timeout, rpc).await? else {
                 let why = format!(
                     "{} runs a version that can't store ACL users and CONFIG parameters: upgrade it first",
                     nodes.endpoint(node)

@@ -153,10 +153,8 @@ impl Client {
                 change: Some(wire::change_to(epoch, revision, change.clone())),
             };
             let mut service = nodes.shards(node)?;
-            let why = match nodes
-                .call_if_known(timeout, service.change_shard(request))
-                .await?
-            {
+            let rpc = service.change_shard(request);
+            let why = match nodes.call_if_known(timeout, rpc).await? {
                 Some(response) => {
                     Refusal::check(&response.refused)?;
                     if let Some(shard) = response.shard {

@@ -53,13 +53,9 @@ impl Client {
         let nodes = &self.inner.nodes;
         let ask = |node| async move { (node, self.ask_node(node, journal, wants_vitals).await) };
         let mut asked = join_all((0..nodes.len()).map(ask)).await;
-        let statuses = || {
-            asked
-                .iter()
-                .filter_map(|(_, answer)| Some(&answer.as_ref().ok()?.0))
-        };
-        if !statuses().any(|status| status.role == "leader") {
-            let named = statuses().find_map(|status| nodes.find_or_learn(status.leader.as_deref()?));
+        let answers = || asked.iter().flat_map(|(_, answer)| answer);
+        if !answers().any(|(status, _)| status.role == "leader") {
+            let named = answers().find_map(|(status, _)| nodes.find_or_learn(status.leader.as_deref()?));
             if let Some(leader) = named.filter(|node| *node >= nodes.len()) {
                 asked.push(ask(leader).await);
             }
@@ -96,11 +92,10 @@ impl Client {
             response.inspect(|response| reported = vitals::read(response.metadata()))
         };
         let status = convert::status(&nodes.call(RPC_DEADLINE, call).await?)?;
-        for warning in reported
-            .iter_mut()
-            .flat_map(|vitals| vitals.certificate_warnings.iter_mut().chain(&mut vitals.warnings))
-        {
-            *warning = printable(warning);
+        if let Some(vitals) = &mut reported {
+            for warning in vitals.certificate_warnings.iter_mut().chain(&mut vitals.warnings) {
+                *warning = printable(warning);
+            }
         }
         Ok((status, reported))
     }

@@ -50,14 +50,14 @@ impl Client {
     /// When no node can serve the events, or the serving node fails. To resume without duplicates, call again with the last event's number.
     pub async fn events(
         &self,
-        after: u64,
+        mut after: u64,
         follow: bool,
         mut on_event: impl FnMut(JournalEvent) -> bool,
     ) -> Result<(), ClientError> {
         let (inner, nodes) = (&self.inner, &self.inner.nodes);
         let mut search = NodeSearch::new(SearchTarget::Any);
         let mut why = "no journal node could be asked".to_owned();
-        let (mut after, mut refusal) = (after, None);
+        let mut refusal = None;
         loop {
             let node = match nodes.next_step(&mut search) {
                 SearchStep::Node(node) => node,

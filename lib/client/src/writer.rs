@@ -189,12 +189,8 @@ impl Client {
                 journal: self.inner.journal.clone(),
                 session: Some(redoubt_proto::session(session)),
             };
-            self.await_outcome(
-                timeout,
-                journal.record_session(self.writer_request(request)),
-                |r| r.refused,
-            )
-            .await
+            let rpc = journal.record_session(self.writer_request(request));
+            self.await_outcome(timeout, rpc, |r| r.refused).await
         };
         self.call_leader(deadline, send).await.map(drop)
     }

@@ -50,18 +50,16 @@ impl Client {
         // A majority of the current members must hold the base. The members may differ from the configured nodes.
         let members = self.members().await;
         let nodes = members.len();
-        let (mut holders, mut errors) = (0, Vec::new());
+        let mut errors = Vec::new();
         for (i, node) in members.into_iter().enumerate() {
             let endpoint = self.inner.nodes.endpoint(node);
             progress(format!("uploading the base to node {} of {nodes}", i + 1));
-            match self.upload_to_node(endpoint, base, path, rate).await {
-                Ok(()) => holders += 1,
-                Err(why) => {
-                    tracing::warn!(endpoint, base = %base.name, "the upload of the base to a node failed: {why}");
-                    errors.push(why);
-                }
+            if let Err(why) = self.upload_to_node(endpoint, base, path, rate).await {
+                tracing::warn!(endpoint, base = %base.name, "the upload of the base to a node failed: {why}");
+                errors.push(why);
             }
         }
+        let holders = nodes - errors.len();
         if holders * 2 > nodes {
             return Ok(());
         }

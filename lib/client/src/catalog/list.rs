@@ -110,10 +110,8 @@ impl NodeList {
         let closed = list.journals.iter().filter(|listed| listed.copy.is_none());
         let closed = closed.enumerate().map(|(index, listed)| {
             let code = codes.get(index).copied();
-            (
-                listed.number,
-                code.unwrap_or_else(|| Unavailable::of_older_node(&listed.trouble)),
-            )
+            let code = code.unwrap_or_else(|| Unavailable::of_older_node(&listed.trouble));
+            (listed.number, code)
         });
         Ok(NodeList {
             closed: closed.collect(),

@@ -47,9 +47,8 @@ impl Client {
                 let mut request = v1::EditSettingsRequest::default();
                 (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
                 request.edit = Some(edit_to_wire(epoch.get(), revision + 1, edit));
-                let response = nodes
-                    .call_if_known(timeout, service.edit_settings(request))
-                    .await?;
+                let rpc = service.edit_settings(request);
+                let response = nodes.call_if_known(timeout, rpc).await?;
                 let refused = response.as_ref().and_then(|response| response.refused.clone());
                 Refusal::check(&refused).map(|()| response)
             };
@@ -134,16 +133,13 @@ impl Client {
             (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
             request.revision = revision;
             request.wait_ms = wait_ms.try_into().unwrap_or(u32::MAX);
-            let response = nodes
-                .call_if_known(timeout, service.watch_settings(request))
-                .await?;
+            let rpc = service.watch_settings(request);
+            let response = nodes.call_if_known(timeout, rpc).await?;
             let refused = response.as_ref().and_then(|response| response.refused.clone());
             Refusal::check(&refused).map(|()| response)
         };
-        let Some(response) = self
-            .call_leader_within(wait + RPC_DEADLINE, deadline, send)
-            .await?
-        else {
+        let response = self.call_leader_within(wait + RPC_DEADLINE, deadline, send);
+        let Some(response) = response.await? else {
             self.inner.env.sleep(wait.min(POLL_EVERY)).await;
             let mut update = SettingsUpdate::from(self.settings(deadline).await?);
             if update.revision <= revision {

@@ -93,9 +93,8 @@ impl Client {
             request.id = answer.as_ref().map_or(0, |(id, _)| *id);
             request.answer = answer.as_ref().map(|(_, answer)| wire::answer_to(answer));
             let mut service = nodes.shard_masters(node)?;
-            let response = nodes
-                .call_if_known(timeout, service.next_question(request))
-                .await?;
+            let rpc = service.next_question(request);
+            let response = nodes.call_if_known(timeout, rpc).await?;
             let response = response.ok_or_else(unknown_method)?;
             Refusal::check(&response.refused)?;
             let question = response.question.and_then(wire::question_from);

@@ -231,13 +231,11 @@ impl TailTask {
             }
             Ok(d) if position < d.beginning => {
                 self.leave_node(node, why);
-                self.record_problem(
-                    node,
-                    NodeProblem::Trimmed {
-                        beginning: d.beginning,
-                        is_confirmed: d.confirmed,
-                    },
-                );
+                let problem = NodeProblem::Trimmed {
+                    beginning: d.beginning,
+                    is_confirmed: d.confirmed,
+                };
+                self.record_problem(node, problem);
                 return self.problems.trimmed_error(self.client.inner.env.now());
             }
             // The node has the position by now, or gave no clear response.
@@ -376,10 +374,8 @@ impl TailTask {
                 let permits = self.prefetch_space.acquire_many(space).await;
                 permits.map_err(|_| StreamEnd::Dropped)?.forget();
             }
-            self.items
-                .send(Ok(verified))
-                .await
-                .map_err(|_| StreamEnd::Dropped)?;
+            let sent = self.items.send(Ok(verified)).await;
+            sent.map_err(|_| StreamEnd::Dropped)?;
         }
         Ok(())
     }

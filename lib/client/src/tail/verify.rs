@@ -316,20 +316,18 @@ impl Verifier {
 
     /// Compares the node's chain at the position with the chain of the delivered bytes.
     fn compare_chain(&self, chain: Chain) -> Result<(), Rejected> {
-        match self.chain {
-            Some(known) if known != chain => {
-                let difference = format!(
-                    "the node's chain (the stream's checksum) before offset {} is {chain}, not {known}",
-                    self.position
-                );
-                // A mismatch at a stream's first comparison is a fork. A later mismatch is damage, because the node then contradicts the
-                // bytes that it sent earlier.
-                match self.is_first_comparison {
-                    true => Err(Rejected::Forked(difference)),
-                    false => Err(Rejected::Damaged(difference)),
-                }
-            }
-            _ => Ok(()),
+        let Some(known) = self.chain.filter(|known| *known != chain) else {
+            return Ok(());
+        };
+        let difference = format!(
+            "the node's chain (the stream's checksum) before offset {} is {chain}, not {known}",
+            self.position
+        );
+        // A mismatch at a stream's first comparison is a fork. A later mismatch is damage, because the node then contradicts the
+        // bytes that it sent earlier.
+        match self.is_first_comparison {
+            true => Err(Rejected::Forked(difference)),
+            false => Err(Rejected::Damaged(difference)),
         }
     }
 

@@ -109,6 +109,12 @@ pub(crate) enum Fault {
     UnknownType(u8),
     /// See [`RdbError::UnknownOpcode`].
     UnknownOpcode(u8),
+    /// See [`RdbError::NotAnRdb`].
+    NotAnRdb([u8; 9]),
+    /// See [`RdbError::UnknownVersion`].
+    UnknownVersion { magic: Magic, version: u32 },
+    /// See [`RdbError::WrongCrc`].
+    WrongCrc { stored: u64, computed: u64 },
 }
 
 impl Fault {
@@ -133,6 +139,11 @@ impl Fault {
                 at,
             },
             Fault::UnknownOpcode(opcode) => RdbError::UnknownOpcode { version, opcode, at },
+            Fault::NotAnRdb(bytes) => RdbError::NotAnRdb {
+                found: bytes.escape_ascii().to_string(),
+            },
+            Fault::UnknownVersion { magic, version } => RdbError::UnknownVersion { magic, version },
+            Fault::WrongCrc { stored, computed } => RdbError::WrongCrc { stored, computed },
         }
     }
 }

@@ -68,6 +68,8 @@ pub(crate) fn int24([a, b, c]: [u8; 3]) -> i64 {
     i64::from(i32::from_le_bytes([0, a, b, c]) >> 8)
 }
 
+const TRUNCATED: Fault = Fault::Inconsistent("a listpack's element extends beyond the listpack");
+
 /// An iterator over the elements of a listpack.
 pub(crate) struct Listpack<'a> {
     rest: &'a [u8],
@@ -93,7 +95,6 @@ impl<'a> Listpack<'a> {
     }
 
     fn step(&mut self) -> Result<Option<Item<'a>>, Fault> {
-        const TRUNCATED: Fault = Fault::Inconsistent("a listpack's element extends beyond the listpack");
         if let [0xff] = self.rest {
             // `take` clears the count, so a wrong count is reported only once. Every later call returns `Ok(None)`.
             return match self.left.take() {
@@ -108,7 +109,7 @@ impl<'a> Listpack<'a> {
             *left = left.checked_sub(1).ok_or(too_many)?;
         }
         let begin = self.rest.len();
-        let item = element(&mut self.rest)?.ok_or(TRUNCATED)?;
+        let item = element(&mut self.rest)?;
         if !check_back_length(begin - self.rest.len(), &mut self.rest) {
             return Err(Fault::Inconsistent(
                 "a listpack's element has a wrong backward length",
@@ -118,14 +119,12 @@ impl<'a> Listpack<'a> {
     }
 }
 
-/// Reads an element's encoding and data, but not its backward length. Returns `None` if the element is truncated.
-fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
+/// Reads an element's encoding and data, but not its backward length.
+fn element<'a>(rest: &mut &'a [u8]) -> Result<Item<'a>, Fault> {
     const UNKNOWN: Fault = Fault::Inconsistent("a listpack's element has an unknown encoding");
-    let Some(&[first]) = take::<1>(rest) else {
-        return Ok(None);
-    };
+    let &[first] = take::<1>(rest).ok_or(TRUNCATED)?;
     let string = |rest: &mut &'a [u8], bytes: usize| rest.split_off(..bytes).map(Item::Bytes);
-    Ok(match first {
+    let item = match first {
         0..0x80 => Some(Item::Number(i64::from(first))),
         0x80..0xc0 => string(rest, usize::from(first & 0x3f)),
         0xc0..0xe0 => take::<1>(rest).map(|[low]| {
@@ -141,7 +140,8 @@ fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
         0xf3 => take(rest).map(|n| Item::Number(i32::from_le_bytes(*n).into())),
         0xf4 => take(rest).map(|n| Item::Number(i64::from_le_bytes(*n))),
         _ => return Err(UNKNOWN),
-    })
+    };
+    item.ok_or(TRUNCATED)
 }
 
 /// Consumes an element's backward length, and returns whether it equals `bytes`.

@@ -52,7 +52,7 @@ impl Lzf {
     /// Decompresses the next bytes, at most [`packed_left`](Self::packed_left).
     pub(crate) fn unpack(&mut self, mut packed: &[u8], sink: &mut impl Sink) -> Result<(), Fault> {
         self.packed_left -= packed.len() as u64;
-        while let Some((&byte, rest)) = packed.split_first() {
+        while let Some((&byte, mut rest)) = packed.split_first() {
             self.state = match self.state {
                 LzfState::Control if byte < 32 => LzfState::Literals(usize::from(byte) + 1),
                 LzfState::Control => match (usize::from(byte >> 5) + 2, usize::from(byte & 31) << 8) {
@@ -68,16 +68,14 @@ impl Lzf {
                     LzfState::Control
                 }
                 LzfState::Literals(left) => {
-                    let (piece, rest) = packed.split_at(left.min(packed.len()));
+                    let piece = &packed[..left.min(packed.len())];
                     self.count_output(piece.len())?;
                     self.plain.extend_from_slice(piece);
-                    packed = rest;
-                    self.state = match left - piece.len() {
+                    rest = &packed[piece.len()..];
+                    match left - piece.len() {
                         0 => LzfState::Control,
                         left => LzfState::Literals(left),
-                    };
-                    self.flush_to_sink(PORTION_BYTES, sink);
-                    continue;
+                    }
                 }
             };
             packed = rest;

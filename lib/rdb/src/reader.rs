@@ -204,9 +204,8 @@ impl RdbReader {
         let ended = self.advance(&mut input, observer);
         self.summary.bytes += input.consumed() as u64;
         let error = match ended {
-            Ok(()) | Err(ReadFailure::Fault(Fault::Incomplete)) => return Ok(input.consumed()),
-            Err(ReadFailure::Fault(fault)) => self.error(fault),
-            Err(ReadFailure::Error(error)) => error,
+            Ok(()) | Err(Fault::Incomplete) => return Ok(input.consumed()),
+            Err(fault) => self.error(fault),
         };
         Err(self.failed.insert(error).clone())
     }
@@ -240,17 +239,5 @@ impl RdbReader {
                 bytes: self.summary.bytes,
             }),
         }
-    }
-}
-
-/// The reason that reading failed.
-enum ReadFailure {
-    Fault(Fault),
-    Error(RdbError),
-}
-
-impl From<Fault> for ReadFailure {
-    fn from(fault: Fault) -> ReadFailure {
-        ReadFailure::Fault(fault)
     }
 }

@@ -1,8 +1,8 @@
 //! Moves an [`RdbReader`] through the stages of a file, and adds each field and key to its summary.
 
-use super::{RdbReader, ReadFailure, Stage, is_supported};
+use super::{RdbReader, Stage, is_supported};
 use crate::digest::{Digest, FieldHasher};
-use crate::error::{Fault, RdbError};
+use crate::error::Fault;
 use crate::item::ItemObserver;
 use crate::lexer::Input;
 use crate::name::KeyName;
@@ -46,7 +46,7 @@ impl RdbReader {
         &mut self,
         input: &mut Input<'_>,
         watch: &mut dyn ItemObserver,
-    ) -> Result<(), ReadFailure> {
+    ) -> Result<(), Fault> {
         let begin = input.rest();
         let before = input.consumed();
         let mut result = Ok(());
@@ -60,7 +60,7 @@ impl RdbReader {
             let stored = u64::from_le_bytes(self.lexer.fixed(input)?);
             let computed = self.crc.finalize();
             if stored != 0 && stored != computed {
-                return Err(ReadFailure::Error(RdbError::WrongCrc { stored, computed }));
+                return Err(Fault::WrongCrc { stored, computed });
             }
             self.summary.checksummed = stored != 0;
             self.stage = Stage::End;
@@ -69,7 +69,7 @@ impl RdbReader {
     }
 
     /// Reads one primitive, or the available part of a value.
-    fn step(&mut self, input: &mut Input<'_>, watch: &mut dyn ItemObserver) -> Result<(), ReadFailure> {
+    fn step(&mut self, input: &mut Input<'_>, watch: &mut dyn ItemObserver) -> Result<(), Fault> {
         match &mut self.stage {
             Stage::Magic => {
                 let magic = self.lexer.fixed::<9>(input)?;
@@ -176,7 +176,7 @@ impl RdbReader {
         Ok(())
     }
 
-    fn check_magic(&mut self, bytes: [u8; 9]) -> Result<(), ReadFailure> {
+    fn check_magic(&mut self, bytes: [u8; 9]) -> Result<(), Fault> {
         let (magic, digits) = match &bytes {
             [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (Magic::Redis, &digits[..]),
             [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => (Magic::Valkey, &digits[..]),
@@ -186,11 +186,10 @@ impl RdbReader {
             digit.is_ascii_digit().then(|| n * 10 + u32::from(digit - b'0'))
         });
         let Some(version) = version.filter(|_| !digits.is_empty()) else {
-            let found = bytes.escape_ascii().to_string();
-            return Err(ReadFailure::Error(RdbError::NotAnRdb { found }));
+            return Err(Fault::NotAnRdb(bytes));
         };
         if !is_supported(magic, version) {
-            return Err(ReadFailure::Error(RdbError::UnknownVersion { magic, version }));
+            return Err(Fault::UnknownVersion { magic, version });
         }
         self.summary.magic = magic;
         self.summary.version = version;

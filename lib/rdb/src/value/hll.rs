@@ -94,13 +94,11 @@ fn dense(bytes: &[u8]) -> Vec<u8> {
 /// Decodes the sparse form. `00nnnnnn` and `01nnnnnn nnnnnnnn` mean n + 1 zeros, and `1vvvvvnn` means n + 1 registers of value v + 1.
 fn runs(mut bytes: &[u8]) -> Option<Vec<u8>> {
     let mut all = Vec::with_capacity(REGISTERS);
-    while let [first, rest @ ..] = bytes {
-        bytes = rest;
+    while let Some(first) = bytes.split_off_first() {
         let (value, count) = match first >> 6 {
             0 => (0, usize::from(*first)),
             1 => {
-                let (second, rest) = rest.split_first()?;
-                bytes = rest;
+                let second = bytes.split_off_first()?;
                 (0, usize::from(first & 63) << 8 | usize::from(*second))
             }
             _ => ((first >> 2 & 31) + 1, usize::from(first & 3)),

@@ -80,34 +80,21 @@ fn list<'a>(items: impl Items<'a>) -> Result<Digest, Fault> {
 }
 
 fn set<'a>(items: impl Items<'a>) -> Result<Digest, Fault> {
-    let mut parts = UnorderedSum::default();
-    for item in items {
-        let mut hasher = FieldHasher::new(tag::MEMBER);
-        item?.write_to(&mut hasher);
-        parts.add(hasher.finish());
-    }
-    digest_unless_empty(parts)
+    unordered(items, tag::MEMBER, |_, _| Ok(()))
 }
 
-fn zset<'a>(mut items: impl Items<'a>) -> Result<Digest, Fault> {
-    let mut parts = UnorderedSum::default();
-    while let Some(member) = items.next() {
-        let mut hasher = FieldHasher::new(tag::SCORED);
-        member?.write_to(&mut hasher);
+fn zset<'a>(items: impl Items<'a>) -> Result<Digest, Fault> {
+    unordered(items, tag::SCORED, |items, hasher| {
         let score = items.next().ok_or(HALF_ELEMENT)??.score();
         let score = score.ok_or(Fault::Inconsistent("a sorted set's score is not a number"))?;
         hasher.number(score_bits(score));
-        parts.add(hasher.finish());
-    }
-    digest_unless_empty(parts)
+        Ok(())
+    })
 }
 
-fn hash<'a>(mut items: impl Items<'a>, has_expiries: bool) -> Result<Digest, Fault> {
-    let mut parts = UnorderedSum::default();
-    while let Some(field) = items.next() {
-        let mut hasher = FieldHasher::new(tag::FIELD);
-        field?.write_to(&mut hasher);
-        items.next().ok_or(HALF_ELEMENT)??.write_to(&mut hasher);
+fn hash<'a>(items: impl Items<'a>, has_expiries: bool) -> Result<Digest, Fault> {
+    unordered(items, tag::FIELD, |items, hasher| {
+        items.next().ok_or(HALF_ELEMENT)??.write_to(hasher);
         let mut time_ms = None;
         if has_expiries {
             let written = items.next().ok_or(HALF_ELEMENT)??.number();
@@ -115,15 +102,25 @@ fn hash<'a>(mut items: impl Items<'a>, has_expiries: bool) -> Result<Digest, Fau
             time_ms = (written != 0).then_some(written);
         }
         hasher.time(time_ms);
-        parts.add(hasher.finish());
-    }
-    digest_unless_empty(parts)
+        Ok(())
+    })
 }
 
-fn digest_unless_empty(parts: UnorderedSum) -> Result<Digest, Fault> {
-    if parts.count == 0 {
-        Err(Fault::Empty)
-    } else {
-        Ok(unordered_digest(&parts))
+/// Returns the digest of unordered elements. Each begins with its name, and `hash_rest` hashes the items that follow the name.
+fn unordered<'a, I: Items<'a>>(
+    mut items: I,
+    tag: u8,
+    hash_rest: impl Fn(&mut I, &mut FieldHasher) -> Result<(), Fault>,
+) -> Result<Digest, Fault> {
+    let mut parts = UnorderedSum::default();
+    while let Some(name) = items.next() {
+        let mut hasher = FieldHasher::new(tag);
+        name?.write_to(&mut hasher);
+        hash_rest(&mut items, &mut hasher)?;
+        parts.add(hasher.finish());
     }
+    if parts.count == 0 {
+        return Err(Fault::Empty);
+    }
+    Ok(unordered_digest(&parts))
 }

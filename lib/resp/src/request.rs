@@ -19,6 +19,7 @@ use redoubt_types::limits::{
     BULK_BYTES_MAX, LINE_BYTES_MAX, REQUEST_HEAD_ARG_BYTES_MAX, REQUEST_HEAD_ARGS_MAX,
     REQUEST_HOLD_BYTES_MAX, RESP_ELEMENTS_MAX,
 };
+use std::ops::Range;
 
 /// A protocol error in a client's input. The texts are Redis' own: reply `-ERR <text>` and close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -120,13 +121,6 @@ pub enum RequestEvent {
     },
 }
 
-/// An argument's position, relative to the command's first byte.
-#[derive(Clone, Copy, Debug, Default)]
-struct Span {
-    start: usize,
-    len: usize,
-}
-
 /// A resumable scanner of a client's bytes.
 #[derive(Debug, Default)]
 pub struct RequestScanner {
@@ -139,7 +133,8 @@ pub struct RequestScanner {
     trailer_due: bool,
     args_left: u64,
     arg_count: usize,
-    spans: [Span; REQUEST_HEAD_ARGS_MAX],
+    /// The positions of the head's arguments, relative to the command's first byte.
+    spans: [Range<usize>; REQUEST_HEAD_ARGS_MAX],
     span_count: usize,
     /// The index up to which the input is known to contain no line end.
     searched_end: usize,
@@ -197,10 +192,7 @@ impl RequestScanner {
             Phase::Start | Phase::Holding => self.next_head(input),
             Phase::Streaming => self.next_piece(input),
         };
-        if let Err(e) = result {
-            self.phase = Phase::Failed(e);
-        }
-        result
+        result.inspect_err(|e| self.phase = Phase::Failed(*e))
     }
 
     fn next_head(&mut self, input: &mut BytesMut) -> Result<Option<RequestEvent>, RequestError> {
@@ -235,10 +227,8 @@ impl RequestScanner {
         let piece = self.walked_len(window.len());
         // The piece may lack an argument's final CR LF, but it contains the bytes of all arguments of the head.
         let bytes = input.split_to(piece).freeze();
-        let args = self.spans[..head_arg_count]
-            .iter()
-            .map(|s| bytes.slice(s.start..s.start + s.len))
-            .collect();
+        let spans = &self.spans[..head_arg_count];
+        let args = spans.iter().map(|span| bytes.slice(span.clone())).collect();
         self.record_consumed(piece);
         self.phase = if complete { Phase::Start } else { Phase::Streaming };
         self.pending = Some((bytes, complete));
@@ -327,10 +317,7 @@ impl RequestScanner {
             };
             let start = self.next_at + header;
             if self.phase == Phase::Holding && self.span_count < REQUEST_HEAD_ARGS_MAX {
-                self.spans[self.span_count] = Span {
-                    start,
-                    len: len.min(REQUEST_HEAD_ARG_BYTES_MAX),
-                };
+                self.spans[self.span_count] = start..start + len.min(REQUEST_HEAD_ARG_BYTES_MAX);
                 self.span_count += 1;
             }
             self.next_at = start + len + 2;

@@ -194,19 +194,13 @@ impl StreamScanner {
         }
         let mut pos = 0;
         while pos < bytes.len() {
-            match self.step(&bytes[pos..]) {
-                Ok((used, command_ended)) => {
-                    pos += used;
-                    if command_ended && !self.in_multi {
-                        self.db = self.pending_db;
-                        let db = self.db;
-                        on_transaction(TransactionEnd { end: pos, db });
-                    }
-                }
-                Err(e) => {
-                    self.phase = Phase::Poisoned;
-                    return Err(e);
-                }
+            let stepped = self.step(&bytes[pos..]);
+            let (used, command_ended) = stepped.inspect_err(|_| self.phase = Phase::Poisoned)?;
+            pos += used;
+            if command_ended && !self.in_multi {
+                self.db = self.pending_db;
+                let db = self.db;
+                on_transaction(TransactionEnd { end: pos, db });
             }
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use super::PsyncAsk;
 use crate::number::{parse_signed, parse_unsigned};
-use crate::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
+use crate::request::{RequestError, RequestEvent, RequestScanner};
 use crate::stream;
 use bytes::{BufMut, Bytes, BytesMut};
 use redoubt_types::limits::HANDSHAKE_REQUEST_BYTES_MAX;
@@ -44,7 +44,6 @@ pub struct PsyncRequest {
 #[derive(Debug, Default)]
 pub struct MasterHandshake {
     requests: RequestScanner,
-    head: Option<RequestHead>,
     eof: bool,
     psync2: bool,
     port: Option<u16>,
@@ -89,7 +88,7 @@ impl MasterHandshake {
         input: &mut BytesMut,
         out: &mut BytesMut,
     ) -> Result<Option<PsyncRequest>, HandshakeError> {
-        while let Some(args) = next_request(&mut self.requests, &mut self.head, input)? {
+        while let Some(args) = next_request(&mut self.requests, input)? {
             if let Some(ask) = self.handle_request(&args, out) {
                 return Ok(Some(PsyncRequest {
                     ask,
@@ -181,17 +180,17 @@ fn parse_psync(args: &[Bytes]) -> Result<PsyncAsk, &'static [u8]> {
 /// Returns the arguments of the next whole request.
 fn next_request(
     requests: &mut RequestScanner,
-    head: &mut Option<RequestHead>,
     input: &mut BytesMut,
 ) -> Result<Option<Vec<Bytes>>, HandshakeError> {
+    // The first piece of a body always follows its head at once.
+    let mut head = Vec::new();
     while let Some(event) = requests.next(input)? {
         match event {
-            RequestEvent::Head(found) => *head = Some(found),
+            RequestEvent::Head(found) => head = found.args,
             RequestEvent::Body { bytes, last } => {
                 if !last || bytes.len() > HANDSHAKE_REQUEST_BYTES_MAX {
                     return Err(HandshakeError::TooLarge);
                 }
-                let head = head.take().map(|head| head.args).unwrap_or_default();
                 return Ok(Some(all_args(head, &bytes)));
             }
         }
@@ -223,7 +222,6 @@ pub struct Ack {
 #[derive(Debug, Default)]
 pub struct ReplicaAcks {
     requests: RequestScanner,
-    head: Option<RequestHead>,
 }
 
 impl ReplicaAcks {
@@ -237,7 +235,7 @@ impl ReplicaAcks {
     /// # Errors
     /// When the replica sends anything other than REPLCONF.
     pub fn feed(&mut self, input: &mut BytesMut, mut on_ack: impl FnMut(Ack)) -> Result<(), HandshakeError> {
-        while let Some(args) = next_request(&mut self.requests, &mut self.head, input)? {
+        while let Some(args) = next_request(&mut self.requests, input)? {
             let name = args.first();
             if !name.is_some_and(|name| name.eq_ignore_ascii_case(b"replconf")) {
                 return Err(HandshakeError::Unexpected);

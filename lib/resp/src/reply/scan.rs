@@ -95,24 +95,17 @@ impl ReplyScanner {
         }
         let mut pos = 0;
         while pos < bytes.len() {
-            match self.step(&bytes[pos..]) {
-                Ok((used, value_ended)) => {
-                    pos += used;
-                    if value_ended && self.end_value() {
-                        let kind = self.kind;
-                        return Ok(Some(FrameEnd { end: pos, kind }));
-                    }
-                }
-                Err(e) => {
-                    self.phase = Phase::Poisoned;
-                    return Err(e);
-                }
+            let (used, value_ended) = self.step(&bytes[pos..]).inspect_err(|_| self.poison())?;
+            pos += used;
+            if value_ended && self.end_value() {
+                let kind = self.kind;
+                return Ok(Some(FrameEnd { end: pos, kind }));
             }
         }
         Ok(None)
     }
 
-    /// Poisons the scanner after an error that was found elsewhere.
+    /// Poisons the scanner after an error.
     pub(super) fn poison(&mut self) {
         self.phase = Phase::Poisoned;
     }

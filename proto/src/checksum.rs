@@ -43,13 +43,8 @@ pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
 }
 
 /// The gRPC codec of the services between nodes. It is its own encoder and decoder.
+#[derive(Default)]
 pub(crate) struct ChecksumCodec<T, U>(PhantomData<(T, U)>);
-
-impl<T, U> Default for ChecksumCodec<T, U> {
-    fn default() -> Self {
-        ChecksumCodec(PhantomData)
-    }
-}
 
 impl<T: Message + 'static, U: Message + Default + 'static> Codec for ChecksumCodec<T, U> {
     type Encode = T;
@@ -58,11 +53,11 @@ impl<T: Message + 'static, U: Message + Default + 'static> Codec for ChecksumCod
     type Decoder = Self;
 
     fn encoder(&mut self) -> Self {
-        Self::default()
+        ChecksumCodec(PhantomData)
     }
 
     fn decoder(&mut self) -> Self {
-        Self::default()
+        ChecksumCodec(PhantomData)
     }
 }
 

@@ -42,6 +42,7 @@ pub fn are_requested(metadata: &MetadataMap) -> bool {
 
 /// Adds the vitals to a response.
 pub fn write(metadata: &mut MetadataMap, vitals: Vitals) {
+    let cells = vitals.cells.iter();
     let wire = WireVitals {
         is_disk_full: vitals.is_disk_full,
         disk_full_in_seconds: vitals.disk_full_in.map(|time| time.as_secs()),
@@ -50,12 +51,7 @@ pub fn write(metadata: &mut MetadataMap, vitals: Vitals) {
         commit_microseconds: vitals.commit_time.as_micros() as u64,
         warnings: vitals.warnings,
         is_new_leader: vitals.is_new_leader,
-        cells: BTreeMap::from_iter(
-            vitals
-                .cells
-                .iter()
-                .map(|(holder, cell)| (holder.get(), cell.into())),
-        ),
+        cells: cells.map(|(holder, cell)| (holder.get(), cell.into())).collect(),
     };
     metadata.insert_bin(RESPONSE_KEY, MetadataValue::from_bytes(&wire.encode_to_vec()));
 }

@@ -41,7 +41,6 @@ use files::{Files, RealFiles};
 use net::{BoxFuture, Conn, NameCache, Net};
 use redoubt_types::{BootTime, WallTime};
 use simulation::simulator;
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,7 +178,7 @@ impl Env {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        Task::new(tokio::spawn(f.in_current_span()))
+        Task(tokio::spawn(f.in_current_span()))
     }
 
     /// Runs blocking work on a new thread, such as a journal node's storage thread.

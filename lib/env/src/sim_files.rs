@@ -81,25 +81,22 @@ impl Drop for HeldSyncs {
 impl SimFiles {
     /// Creates an empty file system. `seed` decides the effects of failed calls.
     pub fn new(seed: u64) -> Self {
-        Self::build(seed, false)
-    }
-
-    /// Creates an empty file system whose `sync_data` does nothing and returns `Ok`, like the planted bug `no_fdatasync`. Use it to prove
-    /// that a test notices missing syncs.
-    pub fn with_noop_sync(seed: u64) -> Self {
-        Self::build(seed, true)
-    }
-
-    fn build(seed: u64, sync_is_noop: bool) -> Self {
         let sim = SimState {
             faults: Faults::new(seed),
-            sync_is_noop,
             ..SimState::default()
         };
         SimFiles(Arc::new(Shared {
             sim: Mutex::new(sim),
             changed: Condvar::new(),
         }))
+    }
+
+    /// Creates an empty file system whose `sync_data` does nothing and returns `Ok`, like the planted bug `no_fdatasync`. Use it to prove
+    /// that a test notices missing syncs.
+    pub fn with_noop_sync(seed: u64) -> Self {
+        let files = Self::new(seed);
+        files.sim().sync_is_noop = true;
+        files
     }
 
     fn sim(&self) -> MutexGuard<'_, SimState> {

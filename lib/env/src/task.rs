@@ -1,6 +1,5 @@
 //! Defines the handle that ends a task when its owner drops it.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -12,13 +11,9 @@ pub struct Elapsed(pub Duration);
 
 /// A running task. Dropping this handle ends the task at its next await, so a drop acts like a crash.
 #[derive(Debug)]
-pub struct Task<T>(tokio::task::JoinHandle<T>);
+pub struct Task<T>(pub(crate) tokio::task::JoinHandle<T>);
 
 impl<T> Task<T> {
-    pub(crate) fn new(handle: tokio::task::JoinHandle<T>) -> Self {
-        Task(handle)
-    }
-
     /// Whether the task has ended.
     pub fn is_finished(&self) -> bool {
         self.0.is_finished()

@@ -2,7 +2,8 @@
 
 use crate::clock::timer_delay;
 use crate::simulation::simulator;
-use crate::{Env, Task, thread_number};
+use crate::thread_number::THREAD_NUMBER;
+use crate::{Env, Task};
 use futures_util::future::join_all;
 use std::io;
 use std::time::Duration;
@@ -37,7 +38,7 @@ impl Env {
             let (started, runtime) = oneshot::channel();
             let (running, ended) = oneshot::channel();
             self.spawn_thread(&format!("{name}-{index}"), move || {
-                thread_number::set(index);
+                THREAD_NUMBER.set(index);
                 match Builder::new_current_thread().enable_all().build() {
                     Ok(runtime) => {
                         drop(started.send(Ok(runtime.handle().clone())));
@@ -68,7 +69,7 @@ impl Env {
         F::Output: Send + 'static,
     {
         match self.threads.get(thread) {
-            Some(thread) => Task::new(thread.runtime.spawn(f.in_current_span())),
+            Some(thread) => Task(thread.runtime.spawn(f.in_current_span())),
             None => self.spawn(f),
         }
     }

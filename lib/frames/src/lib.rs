@@ -143,10 +143,8 @@ where
 {
     greeting::send_greeting(&mut conn, method).await?;
     let (input, output) = tokio::io::split(conn);
-    let (reader, mut writer) = (
-        Reader::new(env, input, CALLER_SILENCE_MAX),
-        Writer::new(env, method, output),
-    );
+    let reader = Reader::new(env, input, CALLER_SILENCE_MAX);
+    let mut writer = Writer::new(env, method, output);
     let has_peer_ended = reader.has_peer_ended.clone();
     // The handler may read the requests in another task, which must end when the responses end. So `stop_sender` is dropped after the last
     // response, and that ends the stream of requests.

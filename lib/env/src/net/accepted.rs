@@ -3,7 +3,7 @@
 //! Without the move, the accepting thread would poll every socket, and wake another thread for each event. The move also works for a TLS
 //! connection, because TLS reads and writes through the TCP socket that this module wraps.
 
-use crate::thread_number;
+use crate::thread_number::THREAD_NUMBER;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -20,13 +20,13 @@ impl AcceptedSocket {
     pub(super) fn new(stream: TcpStream) -> Self {
         AcceptedSocket {
             stream: Some(stream),
-            thread: thread_number::current(),
+            thread: THREAD_NUMBER.get(),
         }
     }
 
     /// Returns the socket, registered with the caller's runtime.
     fn stream_on_this_thread(&mut self) -> io::Result<Pin<&mut TcpStream>> {
-        let thread = thread_number::current();
+        let thread = THREAD_NUMBER.get();
         if self.thread != thread
             && let Some(stream) = self.stream.take()
         {

@@ -106,8 +106,7 @@ impl Site for AgentSite {
                 agent: self.name.clone(),
                 epoch: token.epoch,
                 task: token.task,
-                action_json: serde_json::to_string(action)
-                    .map_err(|error| Failure::Refused(error.to_string()))?,
+                action_json: serde_json::to_string(action).map_err(Failure::refused)?,
             };
             let mut connection = self.connection(idle).await?;
             connection.perform(request).await.map_err(failure)?;
@@ -122,8 +121,7 @@ impl Site for AgentSite {
         let attempt = move |idle| async move {
             let request = CheckRequest {
                 agent: self.name.clone(),
-                workload_json: serde_json::to_string(workload)
-                    .map_err(|error| Failure::Refused(error.to_string()))?,
+                workload_json: serde_json::to_string(workload).map_err(Failure::refused)?,
             };
             let mut connection = self.connection(idle).await?;
             let result = match connection.check(request).await {
@@ -171,7 +169,7 @@ fn failure(status: Status) -> Failure {
         Code::InvalidArgument | Code::FailedPrecondition | Code::PermissionDenied | Code::OutOfRange => {
             Failure::Refused(why)
         }
-        Code::Unimplemented => Failure::Refused("the service at this address is not an agent".to_owned()),
+        Code::Unimplemented => Failure::refused("the service at this address is not an agent"),
         _ => Failure::Transient(why),
     }
 }

@@ -130,7 +130,7 @@ impl Workloads {
         let should_revive =
             matches!(action, Action::Revive { .. }) || next.workload != update.record.workload;
         let committed = update.commit(next).await;
-        committed.map_err(|error| Failure::Transient(error.to_string()))?;
+        committed.map_err(Failure::transient)?;
         if should_revive {
             entry.revive();
         }

@@ -182,9 +182,9 @@ impl Context {
 
     pub(crate) fn client_at(&self, journal: &str, endpoints: Vec<String>) -> Result<Client, Failure> {
         if endpoints.is_empty() {
-            return Err(Failure::Transient("no journal node is known yet".to_owned()));
+            return Err(Failure::transient("no journal node is known yet"));
         }
-        let journal = JournalName::parse(journal).map_err(|error| Failure::Refused(error.to_string()))?;
+        let journal = JournalName::parse(journal).map_err(Failure::refused)?;
         let config = ClientConfig {
             endpoints,
             journal,

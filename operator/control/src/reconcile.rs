@@ -234,7 +234,7 @@ impl Reconciler {
                 start,
                 outcome,
             } = self.running.remove(index);
-            let panicked = || Err(Failure::Transient("the task has panicked".to_owned()));
+            let panicked = || Err(Failure::transient("the task has panicked"));
             let (result, effect) = match outcome.await.unwrap_or_else(panicked) {
                 Ok(TaskOutcome { text, effect }) => ((TaskResult::Done, text), effect),
                 Err(failure) => ((TaskResult::Failed, failure.to_string()), RecordChange::None),

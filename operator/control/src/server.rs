@@ -43,7 +43,13 @@ impl Servers {
     }
 
     pub(crate) async fn connect(&self, address: &str) -> Result<Connection, Failure> {
-        let conn = self.context.env.net().connect(address).await.map_err(transient)?;
+        let conn = self
+            .context
+            .env
+            .net()
+            .connect(address)
+            .await
+            .map_err(Failure::transient)?;
         let conn = redoubt_resp_client::Connection::new(conn, READ_BYTES);
         let mut server = Connection(conn.with_reply_limit(REPLY_BYTES_MAX));
         if let Some(secret) = &self.secret {
@@ -58,7 +64,7 @@ impl Servers {
         let mark = server.call(&["CONFIG", "GET", MARK_SETTING]).await?;
         match mark.as_array().and_then(|pair| pair.get(1)?.as_str()) == Some(&self.mark) {
             true => Ok(server),
-            false => Err(transient(
+            false => Err(Failure::transient(
                 "the server at this address does not belong to the instance",
             )),
         }
@@ -134,7 +140,7 @@ impl Connection {
     pub(crate) async fn info(&mut self) -> Result<Vec<u8>, Failure> {
         let command = ["INFO", "server", "persistence", "replication", "keyspace"];
         let text = self.call(&command).await?.as_bytes().map(<[u8]>::to_vec);
-        text.ok_or_else(|| transient("the server's INFO is not text"))
+        text.ok_or_else(|| Failure::transient("the server's INFO is not text"))
     }
 
     pub(crate) async fn call(&mut self, command: &[&str]) -> Result<Value, Failure> {
@@ -143,13 +149,13 @@ impl Connection {
     }
 
     pub(crate) async fn read_reply(&mut self, command: &str) -> Result<Value, Failure> {
-        let reply = self.0.reply().await.map_err(transient)?;
+        let reply = self.0.reply().await.map_err(Failure::transient)?;
         reply.reject_error(|error| Failure::Refused(format!("the server answers {command} with {error}")))
     }
 
     /// Sends the commands in one write, so that the server runs nothing between them.
     pub(crate) async fn send(&mut self, commands: &[&[&str]]) -> Result<(), Failure> {
-        self.0.send(commands).await.map_err(transient)
+        self.0.send(commands).await.map_err(Failure::transient)
     }
 
     /// Reads the next chunk of the RDB file that the server sends in reply to `SYNC`.
@@ -161,12 +167,8 @@ impl Connection {
         let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES && !transfer.is_whole() {
             let bytes = self.0.rdb_bytes(env, transfer, TRANSFER_SILENCE_MAX, |_| {});
-            chunk.extend_from_slice(&bytes.await.map_err(transient)?);
+            chunk.extend_from_slice(&bytes.await.map_err(Failure::transient)?);
         }
         Ok(chunk)
     }
-}
-
-pub(crate) fn transient(error: impl ToString) -> Failure {
-    Failure::Transient(error.to_string())
 }

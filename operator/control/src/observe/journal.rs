@@ -91,9 +91,9 @@ impl JournalReader {
                     _ => Err(Failure::Refused(message)),
                 };
             }
-            Err(error) => return Err(Failure::Transient(error.to_string())),
+            Err(error) => return Err(Failure::transient(error)),
         };
-        let no_leader = || Failure::Transient("the journal's leader does not answer".to_owned());
+        let no_leader = || Failure::transient("the journal's leader does not answer");
         let address = description.leader.clone().ok_or_else(no_leader)?;
         let leader = self.leader.get(context, name, vec![address])?;
         let survey = leader.survey(leader.journal()).await;

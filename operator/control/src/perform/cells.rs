@@ -3,7 +3,6 @@
 use super::job::{TaskContext, TaskOutcome, done};
 use crate::observe::{RESTORE_WRITER, serving_cell};
 use crate::record::JournalEnd;
-use crate::server::transient;
 use crate::task::{RecordChange, Target};
 use redoubt_client::{Client, Description, WriterError};
 use redoubt_executor::{Command, Failure, Weight};
@@ -148,19 +147,21 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
     };
     // The holder id is the task's number. An operator that resumes the task therefore uses the same id, and need not wait for the lease of
     // the earlier try to expire.
-    let holder = HolderId::new(job.token.task).ok_or_else(|| transient("the task has no number"))?;
+    let holder = HolderId::new(job.token.task).ok_or_else(|| Failure::transient("the task has no number"))?;
     let delete = || async move {
-        let list = client.journals(REQUEST_TIMEOUT).await.map_err(transient)?;
+        let list = client
+            .journals(REQUEST_TIMEOUT)
+            .await
+            .map_err(Failure::transient)?;
         let number = match list.get(client.journal()) {
-            _ if !list.confirmed => return Err(transient("no quorum confirms the list of journals")),
+            _ if !list.confirmed => {
+                return Err(Failure::transient("no quorum confirms the list of journals"));
+            }
             Some(listed) => listed.number,
             None => return Ok(()),
         };
-        let changed_error = || {
-            Failure::Refused(
-                "the journal has changed since its final RDB backup, so it is not deleted".to_owned(),
-            )
-        };
+        let changed_error =
+            || Failure::refused("the journal has changed since its final RDB backup, so it is not deleted");
         let journal = describe(client).await?;
         if journal.cluster.to_string() != end.cluster {
             return Err(changed_error());
@@ -195,14 +196,14 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
 }
 
 pub(super) async fn describe(client: &Client) -> Result<Description, Failure> {
-    client.describe(REQUEST_TIMEOUT).await.map_err(transient)
+    client.describe(REQUEST_TIMEOUT).await.map_err(Failure::transient)
 }
 
 async fn describe_with_lease(client: &Client) -> Result<Description, Failure> {
     client
         .describe_with_lease(REQUEST_TIMEOUT)
         .await
-        .map_err(transient)
+        .map_err(Failure::transient)
 }
 
 pub(super) fn command(job: &TaskContext, weight: Weight, action: &str) -> Command {
@@ -212,6 +213,6 @@ pub(super) fn command(job: &TaskContext, weight: Weight, action: &str) -> Comman
 pub(super) fn to_failure(error: WriterError) -> Failure {
     match error {
         WriterError::Refused { message, .. } => Failure::Refused(message),
-        other => transient(other),
+        other => Failure::transient(other),
     }
 }

@@ -54,7 +54,7 @@ impl TaskContext {
     pub(super) fn check_lease(&self) -> Result<(), Failure> {
         match self.store.lease.is_valid() {
             true => Ok(()),
-            false => Err(Failure::Transient("this operator's lease has run out".to_owned())),
+            false => Err(Failure::transient("this operator's lease has run out")),
         }
     }
 

@@ -152,9 +152,7 @@ async fn download(job: &TaskContext, mut server: Connection, path: &Path) -> Res
             })
             .await?;
     }
-    transfer
-        .finish()
-        .map_err(|error| Failure::Transient(error.to_string()))?;
+    transfer.finish().map_err(Failure::transient)?;
     let dir = context.flags.bases_dir.clone();
     context
         .on_disk(path.to_owned(), move |files, path| {

@@ -14,7 +14,6 @@ use super::job::{EXPORT_MAX, TaskContext, TaskOutcome, done};
 use super::settings;
 use crate::declaration::RestoreSource;
 use crate::observe::{RESTORE_WRITER, RestoreState, has_had_a_master, restore_state};
-use crate::server::transient;
 use crate::task::RecordChange;
 use crate::version::is_too_old;
 use commands::Commands;
@@ -129,13 +128,12 @@ fn check_version(job: &TaskContext, server: &str) -> Result<(), Failure> {
 
 async fn acquire(job: &TaskContext, client: &Client) -> Result<(HolderId, Grant), Failure> {
     let used = || {
-        Failure::Refused(
-            "another writer has already used the journal, so the restore is refused to protect its data"
-                .to_owned(),
+        Failure::refused(
+            "another writer has already used the journal, so the restore is refused to protect its data",
         )
     };
     let holder = HolderId::new(job.token.task)
-        .ok_or_else(|| transient("internal error: the restore task has no number"))?;
+        .ok_or_else(|| Failure::transient("internal error: the restore task has no number"))?;
     let before = describe(client).await?;
     if restore_state(&before) == RestoreState::Forbidden {
         return Err(used());
@@ -148,7 +146,7 @@ async fn acquire(job: &TaskContext, client: &Client) -> Result<(HolderId, Grant)
     if has_had_a_master(&grant.lineage)
         || grant.epoch != before.writer.epoch.map_or(Epoch::FIRST, Epoch::next)
     {
-        return Err(transient(
+        return Err(Failure::transient(
             "another writer took the journal's lease while the restore began",
         ));
     }
@@ -187,13 +185,13 @@ async fn append(
         (entries, commands, position) = job.context.on_disk(path.to_owned(), read).await?;
         for entry in entries {
             while !appender.has_space() {
-                appender.next().await.map_err(transient)?;
+                appender.next().await.map_err(Failure::transient)?;
             }
             appender.push(entry, env.wall());
         }
     }
     while appender.committed() < appender.end() {
-        appender.next().await.map_err(transient)?;
+        appender.next().await.map_err(Failure::transient)?;
     }
     Ok((appender.end(), commands))
 }

@@ -90,6 +90,18 @@ pub enum Failure {
     Refused(String),
 }
 
+impl Failure {
+    /// Returns [`Failure::Transient`] with the text of `why`.
+    pub fn transient(why: impl ToString) -> Failure {
+        Failure::Transient(why.to_string())
+    }
+
+    /// Returns [`Failure::Refused`] with the text of `why`.
+    pub fn refused(why: impl ToString) -> Failure {
+        Failure::Refused(why.to_string())
+    }
+}
+
 /// Returns the message of the innermost error, for a [`Failure`]. The outer errors of an HTTP client say only that a request failed.
 pub fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)

@@ -102,8 +102,7 @@ impl Etcd {
 
     /// Requests a change once, and returns etcd's message. Only a later roster shows whether the change took effect.
     pub(crate) async fn request(&self, roster: &Roster, change: &Change) -> Result<String, Failure> {
-        let no_voter =
-            || Failure::Transient("no voting member of etcd is available for the request".to_owned());
+        let no_voter = || Failure::transient("no voting member of etcd is available for the request");
         let (contact, url) = self.contact.as_ref().ok_or_else(no_voter)?;
         let (method, body) = match change {
             Change::Add { address, .. } => (

@@ -298,17 +298,16 @@ fn command(weight: Weight, action: &str) -> Command {
 
 fn node_id(id: Option<u64>) -> Result<NodeId, Failure> {
     id.and_then(NodeId::new)
-        .ok_or_else(|| Failure::Refused("can't change the members: the node's id is unknown".to_owned()))
+        .ok_or_else(|| Failure::refused("can't change the members: the node's id is unknown"))
 }
 
 fn cluster_id(text: &str) -> Result<ClusterId, Failure> {
-    text.parse::<ClusterId>()
-        .map_err(|error| Failure::Refused(error.to_string()))
+    text.parse::<ClusterId>().map_err(Failure::refused)
 }
 
 fn to_failure(error: ClientError) -> Failure {
     match error {
         ClientError::Refused { message, .. } => Failure::Refused(message),
-        error => Failure::Transient(error.to_string()),
+        error => Failure::transient(error),
     }
 }

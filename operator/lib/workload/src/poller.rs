@@ -92,8 +92,8 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
         {
             return poll.response.clone();
         }
-        Err(Failure::Transient(
-            "the operator's latest status request has not been answered yet".to_owned(),
+        Err(Failure::transient(
+            "the operator's latest status request has not been answered yet",
         ))
     }
 }

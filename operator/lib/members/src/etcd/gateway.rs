@@ -129,8 +129,8 @@ impl Gateway {
     async fn call(&self, weight: Weight, url: &str, method: &str, body: Value) -> Result<Reply, Failure> {
         let to_transient = |error: reqwest::Error| Failure::Transient(root_cause(&error));
         let Some((_, client)) = &self.client else {
-            return Err(Failure::Refused(
-                "the operator's client for etcd is not set up yet".to_owned(),
+            return Err(Failure::refused(
+                "the operator's client for etcd is not set up yet",
             ));
         };
         let attempt = || async {
@@ -139,7 +139,7 @@ impl Gateway {
             while let Some(chunk) = response.chunk().await.map_err(to_transient)? {
                 bytes.extend_from_slice(&chunk);
                 if bytes.len() > BYTES_MAX {
-                    return Err(Failure::Transient("etcd's answer is too long".to_owned()));
+                    return Err(Failure::transient("etcd's answer is too long"));
                 }
             }
             let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();

@@ -154,16 +154,10 @@ impl Context {
 
     /// Lists the journals, and records their quotas. Returns `None` unless a quorum confirms the list.
     pub(crate) async fn list_journals(&self, nodes: &Client) -> Option<Vec<ListedJournal>> {
-        let list = nodes
-            .journals(Duration::ZERO)
-            .await
-            .ok()
-            .filter(|list| list.confirmed)?;
-        let quotas = list
-            .journals
-            .iter()
-            .map(|journal| (journal.name.to_string(), journal.quota));
-        *lock(&self.quotas) = quotas.collect();
+        let list = nodes.journals(Duration::ZERO).await.ok();
+        let list = list.filter(|list| list.confirmed)?;
+        let quota = |journal: &ListedJournal| (journal.name.to_string(), journal.quota);
+        *lock(&self.quotas) = list.journals.iter().map(quota).collect();
         Some(list.journals)
     }
 

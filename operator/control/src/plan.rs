@@ -118,13 +118,9 @@ fn plan_restore(inputs: &PlanInputs<'_>, plan: &mut Plan) {
 
 /// Returns whether the journal has the declared quotas.
 fn plan_quota(inputs: &PlanInputs<'_>, plan: &mut Plan) -> bool {
-    let instance = &inputs.record.instance;
-    match inputs
-        .observed
-        .quota
-        .map(|quota| (quota, instance.quota_over(quota)))
-    {
-        Some((quota, wanted)) if quota != wanted => {
+    let (instance, held) = (&inputs.record.instance, inputs.observed.quota);
+    match held.map(|quota| instance.quota_over(quota)) {
+        Some(wanted) if held != Some(wanted) => {
             plan.add(
                 Task::SetQuota(wanted),
                 "the journal's quotas differ from the declaration",

@@ -119,12 +119,9 @@ impl Reconciler {
     async fn plan(&mut self, observed: &ObservedInstance) -> Result<Plan, String> {
         let declaration = self.context.declaration();
         if !declaration.sites.keys().eq(observed.sites.keys()) {
-            return Ok(Plan {
-                wait_reasons: vec![
-                    "the declared hosts or clusters have just changed, and are being polled".to_owned(),
-                ],
-                ..Plan::default()
-            });
+            let mut plan = Plan::default();
+            plan.add_wait_reason("the declared hosts or clusters have just changed, and are being polled");
+            return Ok(plan);
         }
         self.record.removal = self.store.removal(&self.name)?;
         let before = self.record.clone();

@@ -130,12 +130,10 @@ impl Record {
             self.cluster.get_or_insert_with(|| "unknown".to_owned());
             self.base
                 .take_if(|base| !self.instance.delete || base.end.as_ref() != Some(end));
-            if self.master.is_none() {
-                let cell = journal
-                    .writer
-                    .as_deref()
-                    .and_then(|name| observed.container(name));
-                self.master = cell.map(Target::from_observed);
+            if self.master.is_none()
+                && let Some(writer) = &journal.writer
+            {
+                self.master = observed.container(writer).map(Target::from_observed);
             }
         }
         if !self.instance.journal && observed.master(self).is_some() {
@@ -166,11 +164,7 @@ impl Record {
             options.is_some_and(|options| options.restart.is_none())
         };
         if declared.server.options.restart.is_none() && !self.sites.iter().all(lacks_restart) {
-            declared
-                .server
-                .options
-                .restart
-                .clone_from(&self.instance.server.options.restart);
+            declared.server.options.restart = self.instance.server.options.restart.clone();
         }
         if !self.awaits_restore {
             declared.restore.clone_from(&self.instance.restore);

@@ -78,10 +78,10 @@ impl Servers {
             if let Some(mut server) = idle
                 && let Ok(info) = server.info().await
             {
-                return Ok((probe(&info), server));
+                return Ok((parse_state(&info), server));
             }
             let mut server = servers.connect(address).await?;
-            Ok((probe(&server.info().await?), server))
+            Ok((parse_state(&server.info().await?), server))
         };
         let command = Command::new(Weight::Low, address, "ask the server for its role").once();
         let executor = &self.context.executor;
@@ -89,18 +89,10 @@ impl Servers {
     }
 }
 
-#[derive(Clone)]
-pub(crate) enum ProbeReply {
-    State(ServerState),
-    /// The server replies, but its `INFO` can't be understood. The text says why.
-    Unreadable(String),
-}
+/// The state of a server that has replied. The error says why its `INFO` can't be understood.
+pub(crate) type ProbeReply = Result<ServerState, String>;
 
-fn probe(info: &[u8]) -> ProbeReply {
-    parse_state(info).map_or_else(ProbeReply::Unreadable, ProbeReply::State)
-}
-
-fn parse_state(text: &[u8]) -> Result<ServerState, String> {
+fn parse_state(text: &[u8]) -> ProbeReply {
     let info = parse_info(text);
     let replication = parse_replication(text).map_err(|error| error.to_string())?;
     let master_address = (replication.role != Role::Master).then(|| {
@@ -116,11 +108,9 @@ fn parse_state(text: &[u8]) -> Result<ServerState, String> {
         counts.split(',').next()?.parse::<u64>().ok()
     });
     let silence = info.number("master_last_io_seconds_ago");
+    let run_id = info.get("run_id").ok_or("the server's INFO has no run_id")?;
     Ok(ServerState {
-        run_id: info
-            .get("run_id")
-            .ok_or("the server's INFO has no run_id")?
-            .to_owned(),
+        run_id: run_id.to_owned(),
         version: info.product_and_version(),
         master_address,
         hears_master: replication.link_up

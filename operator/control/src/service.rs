@@ -77,11 +77,8 @@ async fn serve_metrics(
     };
     let (shared, active_store) = (Arc::clone(context), active_store.clone());
     let page = move || {
-        std::future::ready(metrics::page(
-            &shared.metrics,
-            &shared.executor,
-            active_store.borrow().is_some(),
-        ))
+        let is_acting = active_store.borrow().is_some();
+        std::future::ready(metrics::page(&shared.metrics, &shared.executor, is_acting))
     };
     redoubt_metrics::serve(&context.env, place, page).await.map(Some)
 }
@@ -178,27 +175,19 @@ async fn run_loops(context: &Arc<Context>, store: &Arc<OperatorStore>) -> Result
             // Skip an instance that is declared as deleted and has no record. The operator has nothing to delete. If a journal of that name
             // exists, it belongs to somebody else.
             let declared = declaration.instances.get(name);
-            let new_record = || {
-                declared
-                    .filter(|new| !new.delete && new.shards.is_none())
-                    .cloned()
-                    .map(Record::new)
-            };
+            let new = declared.filter(|new| !new.delete && new.shards.is_none());
             if let Entry::Vacant(entry) = instances.entry(name.to_owned())
-                && let Some(record) = store.record(name)?.or_else(new_record)
+                && let Some(record) = store.record(name)?.or_else(|| new.cloned().map(Record::new))
                 && (record.holds_data || !shards::has_shards(&store.records(&format!("{name}-"))?, name))
             {
                 let reconciling = reconcile::run(Arc::clone(context), Arc::clone(store), record);
                 entry.insert(context.env.spawn(reconciling));
             }
-            if declaration.dataset(name).is_some() {
-                instances.entry(shards::subject(name)).or_insert_with(|| {
-                    context.env.spawn(shards::run(
-                        Arc::clone(context),
-                        Arc::clone(store),
-                        name.to_owned(),
-                    ))
-                });
+            if declaration.dataset(name).is_some()
+                && let Entry::Vacant(entry) = instances.entry(shards::subject(name))
+            {
+                let reconciling = shards::run(Arc::clone(context), Arc::clone(store), name.to_owned());
+                entry.insert(context.env.spawn(reconciling));
             }
         }
         context.env.sleep(TICK).await;

@@ -202,10 +202,8 @@ pub(crate) fn put_record(name: &str, record: Option<&Record>) -> Result<Changes,
 }
 
 pub(crate) fn put_removal(name: &str, removal: Option<Removal>) -> Result<Changes, String> {
-    Ok(vec![(
-        format!("{REMOVALS}{name}"),
-        removal.as_ref().map(encode).transpose()?,
-    )])
+    let value = removal.as_ref().map(encode).transpose()?;
+    Ok(vec![(format!("{REMOVALS}{name}"), value)])
 }
 
 /// Returns the records, each with its removal.

@@ -164,12 +164,11 @@ pub(super) fn instance(
     }
     let (mut proxy, mut replay) = (settings(&table.proxy)?, settings(&table.replay)?);
     add_flags(name, &table, &server.options, [&mut proxy, &mut replay])?;
-    let upgrade_from = table
-        .upgrade_from
-        .as_deref()
-        .map(str::parse::<Version>)
-        .transpose();
-    let upgrade_from = upgrade_from.map_err(|why| format!("upgrade-from: {why}"))?;
+    let parse_version = |text: &str| {
+        text.parse::<Version>()
+            .map_err(|why| format!("upgrade-from: {why}"))
+    };
+    let upgrade_from = table.upgrade_from.as_deref().map(parse_version).transpose()?;
     Ok(Instance {
         name: name.to_owned(),
         home: rule.master.clone(),

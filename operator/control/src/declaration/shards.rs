@@ -97,27 +97,19 @@ pub(super) fn check(instance: &Instance, earlier: &BTreeMap<String, Instance>) -
 
 fn conflicting_key(instance: &Instance) -> Option<String> {
     let server = &instance.server;
-    let keys = [
-        (
-            !server.addresses.is_empty(),
-            "addresses, because cluster clients find the masters themselves",
-        ),
-        (
-            server.options.sentinel_port.is_some(),
-            "sentinel-port, because cluster clients find the masters themselves",
-        ),
-        (
-            instance.restore.is_some(),
-            "restore: run `redoubt shards restore` first, and then declare the new dataset",
-        ),
-    ];
-    if let Some((_, key)) = keys.into_iter().find(|(is_set, _)| *is_set) {
-        return Some(key.to_owned());
+    if !server.addresses.is_empty() {
+        return Some("addresses, because cluster clients find the masters themselves".to_owned());
     }
-    if let Some(flag) = REFUSED_PROXY_FLAGS
-        .into_iter()
-        .find(|flag| instance.proxy.contains_key(*flag))
-    {
+    if server.options.sentinel_port.is_some() {
+        return Some("sentinel-port, because cluster clients find the masters themselves".to_owned());
+    }
+    if instance.restore.is_some() {
+        return Some(
+            "restore: run `redoubt shards restore` first, and then declare the new dataset".to_owned(),
+        );
+    }
+    let is_set = |flag: &&str| instance.proxy.contains_key(*flag);
+    if let Some(flag) = REFUSED_PROXY_FLAGS.into_iter().find(is_set) {
         return Some(format!("proxy.{flag}"));
     }
     let is_refused = |name: &String| {

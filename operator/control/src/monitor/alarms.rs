@@ -80,12 +80,8 @@ impl Alarms {
 }
 
 fn by_target_and_kind(verdicts: &Verdicts) -> BTreeMap<(String, Kind), Vec<&Problem>> {
-    let has_lost_quorum = |verdict: &Verdict| {
-        verdict
-            .problems
-            .iter()
-            .any(|problem| problem.kind == Kind::NoQuorum)
-    };
+    let is_no_quorum = |problem: &Problem| problem.kind == Kind::NoQuorum;
+    let has_lost_quorum = |verdict: &Verdict| verdict.problems.iter().any(is_no_quorum);
     let have_all_lost_quorum = verdicts.values().all(has_lost_quorum);
     let mut found = BTreeMap::<_, Vec<&Problem>>::new();
     for (journal, verdict) in verdicts {

@@ -109,9 +109,8 @@ impl Observer {
             }
             None => {
                 self.probe(record, &mut containers, since).await;
-                let master = containers
-                    .iter()
-                    .find(|found| Some(found.name()) == record.master_name());
+                let is_master = |found: &&ObservedContainer| Some(found.name()) == record.master_name();
+                let master = containers.iter().find(is_master);
                 let mut view = JournalView::without_cells(JournalState::Unused);
                 view.data_version = master.and_then(|master| master.version.clone());
                 view
@@ -220,8 +219,8 @@ impl Observer {
                 return;
             };
             (container.role, container.probe) = match poller.latest(since).await {
-                Ok(ProbeReply::State(probe)) => (probe.role(master), Some(probe)),
-                Ok(ProbeReply::Unreadable(why)) | Err(Failure::Refused(why)) => (Role::Unready(why), None),
+                Ok(Ok(probe)) => (probe.role(master), Some(probe)),
+                Ok(Err(why)) | Err(Failure::Refused(why)) => (Role::Unready(why), None),
                 Err(Failure::Transient(why)) => (Role::Silent(why), None),
             };
             container.version = container.probe.as_ref().and_then(|probe| probe.version.clone());
@@ -234,19 +233,19 @@ fn site(site_report: PollResult, instance: &Instance) -> ObservedSite {
     let (state, load) = match site_report {
         PollResult::Silent(why) => (SiteState::Silent(why), 0),
         PollResult::Seen(all) => {
-            let (matching, others): (Vec<_>, Vec<_>) =
-                all.iter().partition(|item| item.workload.name == instance.name);
-            let found = matching.first().copied();
-            let state = match found.map(|item| (item, &item.workload.kind, instance.journal)) {
+            let state = match all.iter().find(|item| item.workload.name == instance.name) {
                 None => SiteState::Empty,
-                Some((matching, Kind::Cell(_), true) | (matching, Kind::Plain(_), false)) => {
-                    SiteState::Deployed(Box::new(matching.clone()))
-                }
-                Some(_) => {
-                    SiteState::Silent("the site runs another kind of workload under this name".to_owned())
-                }
+                Some(found) => match (&found.workload.kind, instance.journal) {
+                    (Kind::Cell(_), true) | (Kind::Plain(_), false) => {
+                        SiteState::Deployed(Box::new(found.clone()))
+                    }
+                    _ => {
+                        SiteState::Silent("the site runs another kind of workload under this name".to_owned())
+                    }
+                },
             };
-            let instances = others.iter().filter(|other| other.workload.server().is_some());
+            let others = all.iter().filter(|item| item.workload.name != instance.name);
+            let instances = others.filter(|other| other.workload.server().is_some());
             (state, instances.count())
         }
     };

@@ -10,17 +10,14 @@ pub(crate) const RESTORE_WRITER: &str = "operator's restore";
 /// Returns whether a restore may write to the journal, and whether a restore has written only a part.
 pub(crate) fn restore_state(journal: &Description) -> RestoreState {
     let (writer, position) = (&journal.writer, &journal.position);
+    let session_start = writer.session.as_ref().map(|session| session.at);
     if has_had_a_master(&journal.lineage) || journal.base.is_some() {
         RestoreState::Forbidden
     } else if position.pending_end == Offset::ZERO {
         RestoreState::Allowed
     } else if writer.holder_name != RESTORE_WRITER {
         RestoreState::Forbidden
-    } else if writer
-        .session
-        .as_ref()
-        .is_some_and(|session| session.at == position.tail)
-    {
+    } else if session_start == Some(position.tail) {
         RestoreState::Allowed
     } else {
         RestoreState::Unfinished

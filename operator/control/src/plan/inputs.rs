@@ -35,7 +35,7 @@ impl Plan {
         }
     }
 
-    pub(super) fn add_wait_reason(&mut self, why: impl Into<String>) {
+    pub(crate) fn add_wait_reason(&mut self, why: impl Into<String>) {
         self.wait_reasons.push(why.into());
     }
 }

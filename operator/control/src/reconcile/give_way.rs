@@ -38,16 +38,13 @@ impl GiveWays {
             now.since(gave_way.at) < FORGET_AFTER
                 && incarnation(name).is_none_or(|new| *new == gave_way.incarnation)
         });
+        let has_fault = observed.fault.is_some();
         if is_handing_over {
             self.master = None;
         } else if let JournalState::Found(journal) = &observed.journal
             && let Some(writer) = &journal.writer
-            && let Some((former, strikes)) = self.note_writer(
-                writer,
-                observed.fault.is_some(),
-                journal.released_by.as_deref(),
-                now,
-            )
+            && let Some((former, strikes)) =
+                self.note_writer(writer, has_fault, journal.released_by.as_deref(), now)
         {
             let incarnation = incarnation(&former).cloned().unwrap_or_default();
             self.add_strikes(former, incarnation, strikes, now);

@@ -165,11 +165,8 @@ impl Inputs<'_> {
     }
 
     fn move_slots(&self, count: u32) -> NextStep {
-        if let Some((_, record)) = self
-            .records
-            .range(..=count)
-            .find(|(_, record)| record.removal.is_some())
-        {
+        let mut staying = self.records.range(..=count);
+        if let Some((_, record)) = staying.find(|(_, record)| record.removal.is_some()) {
             return Err(format!(
                 "the retired shard {} must be removed first, and will then be created again",
                 record.instance.name
@@ -185,11 +182,8 @@ impl Inputs<'_> {
             return Ok(leaving.pop().map(Step::Retire));
         };
         for journal in [&next.source, &next.target] {
-            if self
-                .map
-                .record(journal)
-                .is_none_or(|record| record.master.is_none())
-            {
+            let record = self.map.record(journal);
+            if record.is_none_or(|record| record.master.is_none()) {
                 return Err(format!("slots can't move until a cell of {journal} serves"));
             }
         }

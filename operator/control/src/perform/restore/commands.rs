@@ -6,6 +6,7 @@ use redoubt_resp::stream::encoded;
 use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use redoubt_types::{Db, WallTime};
 
+#[derive(Default)]
 pub(super) struct Commands {
     reader: RdbReader,
     entries: Entries,
@@ -23,13 +24,9 @@ impl Commands {
         entries.push(&[b"FLUSHALL"]);
         entries.push(&[b"FUNCTION", b"FLUSH"]);
         Commands {
-            reader: RdbReader::new(),
             entries,
             now,
-            db: None,
-            keys: 0,
-            expired_keys: 0,
-            lacks_module_data: false,
+            ..Commands::default()
         }
     }
 

@@ -161,15 +161,12 @@ struct Renderer<'a> {
 
 impl Renderer<'_> {
     fn add_cell(&mut self, cell: &Cell) {
-        let (host, local, port) = (self.host, self.loopback(), cell.server.port);
+        let (host, options, local, port) = (self.host, self.options, self.loopback(), cell.server.port);
         let address_at = |ip, offset| SocketAddr::new(ip, port + offset).to_string();
         let [upstream, replay] = [1, 2].map(|offset| address_at(local.into(), offset));
         let [advertise, metrics, peer] = [0, 3, 4].map(|offset| address_at(host.ip, offset));
         let mut agent_settings = vec![format!("port {}", port + 1), format!("bind {local}")];
-        agent_settings.extend(
-            self.options
-                .replication_directives(port, local, (port + 2).into()),
-        );
+        agent_settings.extend(options.replication_directives(port, local, (port + 2).into()));
         agent_settings.extend([
             // The replay connects to this address to check a new base.
             format!("replica-announce-ip {local}"),
@@ -198,17 +195,11 @@ impl Renderer<'_> {
         }
         self.add_program(Role::Replay, &agent_settings, &cell.replay);
 
-        let (options, client_ip) = (self.options, self.client_ip(&cell.server));
-        let tls_dir = format!(
-            "{}/{}",
-            host.secrets_dir,
-            options.tls_secret.as_deref().unwrap_or_default()
-        );
-        let listeners = options.listener_flags(
-            port,
-            |port| SocketAddr::new(client_ip, port).to_string(),
-            &tls_dir,
-        );
+        let client_ip = self.client_ip(&cell.server);
+        let client_address = |port| SocketAddr::new(client_ip, port).to_string();
+        let tls_secret = options.tls_secret.as_deref().unwrap_or_default();
+        let tls_dir = format!("{}/{tls_secret}", host.secrets_dir);
+        let listeners = options.listener_flags(port, client_address, &tls_dir);
         let mut agent_settings = shared.to_vec();
         agent_settings.extend(listeners.iter().map(|(flag, value)| (*flag, value.as_str())));
         agent_settings.extend([

@@ -26,10 +26,8 @@ pub(crate) fn keep(directory: &Directory, workload: &str, rendering: &Rendering)
             .collect();
     }
     let dir = directory.create_secrets(workload)?;
-    let (restart_file, restart) = (
-        dir.join(RESTART_FILE),
-        rendering.restart.clone().unwrap_or_default(),
-    );
+    let restart_file = dir.join(RESTART_FILE);
+    let restart = rendering.restart.clone().unwrap_or_default();
     let is_renewed = if_found(read_text(&restart_file))?.unwrap_or_default() != restart;
     for name in files.list(&dir)? {
         let is_named = rendering.secrets().any(|file| Path::new(file).ends_with(&name));

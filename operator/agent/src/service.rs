@@ -81,11 +81,11 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
     let listener = port::listen(&env, flags.listen, &flags.tls, &ports).await?;
     let runner = Runner {
         env: env.clone(),
-        directory: directory.clone(),
+        directory,
         systemd,
         stop_timeout: flags.stop_timeout,
     };
-    let workloads = Arc::new(Workloads::open(&env, host, directory, runner, flags.restart_after).await?);
+    let workloads = Arc::new(Workloads::open(host, runner, flags.restart_after).await?);
     let node_env = flags.tls.reloadable_towards_nodes(&env, &ports.reloads)?;
     let addresses = Addresses::start(&node_env, &flags.name, &flags.dir, &flags.addresses)?;
 

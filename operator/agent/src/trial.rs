@@ -12,7 +12,7 @@ use crate::runner::launcher::spawn_trial;
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_types::BootTime;
-use redoubt_workload::{Options, ParsedWorkload, SettingsCheck, Version};
+use redoubt_workload::{Options, ParsedWorkload, SettingsCheck};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus};
@@ -49,10 +49,8 @@ impl Trials {
         };
         let (config, rendering) = (server.directives(), render(host, workload));
         let (options, secrets_dir) = (workload.options().clone(), PathBuf::from(&host.secrets_dir));
-        let (env, data) = (
-            self.env.clone(),
-            self.directory.workload(&workload.name).join("data"),
-        );
+        let data = self.directory.workload(&workload.name).join("data");
+        let env = self.env.clone();
         let turn = Arc::clone(&self.turn).lock_owned().await;
         let trying = self.directory.run(move |directory| {
             let _turn = turn;
@@ -61,9 +59,9 @@ impl Trials {
                 dir: directory.create_trial()?,
                 directory,
                 env,
-                version: options.version,
+                options,
             };
-            let result = match missing_file(directory, &rendering, &options, &secrets_dir) {
+            let result = match trial.missing_file(&rendering, &secrets_dir) {
                 Some(why) => Ok(SettingsCheck::Refused(why)),
                 None => trial.try_all(&rendering, &config, &data),
             };
@@ -73,38 +71,13 @@ impl Trials {
     }
 }
 
-/// Returns why the host lacks a secret or a program that the description names.
-fn missing_file(
-    directory: &Directory,
-    rendering: &Rendering,
-    options: &Options,
-    secrets_dir: &Path,
-) -> Option<String> {
-    for file in rendering.secrets() {
-        if let Err(error) = read_password(directory.files(), Path::new(file)) {
-            return Some(format!("secret: can't read {file}: {error}"));
-        }
-    }
-    if let Some(name) = &options.tls_secret {
-        let authority = options.tls_client_certificates.then_some("ca.pem");
-        for file in ["cert.pem", "key.pem"].into_iter().chain(authority) {
-            let path = secrets_dir.join(name).join(file);
-            if let Err(error) = read_text(&path) {
-                return Some(format!("tls-secret: can't read {}: {error}", path.display()));
-            }
-        }
-    }
-    let (version, program) = (options.version?, &rendering.processes[&Role::Server].command[0]);
-    (!Path::new(program).is_file()).then(|| format!("version: {version} is not installed at {program}"))
-}
-
 /// One check of a description. Its methods block.
 struct Trial<'a> {
     env: Env,
     directory: &'a Directory,
     dir: PathBuf,
     deadline: BootTime,
-    version: Option<Version>,
+    options: Options,
 }
 
 /// A child that is killed when it is dropped.
@@ -123,6 +96,27 @@ enum Outcome {
 }
 
 impl Trial<'_> {
+    /// Returns why the host lacks a secret or a program that the description names.
+    fn missing_file(&self, rendering: &Rendering, secrets_dir: &Path) -> Option<String> {
+        let options = &self.options;
+        for file in rendering.secrets() {
+            if let Err(error) = read_password(self.directory.files(), Path::new(file)) {
+                return Some(format!("secret: can't read {file}: {error}"));
+            }
+        }
+        if let Some(name) = &options.tls_secret {
+            let authority = options.tls_client_certificates.then_some("ca.pem");
+            for file in ["cert.pem", "key.pem"].into_iter().chain(authority) {
+                let path = secrets_dir.join(name).join(file);
+                if let Err(error) = read_text(&path) {
+                    return Some(format!("tls-secret: can't read {}: {error}", path.display()));
+                }
+            }
+        }
+        let (version, program) = (options.version?, &rendering.processes[&Role::Server].command[0]);
+        (!Path::new(program).is_file()).then(|| format!("version: {version} is not installed at {program}"))
+    }
+
     fn try_all(&self, rendering: &Rendering, config: &[String], data: &Path) -> io::Result<SettingsCheck> {
         // The server is last, so that a slow server hides no mistake in the flags.
         let mut processes = Vec::from_iter(&rendering.processes);
@@ -131,7 +125,7 @@ impl Trial<'_> {
             let command = self.prepare(role, &invocation.command, config, data)?;
             let log = self.dir.join(format!("{role}.log"));
             let status = match self.run(&command, &log)? {
-                Outcome::Ready => match self.version {
+                Outcome::Ready => match self.options.version {
                     Some(version) if !server::has_version(&read_text(&log)?, version) => {
                         return Ok(SettingsCheck::Refused(format!(
                             "version: the program {} is not {version}",

@@ -68,18 +68,12 @@ fn settings_of(workload: &Workload) -> Workload {
 
 impl Workloads {
     /// Reads the workloads' records, and adopts the processes that still run. The other processes start in the background.
-    pub(crate) async fn open(
-        env: &Env,
-        host: Host,
-        directory: Directory,
-        runner: Runner,
-        restart_after: Duration,
-    ) -> io::Result<Workloads> {
-        let records = directory.run(Directory::load).await?;
+    pub(crate) async fn open(host: Host, runner: Runner, restart_after: Duration) -> io::Result<Workloads> {
+        let records = runner.directory.run(Directory::load).await?;
         let shared = Arc::new(SharedState {
-            env: env.clone(),
+            env: runner.env.clone(),
             host,
-            directory,
+            directory: runner.directory.clone(),
             runner,
             restart_after,
             counters: Counters::default(),
@@ -92,7 +86,7 @@ impl Workloads {
             entries.insert(name, supervisor.spawn());
         }
         Ok(Workloads {
-            trials: Trials::new(env, &shared.directory),
+            trials: Trials::new(&shared.env, &shared.directory),
             shared,
             entries: Mutex::new(entries),
         })

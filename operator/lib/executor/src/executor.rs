@@ -161,25 +161,19 @@ impl Executor {
             "The load of this machine, which lengthens the timeouts of commands",
             load,
         );
-        for (name, help, count) in [
-            (
-                "executor_tries",
-                "Attempts of commands that started",
-                &shared.tries,
-            ),
-            (
-                "executor_timeouts",
-                "Attempts of commands that timed out",
-                &shared.timeouts,
-            ),
-            (
-                "executor_given_up",
-                "Commands that failed after their last attempt",
-                &shared.given_up,
-            ),
-        ] {
-            page.counter(name, help, count.load(Relaxed));
-        }
+        let counters = [&shared.tries, &shared.timeouts, &shared.given_up];
+        let [tries, timeouts, given_up] = counters.map(|counter| counter.load(Relaxed));
+        page.counter("executor_tries", "Attempts of commands that started", tries);
+        page.counter(
+            "executor_timeouts",
+            "Attempts of commands that timed out",
+            timeouts,
+        );
+        page.counter(
+            "executor_given_up",
+            "Commands that failed after their last attempt",
+            given_up,
+        );
         page.counter("executor_alarms_lost", "Undelivered alarms", shared.alarms.lost());
     }
 

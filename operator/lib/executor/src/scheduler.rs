@@ -62,6 +62,7 @@ struct RunningTry {
     has_slot: bool,
 }
 
+#[derive(Default)]
 pub(crate) struct Scheduler {
     slots_max: usize,
     connections_max: usize,
@@ -77,10 +78,7 @@ impl Scheduler {
         Scheduler {
             slots_max,
             connections_max,
-            tickets_issued: 0,
-            waiting: BTreeMap::new(),
-            running: BTreeMap::new(),
-            suspects: BTreeMap::new(),
+            ..Scheduler::default()
         }
     }
 

@@ -18,14 +18,12 @@ pub(crate) fn deployed(
     let container = |(name, pod_name): (String, String)| {
         let pod = pods.iter().find(|pod| name_of(pod) == pod_name);
         let problem = resource["status"]["problem"].as_str();
+        let missing = || Status::Pending(problem.unwrap_or("its Pod does not exist yet").to_owned());
         Container {
             name,
             incarnation: pod.map(incarnation).unwrap_or_default(),
             address: pod.and_then(address),
-            status: pod.map_or_else(
-                || Status::Pending(problem.unwrap_or("its Pod does not exist yet").to_owned()),
-                state,
-            ),
+            status: pod.map_or_else(missing, state),
             outdated: pod
                 .zip(template.as_ref())
                 .is_some_and(|(pod, template)| pod::revision(pod) != pod::revision(template)),

@@ -178,10 +178,9 @@ impl WorkloadSpec {
     pub(crate) fn server(&self) -> Result<(&Server, &Options), Error> {
         let why =
             "the operator runs no quorum members in Kubernetes: install journal nodes with the Helm chart";
-        let server = self
-            .workload
-            .server()
-            .ok_or_else(|| Error::Refused(why.to_owned()))?;
+        let Some(server) = self.workload.server() else {
+            return Err(Error::Refused(why.to_owned()));
+        };
         let options = self.options.as_ref().map_err(|why| Error::Refused(why.clone()))?;
         Ok((server, options))
     }

@@ -40,15 +40,13 @@ impl Site for KubernetesSite {
         action: &'a Action,
     ) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
-            let (verb, workload) = action.verb_and_workload();
-            let command = Command::new(weight, &self.0.name, format!("{verb} {workload}"));
-            let outcome = self
-                .0
-                .run(command, |api| actions::perform(&self.0, api, token, action))
-                .await;
+            let (cluster, (verb, workload)) = (&self.0, action.verb_and_workload());
+            let command = Command::new(weight, &cluster.name, format!("{verb} {workload}"));
+            let perform = |api| actions::perform(cluster, api, token, action);
+            let outcome = cluster.run(command, perform).await;
             // Invalidate the observer's cache after a failure too, because a failed action may still have taken effect.
-            self.0.observer.invalidate();
-            outcome.inspect(|()| self.0.backlog.add(workload))
+            cluster.observer.invalidate();
+            outcome.inspect(|()| cluster.backlog.add(workload))
         })
     }
 

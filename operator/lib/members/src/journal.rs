@@ -229,11 +229,11 @@ fn unfinished(list: &Listing) -> BTreeMap<String, String> {
     let named = list.journals.iter().filter(|journal| !journal.name.is_default());
     let lagging = named.filter(|journal| journal.members_done != Some(true));
     let reasons = lagging.map(|journal| {
-        let note = Some(journal.members_note.as_str()).filter(|note| !note.is_empty());
-        let (name, note) = (
-            &journal.name,
-            note.unwrap_or("the leader is still checking this journal's members"),
-        );
+        let name = &journal.name;
+        let note = match journal.members_note.as_str() {
+            "" => "the leader is still checking this journal's members",
+            note => note,
+        };
         let reason = format!("journal {name} has not applied the change of members yet: {note}");
         (name.to_string(), reason)
     });

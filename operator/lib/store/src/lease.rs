@@ -152,17 +152,13 @@ async fn claim(
 }
 
 async fn create(nodes: &Client) -> Result<(), StoreError> {
-    match nodes
-        .create_journal(&journal_name(), Quota::default(), STEP_DEADLINE)
-        .await
-    {
-        Ok(_existed) => Ok(()),
-        Err(WriterError::Unavailable(why)) => Err(StoreError::cannot(
-            "create",
-            format!(
-                "the first named journal can be created only while all nodes run, and later ones need a majority: {why}"
-            ),
-        )),
-        Err(error) => Err(StoreError::cannot("create", error)),
-    }
+    let name = journal_name();
+    let why = match nodes.create_journal(&name, Quota::default(), STEP_DEADLINE).await {
+        Ok(_existed) => return Ok(()),
+        Err(WriterError::Unavailable(why)) => format!(
+            "the first named journal can be created only while all nodes run, and later ones need a majority: {why}"
+        ),
+        Err(error) => error.to_string(),
+    };
+    Err(StoreError::cannot("create", why))
 }

@@ -8,6 +8,7 @@
 use crate::{Server, Workload, check_name};
 use serde::{Deserialize, Serialize, Serializer};
 use std::fmt;
+use std::num::NonZeroU16;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -84,6 +85,7 @@ impl Options {
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let name = || check_name(value).map(|()| Some(value.to_owned()));
         let switch = || value.parse().map_err(|_| "it must be true or false".to_owned());
+        let port = || NonZeroU16::from_str(value).map_err(|_| "it must be 1 to 65535".to_owned());
         let outcome = match key {
             "version" => value.parse().map(|version| self.version = Some(version)),
             "restart" => restart_text(value).map(|text| self.restart = Some(text)),
@@ -91,13 +93,7 @@ impl Options {
             "tls-secret" => name().map(|name| self.tls_secret = name),
             "tls-client-certificates" => switch().map(|is_on| self.tls_client_certificates = is_on),
             "shard" => switch().map(|is_on| self.shard = is_on),
-            "sentinel-port" => match value.parse() {
-                Ok(port @ 1..) => {
-                    self.sentinel_port = Some(port);
-                    Ok(())
-                }
-                _ => Err("it must be 1 to 65535".to_owned()),
-            },
+            "sentinel-port" => port().map(|port| self.sentinel_port = Some(port.get())),
             _ => Err("this version of Redoubt does not know the option".to_owned()),
         };
         outcome.map_err(|why| format!("{key}: {why}"))
@@ -105,17 +101,15 @@ impl Options {
 
     /// Returns the key and the value of each option that is set.
     pub fn entries(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
+        let switch = |is_on: bool| is_on.then(|| "true".to_owned());
         let all = [
             ("version", self.version.as_ref().map(Version::to_string)),
             ("restart", self.restart.clone()),
             ("second-secret", self.second_secret.clone()),
             ("tls-secret", self.tls_secret.clone()),
-            (
-                "tls-client-certificates",
-                self.tls_client_certificates.then(|| "true".to_owned()),
-            ),
+            ("tls-client-certificates", switch(self.tls_client_certificates)),
             ("sentinel-port", self.sentinel_port.map(|port| port.to_string())),
-            ("shard", self.shard.then(|| "true".to_owned())),
+            ("shard", switch(self.shard)),
         ];
         all.into_iter().filter_map(|(key, value)| Some((key, value?)))
     }
@@ -128,10 +122,11 @@ impl Options {
         address: impl Fn(u16) -> String,
         tls_dir: &str,
     ) -> Vec<(&'static str, String)> {
-        let Some(_) = self.tls_secret else {
-            let sentinel = self.sentinel_port.map(|port| ("sentinel", address(port)));
-            return [("listen", address(port))].into_iter().chain(sentinel).collect();
-        };
+        let sentinel = |flag: &'static str| self.sentinel_port.map(|port| (flag, address(port)));
+        if self.tls_secret.is_none() {
+            let listen = ("listen", address(port));
+            return [listen].into_iter().chain(sentinel("sentinel")).collect();
+        }
         let mut flags = vec![
             ("listen", "none".to_owned()),
             ("tls-listen", address(port)),
@@ -140,10 +135,7 @@ impl Options {
         ];
         let authority = ("tls-client-ca", format!("{tls_dir}/ca.pem"));
         flags.extend(self.tls_client_certificates.then_some(authority));
-        flags.extend(
-            self.sentinel_port
-                .map(|port| ("sentinel-tls-listen", address(port))),
-        );
+        flags.extend(sentinel("sentinel-tls-listen"));
         flags
     }
 }
@@ -161,12 +153,8 @@ fn restart_text(text: &str) -> Result<String, String> {
 impl Server {
     /// Returns the lines of `config` that are meant for the server.
     pub fn directives(&self) -> Vec<String> {
-        Vec::from_iter(
-            self.config
-                .iter()
-                .filter(|line| !line.starts_with(PREFIX))
-                .cloned(),
-        )
+        let directives = self.config.iter().filter(|line| !line.starts_with(PREFIX));
+        directives.cloned().collect()
     }
 
     /// Replaces the options in `config`.
@@ -227,11 +215,8 @@ impl FromStr for Version {
             let product = ["redis", "valkey"]
                 .into_iter()
                 .find(|known| known.eq_ignore_ascii_case(product))?;
-            let numbers: Vec<u16> = number
-                .split('.')
-                .map(|part| part.parse().ok())
-                .collect::<Option<_>>()?;
-            let numbers = numbers.try_into().ok()?;
+            let numbers: Result<Vec<u16>, _> = number.split('.').map(str::parse).collect();
+            let numbers = numbers.ok()?.try_into().ok()?;
             Some(Version { product, numbers })
         };
         parse().ok_or_else(|| {

@@ -143,13 +143,10 @@ impl Gateway {
                 }
             }
             let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-            Ok(match response.status() {
-                status if status.is_success() => Reply::Accepted(json),
-                status => Reply::Rejected(
-                    json["message"]
-                        .as_str()
-                        .map_or_else(|| status.to_string(), str::to_owned),
-                ),
+            Ok(match (response.status(), json["message"].as_str()) {
+                (status, _) if status.is_success() => Reply::Accepted(json),
+                (_, Some(message)) => Reply::Rejected(message.to_owned()),
+                (status, None) => Reply::Rejected(status.to_string()),
             })
         };
         let command = Command::new(weight, url, format!("call {method}")).once();

@@ -10,16 +10,13 @@ use redoubt_config::duration_shown;
 
 impl Planner<'_> {
     pub(super) fn plan_with_quorum(&self, roster: &Roster) -> Plan {
+        let is_alive = |voter: &Member| self.observed.health(voter) != Health::Down;
         self.refuse_too_few(roster, "", |_| true)
             .or_else(|| self.correct_settings())
             // Remove useless members before waiting for the previous membership change to finish, because a dead member may be blocking
             // that change.
             .or_else(|| self.remove_useless(roster))
-            .or_else(|| {
-                self.refuse_too_few(roster, " alive", |voter| {
-                    self.observed.health(voter) != Health::Down
-                })
-            })
+            .or_else(|| self.refuse_too_few(roster, " alive", is_alive))
             .or_else(|| self.repair_copies(roster))
             .or_else(|| roster.lagging_journals.values().next().cloned().map(Plan::Wait))
             .or_else(|| self.discard_leftover(roster))
@@ -86,13 +83,11 @@ impl Planner<'_> {
 
     fn advance_learner(&self, roster: &Roster) -> Option<Plan> {
         let learner = roster.members.iter().find(|member| !member.is_voter)?;
-        let step = self
-            .file
-            .entry(learner)
-            .and_then(|listed| match learner.peer.name {
-                None => self.start_learner(roster, listed),
-                Some(_) => self.promote(listed, learner),
-            });
+        let listed = self.file.entry(learner);
+        let step = listed.and_then(|listed| match learner.peer.name {
+            None => self.start_learner(roster, listed),
+            Some(_) => self.promote(listed, learner),
+        });
         Some(step.unwrap_or_else(|| self.wait_for_member(learner)))
     }
 
@@ -160,11 +155,9 @@ impl Planner<'_> {
         let is_unlisted = |member: &&Member| self.file.entry(member).is_none();
         let leaving = || roster.members.iter().filter(is_unlisted);
         let obstructs = |member: &&Member| {
+            let process = self.observed.process_of(member);
             listed.uses_address(&member.peer.address)
-                || self
-                    .observed
-                    .process_of(member)
-                    .is_some_and(|process| process.obstructs(listed))
+                || process.is_some_and(|process| process.obstructs(listed))
         };
         leaving()
             .find(obstructs)
@@ -257,17 +250,15 @@ impl Planner<'_> {
 
     /// Waits until each listed member that has a host is run by that host.
     fn wait_for_hosts(&self) -> Option<Plan> {
-        self.listed().find_map(|listed| {
-            let host = listed
-                .host
-                .as_ref()
-                .filter(|_| self.observed.process(listed).is_none())?;
-            let why = format!(
+        let lacks_process = |listed: &&ListedMember| self.observed.process(listed).is_none();
+        self.listed().filter(lacks_process).find_map(|listed| {
+let host = listed.host.as_ref()?;
+let why = format!(
                 "{} runs outside the control of the agent on {host}: stop its process, and the operator will replace it",
                 listed.name
             );
-            self.wait_for_host(listed).or(Some(Plan::Wait(why)))
-        })
+self.wait_for_host(listed).or(Some(Plan::Wait(why)))
+})
     }
 
     /// Waits while a host still runs a process that is not a member.

@@ -54,13 +54,8 @@ impl<A: Send + Sync + 'static> Polls<A> {
         };
         let (sender, responses) = watch::channel(voters.iter().map(abstention).collect());
         let tasks = voters.iter().enumerate().map(|(index, voter)| {
-            env.spawn(poll(
-                env.clone(),
-                probe.clone(),
-                voter.clone(),
-                index,
-                sender.clone(),
-            ))
+            let polling = poll(env.clone(), probe.clone(), voter.clone(), index, sender.clone());
+            env.spawn(polling)
         });
         Polls {
             responses,

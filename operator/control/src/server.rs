@@ -43,13 +43,8 @@ impl Servers {
     }
 
     pub(crate) async fn connect(&self, address: &str) -> Result<Connection, Failure> {
-        let conn = self
-            .context
-            .env
-            .net()
-            .connect(address)
-            .await
-            .map_err(Failure::transient)?;
+        let net = self.context.env.net();
+        let conn = net.connect(address).await.map_err(Failure::transient)?;
         let conn = redoubt_resp_client::Connection::new(conn, READ_BYTES);
         let mut server = Connection(conn.with_reply_limit(REPLY_BYTES_MAX));
         if let Some(secret) = &self.secret {

@@ -164,11 +164,9 @@ pub(super) fn instance(
     }
     let (mut proxy, mut replay) = (settings(&table.proxy)?, settings(&table.replay)?);
     add_flags(name, &table, &server.options, [&mut proxy, &mut replay])?;
-    let parse_version = |text: &str| {
-        text.parse::<Version>()
-            .map_err(|why| format!("upgrade-from: {why}"))
-    };
-    let upgrade_from = table.upgrade_from.as_deref().map(parse_version).transpose()?;
+    let explain = |why: String| format!("upgrade-from: {why}");
+    let upgrade_from = table.upgrade_from.as_deref().map(str::parse::<Version>);
+    let upgrade_from = upgrade_from.transpose().map_err(explain)?;
     Ok(Instance {
         name: name.to_owned(),
         home: rule.master.clone(),

@@ -233,20 +233,21 @@ fn site(site_report: PollResult, instance: &Instance) -> ObservedSite {
     let (state, load) = match site_report {
         PollResult::Silent(why) => (SiteState::Silent(why), 0),
         PollResult::Seen(all) => {
-            let state = match all.iter().find(|item| item.workload.name == instance.name) {
-                None => SiteState::Empty,
-                Some(found) => match (&found.workload.kind, instance.journal) {
-                    (Kind::Cell(_), true) | (Kind::Plain(_), false) => {
-                        SiteState::Deployed(Box::new(found.clone()))
-                    }
-                    _ => {
-                        SiteState::Silent("the site runs another kind of workload under this name".to_owned())
-                    }
-                },
+            let is_own = |item: &Deployed| item.workload.name == instance.name;
+            let has_declared_kind = |item: &Deployed| match item.workload.kind {
+                Kind::Cell(_) => instance.journal,
+                Kind::Plain(_) => !instance.journal,
+                Kind::Node(_) | Kind::Etcd(_) => false,
             };
-            let others = all.iter().filter(|item| item.workload.name != instance.name);
-            let instances = others.filter(|other| other.workload.server().is_some());
-            (state, instances.count())
+            let state = match all.iter().find(|item| is_own(item)) {
+                None => SiteState::Empty,
+                Some(own) if has_declared_kind(own) => SiteState::Deployed(Box::new(own.clone())),
+                Some(_) => {
+                    SiteState::Silent("the site runs another kind of workload under this name".to_owned())
+                }
+            };
+            let is_other_instance = |item: &&Deployed| !is_own(item) && item.workload.server().is_some();
+            (state, all.iter().filter(is_other_instance).count())
         }
     };
     ObservedSite::new(state, load)

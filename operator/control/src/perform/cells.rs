@@ -149,16 +149,13 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
     // the earlier try to expire.
     let holder = HolderId::new(job.token.task).ok_or_else(|| Failure::transient("the task has no number"))?;
     let delete = || async move {
-        let list = client
-            .journals(REQUEST_TIMEOUT)
-            .await
-            .map_err(Failure::transient)?;
-        let number = match list.get(client.journal()) {
-            _ if !list.confirmed => {
-                return Err(Failure::transient("no quorum confirms the list of journals"));
-            }
-            Some(listed) => listed.number,
-            None => return Ok(()),
+        let list = client.journals(REQUEST_TIMEOUT).await;
+        let list = list.map_err(Failure::transient)?;
+        if !list.confirmed {
+            return Err(Failure::transient("no quorum confirms the list of journals"));
+        }
+        let Some(number) = list.get(client.journal()).map(|listed| listed.number) else {
+            return Ok(());
         };
         let changed_error =
             || Failure::refused("the journal has changed since its final RDB backup, so it is not deleted");

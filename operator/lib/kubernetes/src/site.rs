@@ -40,7 +40,8 @@ impl Site for KubernetesSite {
         action: &'a Action,
     ) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
-            let (cluster, (verb, workload)) = (&self.0, action.verb_and_workload());
+            let cluster = &self.0;
+            let (verb, workload) = action.verb_and_workload();
             let command = Command::new(weight, &cluster.name, format!("{verb} {workload}"));
             let perform = |api| actions::perform(cluster, api, token, action);
             let outcome = cluster.run(command, perform).await;

@@ -252,13 +252,13 @@ impl Planner<'_> {
     fn wait_for_hosts(&self) -> Option<Plan> {
         let lacks_process = |listed: &&ListedMember| self.observed.process(listed).is_none();
         self.listed().filter(lacks_process).find_map(|listed| {
-let host = listed.host.as_ref()?;
-let why = format!(
+            let host = listed.host.as_ref()?;
+            let why = format!(
                 "{} runs outside the control of the agent on {host}: stop its process, and the operator will replace it",
                 listed.name
             );
-self.wait_for_host(listed).or(Some(Plan::Wait(why)))
-})
+            self.wait_for_host(listed).or(Some(Plan::Wait(why)))
+        })
     }
 
     /// Waits while a host still runs a process that is not a member.

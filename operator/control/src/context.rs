@@ -154,16 +154,10 @@ impl Context {
 
     /// Lists the journals, and records their quotas. Returns `None` unless a quorum confirms the list.
     pub(crate) async fn list_journals(&self, nodes: &Client) -> Option<Vec<ListedJournal>> {
-        let list = nodes
-            .journals(Duration::ZERO)
-            .await
-            .ok()
-            .filter(|list| list.confirmed)?;
-        let quotas = list
-            .journals
-            .iter()
-            .map(|journal| (journal.name.to_string(), journal.quota));
-        *lock(&self.quotas) = quotas.collect();
+        let list = nodes.journals(Duration::ZERO).await.ok();
+        let list = list.filter(|list| list.confirmed)?;
+        let quota = |journal: &ListedJournal| (journal.name.to_string(), journal.quota);
+        *lock(&self.quotas) = list.journals.iter().map(quota).collect();
         Some(list.journals)
     }
 
@@ -182,9 +176,9 @@ impl Context {
 
     pub(crate) fn client_at(&self, journal: &str, endpoints: Vec<String>) -> Result<Client, Failure> {
         if endpoints.is_empty() {
-            return Err(Failure::Transient("no journal node is known yet".to_owned()));
+            return Err(Failure::transient("no journal node is known yet"));
         }
-        let journal = JournalName::parse(journal).map_err(|error| Failure::Refused(error.to_string()))?;
+        let journal = JournalName::parse(journal).map_err(Failure::refused)?;
         let config = ClientConfig {
             endpoints,
             journal,

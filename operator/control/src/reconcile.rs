@@ -119,12 +119,9 @@ impl Reconciler {
     async fn plan(&mut self, observed: &ObservedInstance) -> Result<Plan, String> {
         let declaration = self.context.declaration();
         if !declaration.sites.keys().eq(observed.sites.keys()) {
-            return Ok(Plan {
-                wait_reasons: vec![
-                    "the declared hosts or clusters have just changed, and are being polled".to_owned(),
-                ],
-                ..Plan::default()
-            });
+            let mut plan = Plan::default();
+            plan.add_wait_reason("the declared hosts or clusters have just changed, and are being polled");
+            return Ok(plan);
         }
         self.record.removal = self.store.removal(&self.name)?;
         let before = self.record.clone();
@@ -234,7 +231,7 @@ impl Reconciler {
                 start,
                 outcome,
             } = self.running.remove(index);
-            let panicked = || Err(Failure::Transient("the task has panicked".to_owned()));
+            let panicked = || Err(Failure::transient("the task has panicked"));
             let (result, effect) = match outcome.await.unwrap_or_else(panicked) {
                 Ok(TaskOutcome { text, effect }) => ((TaskResult::Done, text), effect),
                 Err(failure) => ((TaskResult::Failed, failure.to_string()), RecordChange::None),

@@ -43,7 +43,8 @@ impl Servers {
     }
 
     pub(crate) async fn connect(&self, address: &str) -> Result<Connection, Failure> {
-        let conn = self.context.env.net().connect(address).await.map_err(transient)?;
+        let net = self.context.env.net();
+        let conn = net.connect(address).await.map_err(Failure::transient)?;
         let conn = redoubt_resp_client::Connection::new(conn, READ_BYTES);
         let mut server = Connection(conn.with_reply_limit(REPLY_BYTES_MAX));
         if let Some(secret) = &self.secret {
@@ -58,7 +59,7 @@ impl Servers {
         let mark = server.call(&["CONFIG", "GET", MARK_SETTING]).await?;
         match mark.as_array().and_then(|pair| pair.get(1)?.as_str()) == Some(&self.mark) {
             true => Ok(server),
-            false => Err(transient(
+            false => Err(Failure::transient(
                 "the server at this address does not belong to the instance",
             )),
         }
@@ -72,10 +73,10 @@ impl Servers {
             if let Some(mut server) = idle
                 && let Ok(info) = server.info().await
             {
-                return Ok((probe(&info), server));
+                return Ok((parse_state(&info), server));
             }
             let mut server = servers.connect(address).await?;
-            Ok((probe(&server.info().await?), server))
+            Ok((parse_state(&server.info().await?), server))
         };
         let command = Command::new(Weight::Low, address, "ask the server for its role").once();
         let executor = &self.context.executor;
@@ -83,18 +84,10 @@ impl Servers {
     }
 }
 
-#[derive(Clone)]
-pub(crate) enum ProbeReply {
-    State(ServerState),
-    /// The server replies, but its `INFO` can't be understood. The text says why.
-    Unreadable(String),
-}
+/// The state of a server that has replied. The error says why its `INFO` can't be understood.
+pub(crate) type ProbeReply = Result<ServerState, String>;
 
-fn probe(info: &[u8]) -> ProbeReply {
-    parse_state(info).map_or_else(ProbeReply::Unreadable, ProbeReply::State)
-}
-
-fn parse_state(text: &[u8]) -> Result<ServerState, String> {
+fn parse_state(text: &[u8]) -> ProbeReply {
     let info = parse_info(text);
     let replication = parse_replication(text).map_err(|error| error.to_string())?;
     let master_address = (replication.role != Role::Master).then(|| {
@@ -110,11 +103,9 @@ fn parse_state(text: &[u8]) -> Result<ServerState, String> {
         counts.split(',').next()?.parse::<u64>().ok()
     });
     let silence = info.number("master_last_io_seconds_ago");
+    let run_id = info.get("run_id").ok_or("the server's INFO has no run_id")?;
     Ok(ServerState {
-        run_id: info
-            .get("run_id")
-            .ok_or("the server's INFO has no run_id")?
-            .to_owned(),
+        run_id: run_id.to_owned(),
         version: info.product_and_version(),
         master_address,
         hears_master: replication.link_up
@@ -134,7 +125,7 @@ impl Connection {
     pub(crate) async fn info(&mut self) -> Result<Vec<u8>, Failure> {
         let command = ["INFO", "server", "persistence", "replication", "keyspace"];
         let text = self.call(&command).await?.as_bytes().map(<[u8]>::to_vec);
-        text.ok_or_else(|| transient("the server's INFO is not text"))
+        text.ok_or_else(|| Failure::transient("the server's INFO is not text"))
     }
 
     pub(crate) async fn call(&mut self, command: &[&str]) -> Result<Value, Failure> {
@@ -143,13 +134,13 @@ impl Connection {
     }
 
     pub(crate) async fn read_reply(&mut self, command: &str) -> Result<Value, Failure> {
-        let reply = self.0.reply().await.map_err(transient)?;
+        let reply = self.0.reply().await.map_err(Failure::transient)?;
         reply.reject_error(|error| Failure::Refused(format!("the server answers {command} with {error}")))
     }
 
     /// Sends the commands in one write, so that the server runs nothing between them.
     pub(crate) async fn send(&mut self, commands: &[&[&str]]) -> Result<(), Failure> {
-        self.0.send(commands).await.map_err(transient)
+        self.0.send(commands).await.map_err(Failure::transient)
     }
 
     /// Reads the next chunk of the RDB file that the server sends in reply to `SYNC`.
@@ -161,12 +152,8 @@ impl Connection {
         let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES && !transfer.is_whole() {
             let bytes = self.0.rdb_bytes(env, transfer, TRANSFER_SILENCE_MAX, |_| {});
-            chunk.extend_from_slice(&bytes.await.map_err(transient)?);
+            chunk.extend_from_slice(&bytes.await.map_err(Failure::transient)?);
         }
         Ok(chunk)
     }
-}
-
-pub(crate) fn transient(error: impl ToString) -> Failure {
-    Failure::Transient(error.to_string())
 }

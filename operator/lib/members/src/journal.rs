@@ -229,11 +229,11 @@ fn unfinished(list: &Listing) -> BTreeMap<String, String> {
     let named = list.journals.iter().filter(|journal| !journal.name.is_default());
     let lagging = named.filter(|journal| journal.members_done != Some(true));
     let reasons = lagging.map(|journal| {
-        let note = Some(journal.members_note.as_str()).filter(|note| !note.is_empty());
-        let (name, note) = (
-            &journal.name,
-            note.unwrap_or("the leader is still checking this journal's members"),
-        );
+        let name = &journal.name;
+        let note = match journal.members_note.as_str() {
+            "" => "the leader is still checking this journal's members",
+            note => note,
+        };
         let reason = format!("journal {name} has not applied the change of members yet: {note}");
         (name.to_string(), reason)
     });
@@ -298,17 +298,16 @@ fn command(weight: Weight, action: &str) -> Command {
 
 fn node_id(id: Option<u64>) -> Result<NodeId, Failure> {
     id.and_then(NodeId::new)
-        .ok_or_else(|| Failure::Refused("can't change the members: the node's id is unknown".to_owned()))
+        .ok_or_else(|| Failure::refused("can't change the members: the node's id is unknown"))
 }
 
 fn cluster_id(text: &str) -> Result<ClusterId, Failure> {
-    text.parse::<ClusterId>()
-        .map_err(|error| Failure::Refused(error.to_string()))
+    text.parse::<ClusterId>().map_err(Failure::refused)
 }
 
 fn to_failure(error: ClientError) -> Failure {
     match error {
         ClientError::Refused { message, .. } => Failure::Refused(message),
-        error => Failure::Transient(error.to_string()),
+        error => Failure::transient(error),
     }
 }

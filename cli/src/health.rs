@@ -57,7 +57,8 @@ impl Survey {
         args: &Health,
         declared: &mut DeclaredReader,
     ) -> Survey {
-        let list = nodes.journals(Duration::ZERO).await.ok();
+        let (list, closed) = nodes.journals_with_codes(Duration::ZERO).await.ok().unzip();
+        let closed = &closed.unwrap_or_default();
         let named = list.as_ref().zip(args.journal.as_ref());
         let unknown_name = named.and_then(|(list, name)| journal_name::check(list, name).err());
         let listed = &list.map(|list| list.journals).unwrap_or_default();
@@ -72,6 +73,7 @@ impl Survey {
             let mut survey = pace.run(nodes.survey(&name)).await;
             status::exclude_foreign_nodes(&mut survey.responses, None);
             let mut facts = Facts::of(&name, &survey, listed);
+            facts.closed = closed;
             facts.datasets = datasets;
             facts.standbys_min = args.standbys;
             declared.add_needs(&mut facts);

@@ -37,19 +37,20 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     let (mut survey, list, existence_check) = loop {
         let results = tokio::join!(
             client.survey(&name),
-            client.journals(Duration::ZERO),
+            client.journals_with_codes(Duration::ZERO),
             refuse_unknown(&client)
         );
         let (survey, list, _) = &results;
         let is_electing = lacks_confirmation(&survey.responses)
             || awaits_cells(survey, redoubt_verdict::STANDBYS_MIN)
-            || list.iter().flat_map(|list| &list.journals).any(lacks_leader);
+            || list.iter().flat_map(|(list, _)| &list.journals).any(lacks_leader);
         // Ask again if host names were still being looked up, so that a slow name server does not make the nodes look unreachable.
         if !(env.net().finish_look_ups().await || (is_electing && wait.pause().await)) {
             break results;
         }
     };
-    let list = list.ok();
+    let (list, closed) = list.ok().unzip();
+    let closed = closed.unwrap_or_default();
     if let Some(list) = list.as_ref().filter(|_| !name.is_default()) {
         journal_name::check(list, &name)?;
     }
@@ -64,6 +65,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     let listed = list.as_ref().map_or(&[][..], |list| &list.journals);
     let datasets = redoubt_dataset::survey(env, &client, listed).await;
     let mut facts = Facts::of(&name, &survey, listed);
+    facts.closed = &closed;
     facts.datasets = &datasets;
     DeclaredReader::new(env, &client)
         .read(listed)

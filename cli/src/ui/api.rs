@@ -16,7 +16,7 @@ use crate::shards::list::DatasetView;
 use crate::status::{View, exclude_foreign_nodes};
 use futures_util::FutureExt;
 use hyper::StatusCode;
-use redoubt_client::{Client, ListedJournal};
+use redoubt_client::{Client, ClosedCopies, ListedJournal};
 use redoubt_env::Env;
 use redoubt_metrics::Page;
 use redoubt_types::JournalName;
@@ -29,7 +29,7 @@ use std::time::Duration;
 pub(super) type Refusal = (StatusCode, String);
 
 /// The facts that all journals share.
-type Listing = (Vec<ListedJournal>, Declared, Vec<DatasetFacts>);
+type Listing = (Vec<ListedJournal>, ClosedCopies, Declared, Vec<DatasetFacts>);
 
 /// The clients and the pollers that all requests share.
 pub(super) struct Api {
@@ -128,8 +128,9 @@ impl Api {
         };
         let (mut survey, asked_at) = self.statuses.latest(journal, poll).await?;
         exclude_foreign_nodes(&mut survey.responses, None);
-        let (listed, declared, datasets) = &*known;
+        let (listed, closed, declared, datasets) = &*known;
         let mut facts = Facts::of(journal, &survey, listed);
+        facts.closed = closed;
         facts.datasets = datasets;
         facts.standbys_min = self.args.standbys;
         declared.add_needs(&mut facts);
@@ -178,12 +179,13 @@ async fn poll_survey(env: Env, nodes: Client, args: Health, results: Results<Arc
 async fn poll_list(env: Env, nodes: Client, results: Results<Arc<Listing>>) {
     let mut reader = DeclaredReader::new(&env, &nodes);
     loop {
-        let listed = nodes.journals(Duration::ZERO).await;
-        let journals = listed.map(|list| list.journals).unwrap_or_default();
+        let listed = nodes.journals_with_codes(Duration::ZERO).await;
+        let listed = listed.map(|(list, closed)| (list.journals, closed));
+        let (journals, closed) = listed.unwrap_or_default();
         let pause = survey_pause(journals.len());
         let declared = reader.read(&journals).await.clone();
         let datasets = redoubt_dataset::survey(&env, &nodes, &journals).await;
-        results.send_replace(Some((journals, declared, datasets).into()));
+        results.send_replace(Some((journals, closed, declared, datasets).into()));
         env.sleep(pause).await;
     }
 }

@@ -14,7 +14,7 @@ pub use data::archived_end;
 pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
 
-use redoubt_client::{ClientError, ListedJournal, NodeStatus, Survey, VitalsByNode};
+use redoubt_client::{ClientError, ClosedCopies, ListedJournal, NodeStatus, Survey, VitalsByNode};
 use redoubt_types::warning::{RENEW_CERTIFICATE, Topic, split_remedy};
 use redoubt_types::{JournalName, Unavailable, Vitals};
 use serde::Serialize;
@@ -214,6 +214,8 @@ pub struct Facts<'a> {
     pub responses: &'a [(String, Result<NodeStatus, ClientError>)],
     /// The list of all journals, or an empty slice if it is unknown.
     pub listed: &'a [ListedJournal],
+    /// The codes of that list's closed copies, from `Client::journals_with_codes`.
+    pub closed: &'a ClosedCopies,
     /// The number of fit standbys that the journal needs.
     pub standbys_min: usize,
     /// Whether the journal should have an archive.
@@ -235,8 +237,10 @@ impl<'a> Facts<'a> {
     ) -> Self {
         static NO_VITALS: VitalsByNode = VitalsByNode::new();
         static NO_CODES: BTreeMap<String, Unavailable> = BTreeMap::new();
+        static NO_CLOSED_COPIES: ClosedCopies = ClosedCopies::new();
         Facts {
             unavailable: &NO_CODES,
+            closed: &NO_CLOSED_COPIES,
             journal,
             responses,
             listed,

@@ -20,14 +20,14 @@ pub(crate) fn why_no_quorum(facts: &Facts<'_>) -> Problem {
     let failed = facts.responses.iter().filter(|(_, status)| status.is_err());
     let failed = Vec::from_iter(failed.map(|(endpoint, _)| endpoint.as_str()));
     let has_copy = facts.statuses().any(|status| status.identity.cluster.is_some());
-    let (message, remedy) = if let Some((name, why)) = troubles(facts).next() {
+    let (message, remedy) = if let Some((name, why, code)) = troubles(facts).next() {
         (
             format!(
                 "No leader has a quorum. Node {name} runs, but its copy of the journal is closed: {why}."
             ),
             format!(
                 "Start redoubt-journal on each node that is down. {}",
-                reopen(facts, name, why)
+                reopen(name, code)
             ),
         )
     } else if let Some((endpoint, why)) =
@@ -96,28 +96,32 @@ fn failures<'a>(facts: &Facts<'a>) -> impl Iterator<Item = (&'a String, &'a str,
         })
 }
 
-/// Returns the name of each running node whose copy of the journal is closed, with the node's reason.
-fn troubles<'a>(facts: &Facts<'a>) -> impl Iterator<Item = &'a (String, String)> + use<'a> {
-    let own = facts.listed.iter().find(|listed| listed.name == *facts.journal);
-    own.into_iter().flat_map(|listed| &listed.troubles)
+/// Returns the name of each running node whose copy of the journal is closed, with the node's reason and its code.
+fn troubles<'a>(facts: &Facts<'a>) -> impl Iterator<Item = (&'a str, &'a str, Unavailable)> + use<'a> {
+    let (journal, closed) = (facts.journal, facts.closed);
+    let own = facts.listed.iter().filter(move |listed| listed.name == *journal);
+    own.flat_map(|listed| &listed.troubles).map(move |(name, why)| {
+        // A caller that was written for version 0.1.0 passes no codes.
+        let code = closed.get(&(journal.clone(), name.clone())).copied();
+        let code = code.unwrap_or_else(|| Unavailable::of_older_node(why));
+        (name.as_str(), why.as_str(), code)
+    })
 }
 
 /// Returns why a running member's copy is closed. A node whose copy of `default` is closed lists nothing, but its refusal has the reason.
-fn trouble_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a str> {
-    let listed = troubles(facts).find(|(name, _)| *name == member.name);
+fn trouble_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<(&'a str, Unavailable)> {
+    let listed = troubles(facts).find(|(name, ..)| *name == member.name);
     let refusal = || {
         let (_, why, code) = failures(facts).find(|(at, ..)| **at == member.address)?;
-        code.is_closed_copy().then_some(why)
+        code.is_closed_copy().then_some((why, code))
     };
-    listed.map(|(_, why)| why.as_str()).or_else(refusal)
+    listed.map(|(_, why, code)| (why, code)).or_else(refusal)
 }
 
-/// Returns the remedy for the copy of node `name`, which is closed because of `why`.
-fn reopen(facts: &Facts<'_>, name: &str, why: &str) -> String {
+/// Returns the remedy for the closed copy of node `name`.
+fn reopen(name: &str, code: Unavailable) -> String {
     let replace = format!("start {NEW_NODE}, and run `redoubt member replace {name} HOST:PORT`");
-    // The node has refused its status for the same reason, with a code.
-    let refusal = failures(facts).find(|(_, reason, _)| *reason == why);
-    match refusal.map_or_else(|| Unavailable::of_older_node(why), |(.., code)| code) {
+    match code {
         Unavailable::CopyWaitsForSpace => format!(
             "Free space on the disk of node {name}, or enlarge it. The node then reopens its journal by itself."
         ),
@@ -227,10 +231,10 @@ fn member_problem(
                  slow: on a faster host, {replace}."
             ),
         ),
-        (Follows::Missing, Some(why)) => (
+        (Follows::Missing, Some((why, code))) => (
             Kind::MemberMissing,
             format!("runs, but its copy of the journal is closed: {why}"),
-            reopen(facts, name, why),
+            reopen(name, code),
         ),
         (Follows::Missing, None) if status.is_some() => (
             Kind::MemberMissing,

@@ -13,6 +13,7 @@ struct Cluster {
     nodes: Vec<NodeStatus>,
     silent: Vec<usize>,
     listed: Vec<ListedJournal>,
+    closed: ClosedCopies,
     standbys_min: usize,
     needs_archive: bool,
     vitals: VitalsByNode,
@@ -125,6 +126,7 @@ impl Cluster {
             nodes,
             silent: Vec::new(),
             listed: Vec::new(),
+            closed: ClosedCopies::new(),
             standbys_min: 1,
             needs_archive: false,
             vitals: VitalsByNode::new(),
@@ -169,6 +171,7 @@ fn after(change: impl FnOnce(&mut Cluster)) -> Verdict {
         standbys_min: cluster.standbys_min,
         needs_archive: cluster.needs_archive,
         vitals: &cluster.vitals,
+        closed: &cluster.closed,
         ..Facts::new(&JournalName::default(), &responses, &cluster.listed)
     })
 }
@@ -245,16 +248,21 @@ fn a_node_that_runs_is_not_called_stopped() {
     assert_finds(&[Kind::MemberMissing], "Open host2:7100 to node n1", |c| {
         c.leader().standings[1].heard = None
     });
-    for (why, remedy) in [
-        (
-            "this node waits for room on its disk",
-            "Free space on the disk of node n3",
-        ),
-        ("this node is repairing its log", "Keep all other nodes running"),
-        ("open vote: Permission denied", "writable"),
+    let (free_space, keep_running) = (
+        "Free space on the disk of node n3",
+        "Keep all other nodes running",
+    );
+    for (why, code, remedy) in [
+        ("any words", Some(Unavailable::CopyWaitsForSpace), free_space),
+        ("any words", Some(Unavailable::CopyRepairing), keep_running),
+        ("this node waits for room on its disk", None, free_space),
+        ("this node is repairing its log", None, keep_running),
+        ("open vote: Permission denied", None, "writable"),
     ] {
         assert_finds(&[Kind::MemberMissing], remedy, |c| {
             c.stop(2);
+            c.closed
+                .extend(code.map(|code| ((JournalName::default(), "n3".to_owned()), code)));
             c.listed.push(ListedJournal {
                 name: JournalName::default(),
                 number: 0,

@@ -4,7 +4,7 @@ use crate::declaration::{self, Declaration, Instance, SiteAccess};
 use crate::flags::Flags;
 use crate::metrics::Metrics;
 use redoubt_agent::Agents;
-use redoubt_client::{Client, ClientConfig, ListedJournal};
+use redoubt_client::{Client, ClientConfig, ClosedCopies, ListedJournal};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::files::Files;
@@ -153,12 +153,12 @@ impl Context {
     }
 
     /// Lists the journals, and records their quotas. Returns `None` unless a quorum confirms the list.
-    pub(crate) async fn list_journals(&self, nodes: &Client) -> Option<Vec<ListedJournal>> {
-        let list = nodes.journals(Duration::ZERO).await.ok();
-        let list = list.filter(|list| list.confirmed)?;
+    pub(crate) async fn list_journals(&self, nodes: &Client) -> Option<(Vec<ListedJournal>, ClosedCopies)> {
+        let list = nodes.journals_with_codes(Duration::ZERO).await.ok();
+        let (list, closed) = list.filter(|(list, _)| list.confirmed)?;
         let quota = |journal: &ListedJournal| (journal.name.to_string(), journal.quota);
         *lock(&self.quotas) = list.journals.iter().map(quota).collect();
-        Some(list.journals)
+        Some((list.journals, closed))
     }
 
     pub(crate) fn quota(&self, journal: &str) -> Option<Quota> {

@@ -10,7 +10,7 @@ use crate::metrics::Verdicts;
 use crate::stored::{ActiveStore, TaskHeading};
 use alarms::Alarms;
 use futures_util::stream::{self, StreamExt};
-use redoubt_client::{Client, ListedJournal, SurveyPace};
+use redoubt_client::{Client, ClosedCopies, ListedJournal, SurveyPace};
 use redoubt_executor::{Notice, NoticeState, Weight};
 use redoubt_types::JournalName;
 use redoubt_verdict::{Facts, Kind, Problem, QUERIES_MAX, Verdict, survey_pause};
@@ -30,9 +30,11 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
             .or_else(|| context.client(redoubt_store::JOURNAL).ok())
         {
             let listed = context.list_journals(&nodes).await;
-            let verdicts = judge_all(&context, &nodes, listed.as_deref().unwrap_or_default()).await;
+            let is_listed = listed.is_some();
+            let (listed, closed) = listed.unwrap_or_default();
+            let verdicts = judge_all(&context, &nodes, &listed, &closed).await;
             // A client stays bound to the first cluster that it has seen, so a failure replaces the client.
-            kept_client = listed.map(|_| nodes);
+            kept_client = is_listed.then_some(nodes);
             let is_acting = active_store.borrow().is_some();
             for notice in alarms.update(context.env.now(), &verdicts, is_acting) {
                 context.executor.notify(&notice);
@@ -44,7 +46,12 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
     }
 }
 
-async fn judge_all(context: &Context, nodes: &Client, listed: &[ListedJournal]) -> Verdicts {
+async fn judge_all(
+    context: &Context,
+    nodes: &Client,
+    listed: &[ListedJournal],
+    closed: &ClosedCopies,
+) -> Verdicts {
     let (env, declaration) = (&context.env, &context.declaration());
     let instances = declaration
         .instances
@@ -65,6 +72,7 @@ async fn judge_all(context: &Context, nodes: &Client, listed: &[ListedJournal]) 
         }
         let survey = pace.run(nodes.survey(&journal)).await;
         let mut facts = Facts::of(&journal, &survey, listed);
+        facts.closed = closed;
         facts.datasets = datasets;
         let dataset = || declaration.dataset(split_name(&name)?.0);
         match declaration.instances.get(&name).or_else(dataset) {

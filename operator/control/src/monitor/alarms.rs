@@ -50,10 +50,10 @@ impl Alarms {
                     raised: None,
                 });
             tracked.seen_at = now;
-            if tracked.raised.is_none()
-                && tracked.seen_for >= RAISE_AFTER
-                && (is_acting || (&*target, kind) == (NODES, Kind::NoQuorum))
-            {
+            // No operator can act while the journal that holds the operators' lease has no quorum.
+            let stops_operators =
+                kind == Kind::NoQuorum && [NODES, redoubt_store::JOURNAL].contains(&&*target);
+            if tracked.raised.is_none() && tracked.seen_for >= RAISE_AFTER && (is_acting || stops_operators) {
                 notices.push(tracked.raised.insert(notice(target, &problems)).clone());
             }
         }
@@ -120,7 +120,8 @@ fn notice(target: String, problems: &[&Problem]) -> Notice {
 mod tests {
     use super::*;
 
-    /// Runs one round a second. In `history`, `s` is a silent cell, `m` a missing member, `q` a lost quorum, and a dot is no problem.
+    /// Runs one round a second. In `history`, `s` is a silent cell, `m` a missing member, `q` a lost quorum, `o` a lost quorum
+    /// of the operators' journal alone, and a dot is no problem.
     fn alarms_of(history: &str, is_acting: bool) -> String {
         let (mut alarms, mut lines) = (Alarms::default(), Vec::new());
         for (second, letter) in (0..).zip(history.chars()) {
@@ -128,21 +129,20 @@ mod tests {
                 ('s', Kind::CellSilent),
                 ('m', Kind::MemberMissing),
                 ('q', Kind::NoQuorum),
+                ('o', Kind::NoQuorum),
             ];
             let mut verdict = Verdict::default();
             let kind = kinds.iter().find(|(known, _)| *known == letter);
             verdict
                 .problems
                 .extend(kind.map(|(_, kind)| Problem::new(*kind, "", "")));
-            let journals: &[&str] = if letter == 's' {
-                &["orders"]
-            } else {
-                &["orders", "carts"]
+            let journals: &[&str] = match letter {
+                's' => &["orders"],
+                'o' => &["operator"],
+                _ => &["orders", "carts"],
             };
-            let verdicts = journals
-                .iter()
-                .map(|&name| (name.to_owned(), verdict.clone()))
-                .collect();
+            let mut verdicts = Verdicts::from([("carts".to_owned(), Verdict::default())]);
+            verdicts.extend(journals.iter().map(|&name| (name.to_owned(), verdict.clone())));
             for notice in alarms.update(BootTime::new(Duration::from_secs(second)), &verdicts, is_acting) {
                 lines.push(format!(
                     "{second} {} {} {:?} {:?}",
@@ -181,6 +181,10 @@ mod tests {
         assert_eq!(
             alarms_of(&"q".repeat(20), false),
             "10 journal nodes no_quorum Critical Firing"
+        );
+        assert_eq!(
+            alarms_of(&"o".repeat(20), false),
+            "10 operator no_quorum Critical Firing"
         );
     }
 

@@ -64,7 +64,11 @@ impl Audit {
         let is_remote = |at: &&String| !at.starts_with(UNIX) && !is_loopback(host_of(at));
         let plain = config.listens_plainly().then_some(&config.listen);
         let plain = plain.into_iter().chain(&config.stale_reads).find(is_remote);
-        let tls = config.tls_listen.as_ref().filter(is_remote);
+        let tls = config
+            .tls_listen
+            .iter()
+            .chain(&config.stale_reads_tls_listen)
+            .find(is_remote);
         let peers = config.peer_listen.as_ref().filter(is_remote);
         Audit {
             env,
@@ -160,6 +164,12 @@ mod tests {
             ("--stale-reads=10.0.0.1:1".to_owned(), true, true),
             (format!("--listen=none {tls}"), true, true),
             (format!("{tls} --tls-client-ca=a"), true, false),
+            (
+                "--tls-listen=[::1]:2 --tls-cert=c --tls-key=k --stale-reads-tls-listen=10.0.0.1:1"
+                    .to_owned(),
+                true,
+                true,
+            ),
         ] {
             let config = Config::parse_from(
                 ["redoubt-proxy", "--endpoints=a:1"]

@@ -1,8 +1,9 @@
 //! Combines several listeners into one.
 
 use super::{BoxFuture, Conn, Listener};
-use futures_util::future::select_all;
+use std::future::poll_fn;
 use std::io;
+use std::task::Poll;
 
 /// A listener that accepts from each of several listeners in turn.
 pub struct Listeners {
@@ -20,12 +21,20 @@ impl Listeners {
 
 impl Listener for Listeners {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Conn>, String)>> {
-        let first = self.first;
-        self.first = (first + 1) % self.all.len();
+        let (first, count) = (self.first, self.all.len().max(1));
+        self.first = (first + 1) % count;
         Box::pin(async move {
             let mut accepting: Vec<_> = self.all.iter_mut().map(|l| l.accept()).collect();
+            let first = first.min(accepting.len());
             accepting.rotate_left(first);
-            select_all(accepting).await.0
+            poll_fn(|cx| {
+                let ready = accepting.iter_mut().find_map(|a| match a.as_mut().poll(cx) {
+                    Poll::Ready(accepted) => Some(accepted),
+                    Poll::Pending => None,
+                });
+                ready.map_or(Poll::Pending, Poll::Ready)
+            })
+            .await
         })
     }
 

@@ -73,7 +73,8 @@ async fn into_live_server(
     if let Some(file) = &merge.password_file {
         let text = crate::small_files::read_text(env.files().as_ref(), file);
         let text = text.map_err(Failure::at("read", file))?;
-        into = into.with_password(text.lines().next().unwrap_or_default().to_owned());
+        let password = redoubt_env::files::trim_boms(&text).lines().next();
+        into = into.with_password(password.unwrap_or_default().to_owned());
     }
     let identity = merge.into_cert.zip(merge.into_key);
     let identity = identity.map(|(cert, key)| Identity { cert, key });

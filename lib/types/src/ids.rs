@@ -132,7 +132,7 @@ impl FromStr for ClusterId {
             expected: "32 hexadecimal digits",
             got: s.chars().take(80).collect(),
         };
-        if s.len() != 32 || !s.is_ascii() {
+        if s.len() != 32 || !s.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(fail());
         }
         let mut id = [0; 16];

@@ -56,7 +56,7 @@ pub(crate) async fn until_served(
         biased;
         adopted = adopt(env, client, adoption, &progress) => adopted,
         _ = tokio::signal::ctrl_c() => {
-            let text = format!("the adoption was interrupted, and {address} serves as before: run the same command to resume");
+            let text = format!("the adoption was interrupted, and the Redis at {address} runs as before: run the same command to resume");
             return Err(Failure::killed(text));
         }
     };

@@ -220,7 +220,7 @@ pub(crate) async fn verify(env: &Env, args: Archived) -> Result<(), Failure> {
             output::line_about(
                 &args.journal,
                 &format!(
-                    "checked the archive: the journal from offset {} to {} in {} objects, and {} bases; {} bytes in total",
+                    "checked the archive: it holds the journal from offset {} to {} in {} objects, and {} bases; {} bytes in total",
                     checked.from, checked.to, checked.objects, checked.bases, checked.bytes
                 ),
             );

@@ -412,7 +412,7 @@ fn offset(text: &str) -> Result<Offset, String> {
 
 fn txid(text: &str) -> Result<Txid, String> {
     let number = text.parse().ok().and_then(Txid::new);
-    number.ok_or_else(|| format!("{text:?} is not a txid: write a number from 1 up"))
+    number.ok_or_else(|| format!("{text:?} is not a transaction number: write 1 or more"))
 }
 
 fn destination(text: &str) -> Result<Destination, String> {

@@ -38,7 +38,7 @@ pub(crate) fn even_voters_warning(voters: usize) -> Option<String> {
         lost => format!("the loss of more than {lost} of them"),
     };
     Some(format!(
-        "{voters} nodes can't survive {intolerable_loss}, just like a cluster of {}: use an odd number (`redoubt member add`)",
+        "{voters} nodes can't survive {intolerable_loss}, which is no safer than a cluster of {}: use an odd number (`redoubt member add`)",
         voters - 1
     ))
 }
@@ -55,9 +55,12 @@ mod tests {
         for (even, expected) in [
             (
                 2,
-                "2 nodes can't survive the loss of a single node, just like a cluster of 1",
+                "2 nodes can't survive the loss of a single node, which is no safer than a cluster of 1",
             ),
-            (4, "the loss of more than 1 of them, just like a cluster of 3"),
+            (
+                4,
+                "the loss of more than 1 of them, which is no safer than a cluster of 3",
+            ),
         ] {
             assert!(even_voters_warning(even).unwrap().contains(expected));
         }

@@ -69,7 +69,7 @@ fn revoke(env: &Env, args: &Certs, authority: &Authority) -> Result<(), Failure>
     write(&path, &ca)?;
     for file in &args.revoke {
         output::line(&format!(
-            "{}  is revoked as soon as you have copied the new {} to every host",
+            "{}  will count as revoked once you have copied the new {} to every host",
             file.display(),
             path.display()
         ));
@@ -179,7 +179,7 @@ fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failu
     let existing = small_files::read(env.files().as_ref(), &path).and_then(|pem| Caller::of_pem(&pem));
     match existing {
         Ok(existing) if existing.all_roles().any(|other| other != *role) => Err(Failure::failed(format!(
-            "{} is not replaced, because {existing}: choose another name for the {role}",
+            "can't overwrite {}, because {existing}: choose another name for the new {role} certificate",
             path.display()
         ))),
         _ => Ok(()),

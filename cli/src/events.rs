@@ -61,11 +61,11 @@ pub(crate) fn describe_event(kind: &EventKind) -> (&'static str, Option<&str>, S
             let verb = if *goes_on { "continues with" } else { "promotes" };
             ("serves", Some(cell), format!("{cell} {verb} {server}"))
         }
-        EventKind::Base(bytes) => ("base", None, format!("a new base of {bytes} bytes")),
+        EventKind::Base(bytes) => ("base", None, format!("a new base was stored ({bytes} bytes)")),
         EventKind::Adopted => (
             "adopted",
             None,
-            "the journal begins with the dataset of a running server".to_owned(),
+            "a running Redis was adopted: its dataset is the journal's first base".to_owned(),
         ),
         EventKind::Unknown => (
             "unknown",
@@ -157,7 +157,7 @@ async fn print_events(
         output::line(&line(output::name_of(client.journal()), &event, output));
         true
     };
-    let failure = |error| Failure::from_client_error("the journal has no events", &error);
+    let failure = |error| Failure::from_client_error("can't read the events", &error);
     if !follow {
         return client.events(0, false, print).await.map_err(failure);
     }

@@ -188,7 +188,7 @@ fn check_service(view: &LeaderView, next: &Cell) -> Result<(), String> {
 fn lost_to_another(view: &LeaderView, next: &Cell) -> Failure {
     let reason = view.report_of(Some(next.holder)).map(reason_of);
     Failure::failed(format!(
-        "{} serves instead of {}, which could not take over{}",
+        "{} is now the writer, because the chosen cell {} could not take over{}",
         view.writer.holder_name,
         next.name,
         reason.unwrap_or_default()

@@ -59,7 +59,7 @@ pub(crate) async fn default_journal_of(env: &Env, journal: Journal) -> Result<Jo
             .journals(RPC_DEADLINE)
             .await;
         let list =
-            list.map_err(|e| Failure::from_client_error(format_args!("cluster {wanted} was not found"), &e))?;
+            list.map_err(|e| Failure::from_client_error(format_args!("can't look up cluster {wanted}"), &e))?;
         if !list.journals.iter().any(|j| cluster_of(j) == Some(wanted)) {
             return Err(Failure::failed(format!(
                 "no journal on these nodes has the cluster id {wanted}: check --endpoints and --cluster"

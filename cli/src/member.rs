@@ -39,14 +39,14 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
             let shown = shown(&member);
             let change = MemberChange::Add(member);
             let request = async || client.change_member(&change, REQUEST_TIMEOUT).await;
-            drive_change(env, request, timeout, &format!("{new} is not added")).await?;
+            drive_change(env, request, timeout, &format!("{new} has not been added")).await?;
             output::line(&format!("{shown} is a member"));
             warn_if_voters_are_even(&client).await;
         }
         MemberCommand::Remove { name, timeout, .. } => {
             let change = MemberChange::Remove(name.clone());
             let request = async || client.change_member(&change, REQUEST_TIMEOUT).await;
-            drive_change(env, request, timeout, &format!("{name} is not removed")).await?;
+            drive_change(env, request, timeout, &format!("{name} has not been removed")).await?;
             output::line(&format!(
                 "{name} is no longer a member: stop its process, if it still runs"
             ));
@@ -65,7 +65,7 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
                 at,
             };
             let request = async || client.change_member(&change, REQUEST_TIMEOUT).await;
-            drive_change(env, request, timeout, &format!("{name} is not moved")).await?;
+            drive_change(env, request, timeout, &format!("{name} has not been moved")).await?;
             output::line(&format!("the address of {name} is now {shown}"));
         }
         MemberCommand::Replace {
@@ -73,7 +73,7 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
         } => {
             let member = join(env, journal, &new).await?;
             let request = async || client.replace_member(&old, &member, REQUEST_TIMEOUT).await;
-            drive_change(env, request, timeout, &format!("{old} is not replaced")).await?;
+            drive_change(env, request, timeout, &format!("{old} has not been replaced")).await?;
             output::line(&format!("{} is a member, and replaces {old}", shown(&member)));
         }
     }
@@ -105,7 +105,7 @@ async fn join(env: &Env, journal: Journal, new: &str) -> Result<Member, Failure>
     let identity = node.identify(new).await.map_err(|e| unavailable(&e))?;
     if let Some(cluster) = identity.cluster.filter(|cluster| *cluster != described.cluster) {
         return Err(Failure::failed(format!(
-            "{new} belongs to cluster {cluster}: start it on an empty directory"
+            "{new} belongs to another cluster, {cluster}: to add it here, start it on an empty directory"
         )));
     }
     // The node syncs several files before it answers, which takes longer than one request on a busy disk. A repeated request is harmless.

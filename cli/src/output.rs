@@ -129,7 +129,7 @@ pub(crate) fn print_json(view: &impl Serialize) -> Result<(), Failure> {
 
 /// Prints `question` and reads one line. A separate thread waits for the input, so that the connections to the nodes stay alive.
 pub(crate) async fn prompt(env: &Env, question: &str) -> Result<String, Failure> {
-    let failed = |e: io::Error| Failure::io("read the answer", &e);
+    let failed = |e: io::Error| Failure::io("read your answer from stdin", &e);
     write!(io::stderr(), "{question}").map_err(failed)?;
     let (sender, answer) = oneshot::channel();
     let read = move || drop(sender.send(io::stdin().lines().next().transpose()));

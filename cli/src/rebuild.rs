@@ -51,7 +51,7 @@ pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment)
             // The hint in this message applies only when the user restores an earlier moment. A rebuild up to the tail is meant for a new
             // server, not for one that is in use.
             Err(e @ RebuildError::Unfit { .. }) if moment != Moment::Tail => Err(Failure::failed(format!(
-                "{e}. To restore into a server that is in use, through its proxy, say --into redis://HOST:PORT"
+                "{e}. To restore into a server that is in use, through its proxy, pass --into redis://HOST:PORT"
             ))),
             Err(e) => Err(Failure::failed(e.to_string())),
         },
@@ -72,12 +72,12 @@ async fn detach_server(env: &Env, into: &str, was_master: bool) -> String {
     // a replica, so such a server must stay unchanged.
     if !was_master || role(env, into).await == Some(Role::Master) {
         return format!(
-            "interrupted; {into} may hold only a part of the data, and is NOT equal to the journal"
+            "interrupted; {into} may hold only a part of the journal's data: do NOT use that server"
         );
     }
     let outcome = match redis::send_command(env, into, &["REPLICAOF", "NO", "ONE"], REPLY_TIMEOUT).await {
         Ok(_) => "the server was sent REPLICAOF NO ONE".to_owned(),
         Err(e) => format!("send it REPLICAOF NO ONE ({e})"),
     };
-    format!("interrupted; {into} is NOT equal to the journal; {outcome}")
+    format!("interrupted; do NOT use {into}, whose data may be incomplete; {outcome}")
 }

@@ -298,10 +298,10 @@ async fn refuse_if_member_answers(
         match env.timeout(CONNECT_TIMEOUT, connecting).await {
             Err(_) => None,
             Ok(Err(e)) if means_no_listener(e.kind()) => None,
-            Ok(Err(e)) => Some(Err(format!("can't check whether {at} is lost: {e}"))),
+            Ok(Err(e)) => Some(Err(format!("can't check that node {at} is down: {e}"))),
             Ok(Ok(_)) if is_node_at(env, *id, &peer.address).await => Some(Ok(at)),
             Ok(Ok(_)) => Some(Err(format!(
-                "a process listens at the address of {at}, and may be that node: stop it"
+                "a process listens at the address of {at}, so that node may still run: stop it"
             ))),
         }
     });
@@ -311,8 +311,8 @@ async fn refuse_if_member_answers(
         return Ok(found.into_iter().filter_map(Result::err).collect());
     }
     Err(Failure::failed(format!(
-        "not all other nodes are lost: {} still answers. If the remaining nodes are a majority, start this node again and \
-         replace the lost ones (redoubt member replace). Otherwise stop them all, and name their directories too",
+        "can't recover while another node runs: {} still answers. If the remaining nodes are a majority, start this node again and \
+         replace the lost ones (redoubt member replace). Otherwise stop them all, and pass their directories to this command too",
         answering.join(", ")
     )))
 }
@@ -370,12 +370,12 @@ fn refuse_loss(
     let mut why = unverified_members;
     if is_majority {
         why.push(
-            "the nodes of these directories are a majority: start them again, and no data is lost".to_owned(),
+            "no recovery is needed: these nodes are a majority, so restart them and lose no data".to_owned(),
         );
     }
     if (first.last_term, first.last_index) != (further.last_term, further.last_index) {
         why.push(format!(
-            "{} has more acknowledged writes: name that directory first",
+            "{} has more acknowledged writes than the first directory: pass it first",
             further.path
         ));
     }
@@ -413,7 +413,7 @@ fn print(d: &DirectoryView) {
     let captured = d.captured.as_ref().map(|at| format!(", captured {at}"));
     let (tail, txid, captured) = (d.tail, d.txid, captured.unwrap_or_default());
     output::line(&format!(
-        "  the journal ends at offset {tail}, txid {txid}{captured}"
+        "  the journal ends at offset {tail}, transaction {txid}{captured}"
     ));
     let members = d.members.iter().map(|m| format!("{} ({})", m.name, m.address));
     output::line(&format!("  members: {}", members.collect::<Vec<_>>().join(", ")));

@@ -25,7 +25,7 @@ pub(crate) async fn run(env: &Env, args: Restore) -> Result<(), Failure> {
         && args.merge != Merge::default()
     {
         return Err(Failure::failed(format!(
-            "the flags that keep or select keys can't be used with --into {into}, which makes an exact copy. To write into a \
+            "the flags that keep or select keys can't be used with --into {into}, which fills an empty server. To write into a \
              server that is in use, pass --into redis://{into}"
         )));
     }
@@ -194,7 +194,7 @@ pub(crate) async fn export(env: &Env, args: Export) -> Result<(), Failure> {
     let text = format!("{}: {}", path.display(), describe_dataset(&report));
     output::line_about(client.journal(), &text);
     output::note(&format!(
-        "  start a server with --appendonly yes --appenddirname {}, in the directory that holds it",
+        "  to load the data, start Redis with --appendonly yes --appenddirname {} in that directory's parent",
         path.file_name().unwrap_or_default().to_string_lossy()
     ));
     Ok(())

@@ -11,7 +11,7 @@ use redoubt_types::{Setting, SettingName, Settings};
 use serde_json::json;
 
 const IS_ON: &str = "the journal keeps users and parameters";
-const IS_OFF: &str = "the journal keeps no users or parameters, so a failover loses ACL SETUSER and CONFIG SET: see `redoubt settings on`";
+const IS_OFF: &str = "the journal keeps no users or parameters, so a failover undoes ACL SETUSER and CONFIG SET changes: see `redoubt settings on`";
 
 pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failure> {
     let files = env.files().as_ref();
@@ -80,7 +80,7 @@ pub(crate) async fn describe_adopted(client: &Client) -> String {
         ),
         Ok(_) => "warning: the journal does not store this server's ACL users and CONFIG parameters: put them into every \
                   server's configuration".to_owned(),
-        Err(error) => format!("warning: run `redoubt settings list` to check that the journal keeps the server's users: {error}"),
+        Err(error) => format!("warning: can't check that the journal keeps the server's users (try `redoubt settings list`): {error}"),
     }
 }
 

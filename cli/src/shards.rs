@@ -111,7 +111,9 @@ async fn agrees(env: &Env, consent: Consent) -> Result<bool, Failure> {
     let answer = prompt(env, "Run this plan? [y/N] ").await?;
     match answer.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(true),
-        _ => Err(Failure::failed("nothing was changed: answer yes, or add --yes")),
+        _ => Err(Failure::failed(
+            "nothing was changed: to run the plan, answer yes or add --yes",
+        )),
     }
 }
 
@@ -121,7 +123,7 @@ fn explain_cells(shard: &JournalName) {
          redoubt-replay --journal {shard} --listen 127.0.0.1:PORT\n  \
          redoubt-proxy --journal {shard} --shard-bus 127.0.0.1:PORT\n  \
          redis-server --bind 127.0.0.1 --cluster-port PORT {SERVER_FLAGS}\n\
-         Each PORT is another free port. The server must have no replicaof."
+         Use a different free port for each PORT. The server must have no replicaof."
     ));
 }
 
@@ -176,7 +178,7 @@ async fn discard(env: &Env, dataset: &Dataset, shard: &JournalName, consent: Con
     let (count, slots) = (found.leftover_keys, found.leftover_slots);
     if count > 0 {
         output::line(&format!(
-            "Plan:\n  delete the leftover keys of {shard} ({count}) in the slots {slots}"
+            "Plan:\n  delete from {shard} its {count} leftover keys in the slots {slots}, which it does not own"
         ));
         if !agrees(env, consent).await? {
             return Ok(());
@@ -210,7 +212,7 @@ async fn delete(env: &Env, nodes: &Client, name: &str, confirm: Option<String>) 
     };
     if repeated != name {
         return Err(Failure::failed(format!(
-            "nothing was deleted: type the name again, or add --confirm {name}"
+            "nothing was deleted: confirm by typing the dataset's name, or add --confirm {name}"
         )));
     }
     for journal in &journals {

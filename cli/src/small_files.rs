@@ -21,7 +21,10 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
         match file.read_at(&mut chunk, content.len() as u64)? {
             0 => return Ok(content),
             n if content.len() + n > FILE_BYTES_MAX => {
-                return Err(io::Error::new(ErrorKind::InvalidData, "the file is too large"));
+                return Err(io::Error::new(
+                    ErrorKind::InvalidData,
+                    "the file is larger than 16 MiB",
+                ));
             }
             n => content.extend_from_slice(&chunk[..n]),
         }

@@ -26,7 +26,7 @@ pub(crate) fn format_as_suffix(at: Option<WallTime>) -> String {
 /// # Errors
 /// When the text has another form. The error shows the expected one.
 pub(crate) fn parse(text: &str) -> Result<WallTime, String> {
-    let wrong = || format!("{text:?} is not a time in UTC; write 2026-11-24T10:32:10Z");
+    let wrong = || format!("{text:?} is not a time in UTC; use the form 2026-11-24T10:32:10Z");
     let read = || {
         // Reject three forms that humantime would accept: a leap second, `+00:00`, and stray characters after the seconds.
         let seconds = text.strip_suffix('Z')?.get("2026-11-24T10:32:".len()..)?;

@@ -55,7 +55,7 @@ struct Balance {
 
 /// The budget is used up, or the connection was closed to free memory.
 #[derive(Debug, thiserror::Error)]
-#[error("the node's readers have used up their memory (--reader-memory-bytes)")]
+#[error("the journal's readers have used up their memory allowance on this node (--reader-memory-bytes)")]
 pub(crate) struct Exhausted;
 
 /// One connection's share of the budget.

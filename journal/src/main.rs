@@ -131,7 +131,7 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
-            tracing::error!("can't start the runtime: {e}");
+            tracing::error!("the node exits, because it can't start its I/O runtime: {e}");
             return ExitCode::FAILURE;
         }
     };

@@ -316,7 +316,7 @@ impl ReplayedLog {
     fn from_salvage(salvage: &Salvage) -> Result<ReplayedLog, SurvivorError> {
         let (mut replayed, mut next) = (ReplayedLog::default(), 0);
         if let Some(state) = salvage.beginning() {
-            let why = "this release can't read the checkpoint at the start of the trimmed log";
+            let why = "the summary of the log's trimmed part is damaged, or a newer release wrote it";
             let beginning =
                 Checkpoint::decode(state).ok_or_else(|| SurvivorError::Unreadable(why.to_owned()))?;
             let (term, index) = (beginning.applied.leader_id.term, beginning.applied.index);

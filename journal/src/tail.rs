@@ -67,7 +67,7 @@ pub enum TailError {
         source: ReadError,
     },
     /// A record does not match the index.
-    #[error("this node's log does not match its index at offset {at}: {what}")]
+    #[error("damage or a bug: this node's editlog does not match its index at offset {at}: {what}")]
     Confused {
         /// Offset of the record.
         at: Offset,
@@ -261,7 +261,9 @@ impl Cursor {
                 what,
             };
             if record.kind != RecordKind::Normal {
-                return Err(index_mismatch("the log entry holds no stream data".into()));
+                return Err(index_mismatch(
+                    "the record there is not part of the replication stream".into(),
+                ));
             }
             match Command::decode(&record.payload) {
                 Ok(Command::Append(entry)) if entry.start == index.start => {

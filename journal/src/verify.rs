@@ -110,7 +110,7 @@ fn replay(salvage: &Salvage, mut replayed: impl FnMut(u64)) -> Result<Option<Pos
         None => (Admission::new(), 0),
         Some(state) => {
             let start = Checkpoint::decode(state)
-                .ok_or("this release can't read the checkpoint at the start of the trimmed log")?;
+                .ok_or("the state saved at the last trim is damaged, or from a newer release")?;
             (Admission::from(start.admission_state), start.applied.index + 1)
         }
     };

@@ -436,7 +436,7 @@ async fn a_wrong_setting_is_named_and_changes_nothing() {
     for line in [
         "orders: change: config maxmemmory: (not set) -> 100mb",
         "orders: change: config maxmemory: 50mb -> (not set)",
-        "orders: this restarts the master, and no replica can take over",
+        "orders: this change restarts the master, and no replica can take over",
         REFUSAL,
     ] {
         assert!(plan.contains(line), "{plan}");

@@ -36,7 +36,7 @@ pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     let checked = bytes.strip_prefix(&KEY).and_then(<[u8]>::split_first_chunk);
     if checked.is_some_and(|(crc, rest)| u32::from_le_bytes(*crc) != payload_crc(rest)) {
         return Err(Status::data_loss(
-            "a message from another node has a wrong checksum",
+            "a message from another node was damaged in transit: it has a wrong checksum",
         ));
     }
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))

@@ -64,7 +64,7 @@ macro_rules! nonzero {
         /// # Errors
         /// [`InvalidField`] when it is 0.
         pub fn $name(field: &'static str, n: u64) -> Result<$t, InvalidField> {
-            <$t>::new(n).ok_or_else(|| InvalidField::new(field, "must not be 0"))
+            <$t>::new(n).ok_or_else(|| InvalidField::new(field, "is 0 or unset: a bug in the sender"))
         }
     };
 }
@@ -160,7 +160,12 @@ pub fn lineage_from(steps: &[v1::LineageStep]) -> Result<Lineage, InvalidField> 
         .iter()
         .map(lineage_step_from)
         .collect::<Result<Vec<_>, _>>()?;
-    Lineage::from_steps(&steps).ok_or_else(|| InvalidField::new("lineage", "is empty or goes backwards"))
+    Lineage::from_steps(&steps).ok_or_else(|| {
+        InvalidField::new(
+            "lineage",
+            "is an empty or unordered list of replids: a bug or damage",
+        )
+    })
 }
 
 /// Encodes a base's name.
@@ -202,12 +207,17 @@ pub fn base(base: &Base) -> v1::Base {
 /// # Errors
 /// [`InvalidField`] when its replid is malformed, its digest does not have 16 bytes, or its RDB is empty.
 pub fn base_from(base: &v1::Base) -> Result<Base, InvalidField> {
-    let digest: [u8; 16] =
-        base.digest.as_ref().try_into().map_err(|_| {
-            InvalidField::new("base.digest", format!("has {} bytes, not 16", base.digest.len()))
-        })?;
+    let digest: [u8; 16] = base.digest.as_ref().try_into().map_err(|_| {
+        InvalidField::new(
+            "base.digest",
+            format!("has {} bytes, not 16 (bug or damage)", base.digest.len()),
+        )
+    })?;
     if base.bytes == 0 {
-        return Err(InvalidField::new("base.bytes", "must not be 0"));
+        return Err(InvalidField::new(
+            "base.bytes",
+            "is 0, but a base's RDB file is never empty",
+        ));
     }
     Ok(Base {
         name: BaseName {

@@ -212,7 +212,7 @@ impl Capture {
             return Err(EndReason::CaptureLost("the replication link was cut".to_owned()));
         }
         match read {
-            Ok(0) => self.reconnect("the server closed the link"),
+            Ok(0) => self.reconnect("the server closed the replication link"),
             Err(e) => self.reconnect(&e.to_string()),
             Ok(_) => {
                 self.last_received_at = self.env.now();
@@ -272,7 +272,7 @@ impl Capture {
         }
         let silent = silence > SILENCE_MAX;
         if silent && self.buffer.may_read() && matches!(self.source, Source::Link(_)) {
-            self.reconnect("the server sent nothing on the link, not even a PING");
+            self.reconnect("the server sent nothing on the replication link, not even a PING");
         }
         let may_repeat_ack =
             self.acks.should_repeat(self.env.now()) || planted::on("h12_acks_without_commits");

@@ -369,7 +369,7 @@ impl Config {
             (None, Some(Password(password))) => Some(Login::new(user, password.clone())),
             (None, None) if user != DEFAULT_USER => {
                 return Err(format!(
-                    "--upstream-user {user} needs a password: --upstream-password-file"
+                    "--upstream-user {user} needs a password: set --upstream-password-file"
                 ));
             }
             (None, None) => None,

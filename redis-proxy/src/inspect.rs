@@ -79,7 +79,7 @@ impl RefusalCode {
             Some(rule) => (rule.label, rule.why),
             None if self == Self::MANY_SETTINGS => (
                 "a transaction with more than 1,000 changes of users or parameters",
-                "its commit would delay all clients, send the changes as a pipeline",
+                "its commit would delay all clients; send the changes as a pipeline",
             ),
             None if self == Self::NUL => (
                 "a name or an option with a NUL byte",
@@ -153,13 +153,13 @@ const fn rule(command: &'static str, check: Check, label: &'static str, why: &'s
 
 const ROLE: &str = "the journal decides which server is the master, use `redoubt failover`";
 const LINK: &str =
-    "replicas are fed from the journal by redoubt-replay, and `redoubt export` writes an RDB file of it";
+    "replicas are fed from the journal by redoubt-replay, and `redoubt export` writes an RDB file";
 const SLOTS: &str = "the journals decide which shard owns a slot, use `redoubt shards`";
 const STOP: &str = "stop the server and its proxy through their service manager, such as systemd";
 const SET_REPL: &str = "redis.set_repl keeps effects out of the replication stream, so they could be lost";
 /// The reason that the rules for H23 give. On some server versions, a command has a different result if it is replayed later.
 const LATE: &str =
-    "replayed later from the journal, such as after a failover, this command could give a different result";
+    "this command could give a different result when the journal is replayed, such as after a failover";
 
 /// `DEBUG` subcommands that change neither data nor replication.
 const DEBUG_ALLOWED: &[&str] = &[
@@ -225,7 +225,7 @@ static RULES: &[Rule] = &[
         "client",
         Check::ClientKill,
         "CLIENT KILL of the proxy's own connections",
-        "clients depend on them, name a client by its ID or ADDR",
+        "other clients depend on those connections; name one client by its ID or ADDR",
     ),
     rule(
         "client",
@@ -237,7 +237,7 @@ static RULES: &[Rule] = &[
         "module",
         Check::Subcommands(&["load", "loadex", "unload"]),
         "MODULE LOAD",
-        "every server of the cluster must have the same modules, load them where the servers are started",
+        "every server of the cluster must have the same modules; load them in each server's configuration",
     ),
     rule(
         "acl",
@@ -277,7 +277,7 @@ static RULES: &[Rule] = &[
         "acl",
         Check::LimitedUsers(UserLimit::NoRights),
         "changing an ACL user",
-        "a failover would lose it, give the proxy's user +acl|list +acl|setuser +acl|deluser +acl|getuser +acl|users on every server",
+        "a failover would lose it; give the proxy's user +acl|list +acl|setuser +acl|deluser +acl|getuser +acl|users on every server",
     ),
     rule(
         "acl",

@@ -280,7 +280,7 @@ fn register_certificates(
     peers: Option<PeerPort>,
 ) {
     if let Some(PeerPort { server, net, .. }) = peers {
-        reloads.add("the peer port's certificates", move || {
+        reloads.add("the certificates of --peer-listen", move || {
             server.read_again().and_then(|()| net.read_again())
         });
     }

@@ -69,7 +69,7 @@ fn fit_to_open_files(config: &mut Config, files: Option<u64>) {
 /// Waits for SIGTERM or SIGINT.
 async fn wait_for_stop_signal() {
     let Ok(signals) = StopSignals::listen() else {
-        tracing::warn!("can't handle SIGTERM and SIGINT: the proxy can't shut down in order");
+        tracing::warn!("can't handle SIGTERM and SIGINT: they will end the proxy without a clean shutdown");
         return std::future::pending().await;
     };
     signals.wait().await;

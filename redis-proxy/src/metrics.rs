@@ -53,7 +53,7 @@ impl MetricSources {
         );
         page.gauge(
             "failing",
-            "Whether the proxy's probe or the clients' commands keep failing",
+            "Whether the proxy's health checks of its server, or the clients' commands, keep failing",
             service.warning.is_some(),
         );
         let count = |refusal: Refusal| self.durations.refusals[refusal as usize].load(Ordering::Relaxed);
@@ -69,13 +69,13 @@ impl MetricSources {
         );
         page.gauge(
             "reply_bytes",
-            "Replies in memory that count against --reply-bytes-max",
+            "Bytes of replies in memory, which count against --reply-bytes-max",
             self.client_limit.reply_bytes(),
         );
         let settings = server.warnings.settings();
         page.gauge(
             "rdb_unreadable",
-            "Whether the server writes RDB files of a version that can't be compacted",
+            "Whether the server writes an RDB version that Redoubt can't read, which prevents compaction",
             server.warnings.unreadable_rdb.is_some(),
         );
         page.gauges(
@@ -91,7 +91,7 @@ impl MetricSources {
         );
         page.histogram(
             "hold_duration_seconds",
-            "Time from the barrier of a batch of replies to its release",
+            "Time that a batch of replies is held, from learning the server's offset for it until its release",
             &self.durations.holds,
         );
         page.histogram(

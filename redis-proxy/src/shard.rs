@@ -83,7 +83,7 @@ pub(crate) enum Failure {
     /// A later try may succeed.
     #[error("{0}")]
     Interrupted(String),
-    #[error("the move's last phase kept clients of the moving slots waiting for too long")]
+    #[error("copying the last changes of the moving slots would pause their clients for too long")]
     TooSlow,
     /// The move is too slow because of these slots.
     #[error("{}", Dropped::why_slow(.0))]
@@ -119,7 +119,7 @@ impl ShardCell {
     ) -> Result<Arc<Self>, Error> {
         let refusal = |needs: &str| Error::Config(format!("--shard-bus needs {needs}"));
         if split_shard_name(&config.journal).is_none() {
-            return Err(refusal("a shard's name in --journal: see `redoubt shards list`"));
+            return Err(refusal("--journal to name a shard: see `redoubt shards list`"));
         }
         let reader_ports = [
             &config.sentinel,
@@ -129,7 +129,7 @@ impl ShardCell {
         ];
         if reader_ports.into_iter().any(Option::is_some) {
             return Err(refusal(
-                "a cell without Sentinel and stale-reads ports, which cluster clients don't use",
+                "the Sentinel and stale-reads ports to be off: cluster clients don't use them",
             ));
         }
         let replay = config.replay.parse::<SocketAddr>().ok();

@@ -115,7 +115,9 @@ async fn accept(env: Env, listener: UnixListener, sender: mpsc::Sender<(Request,
                 }
             }
             Err(e) => {
-                let refusal = Err(format!("the supervisor can't parse the request: {e}"));
+                let refusal = Err(format!(
+                    "`dev up` can't parse the request (another version?): {e}"
+                ));
                 client.respond(&env, &refusal.into()).await;
             }
         }
@@ -151,10 +153,10 @@ pub(crate) async fn send_request(
     let mut stream = match UnixStream::connect(socket_in(&dir)).await {
         Ok(stream) => stream,
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return Ok(None),
-        Err(e) => return Err(Failure::at("connect to the supervisor of", paths.dir())(e)),
+        Err(e) => return Err(Failure::at("connect to `dev up` in", paths.dir())(e)),
     };
     let went_away = format!(
-        "the supervisor of {} closed the connection",
+        "the `redoubt dev up` process of {} closed the connection",
         paths.dir().display()
     );
     let connection_lost = |e: io::Error| Failure::failed(format!("{went_away}: {e}"));

@@ -250,7 +250,7 @@ impl Core {
         if member.state != ProcessState::Spawning
             && let Some(ticket) = member.start_ticket.take()
         {
-            let why = format!("{} was stopped by another request", member.name);
+            let why = format!("{} was stopped while this start was pending", member.name);
             self.actions.push(Action::Respond(ticket, Err(why)));
         }
         self.advance(now);

@@ -176,7 +176,7 @@ impl Layout {
         let last = u16::MAX - span;
         if port_base == 0 || port_base > last {
             return Err(format!(
-                "--port-base must be 1 to {last}, because the cluster uses up to {span} ports above it, not {port_base}"
+                "--port-base must be 1 to {last} (the cluster uses up to {span} ports above it), but is {port_base}"
             ));
         }
         Ok(Layout {

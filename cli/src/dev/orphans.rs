@@ -84,7 +84,7 @@ pub(crate) async fn stop_all(env: &Env, paths: &Paths) -> Result<bool, Failure> 
         for orphan in &of_kind {
             let pid = orphan.identity.pid;
             output::note(&format!(
-                "{} (pid {pid}) was left running by a supervisor that was killed; ending it",
+                "{} (pid {pid}) is left over from a `redoubt dev up` that was killed; stopping it",
                 orphan.name
             ));
             if proc::is_alive(files, &orphan.identity) {
@@ -102,7 +102,7 @@ pub(crate) async fn stop_all(env: &Env, paths: &Paths) -> Result<bool, Failure> 
                 proc::kill_with_forks(pid);
                 if !is_gone_within(env, identity, KILL_WAIT).await {
                     return Err(Failure::failed(format!(
-                        "{name} (pid {pid}) can't be ended, not even by SIGKILL: end it, then try again"
+                        "{name} (pid {pid}) still runs after SIGKILL, and may be stuck in I/O: try again when it is gone"
                     )));
                 }
             }

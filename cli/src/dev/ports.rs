@@ -35,7 +35,7 @@ async fn check_one(env: &Env, name: &str, port: u16) -> Result<(), Failure> {
             let holder = holder(env.files().as_ref(), port);
             let holder = holder.unwrap_or_else(|| "an unknown process".to_owned());
             Err(Failure::failed(format!(
-                "port {port} of {name} is taken by {holder}: end it, or choose other ports with --port-base (and another \
+                "port {port}, which {name} needs, is taken by {holder}: stop that process, or choose other ports with --port-base (and another \
                  --dir)"
             )))
         }

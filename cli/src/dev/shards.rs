@@ -73,7 +73,7 @@ pub(super) async fn create(
         if map.record(&dataset.shard_name(number)?).is_none() {
             let added = dataset.add(number).await?;
             output::note(&format!(
-                "  {added} is new, and gets its slots from `redoubt shards rebalance {DATASET}`"
+                "  {added} is new and has no slots yet: run `redoubt shards rebalance {DATASET}`"
             ));
         }
     }

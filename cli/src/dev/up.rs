@@ -65,7 +65,7 @@ fn enable_tls(env: &mut Env, paths: &Paths, programs: &mut Programs) -> Result<(
     let variables = admin.variables().into_iter();
     let variables: Vec<_> = variables.map(|(name, file)| format!("{name}={file}")).collect();
     output::note(&format!(
-        "The journal's nodes speak TLS. For `redoubt`:\n  export {}",
+        "The journal nodes use TLS. Before you run other `redoubt` commands, set:\n  export {}",
         variables.join(" ")
     ));
     programs.add_args(ComponentKind::Journal, certificates.node.arguments());

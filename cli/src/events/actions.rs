@@ -89,7 +89,7 @@ impl Actions {
     pub(super) fn note_missing(&self) {
         for (node, why) in self.missing.take() {
             output::note(&format!(
-                "warning: the admin actions of {node} are missing: {why}. Search that node's log for `admin action`"
+                "warning: the admin actions of {node} are missing from this list: {why}. Search that node's log for `admin action`"
             ));
         }
     }

@@ -38,8 +38,11 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: Deletion) -> Result<(),
     };
     if repeated != name.as_str() {
         return Err(Failure::failed(match repeated.as_str() {
-            "" => format!("nothing was deleted: type the name again, or add --confirm {name}"),
-            other => format!("nothing was deleted: {other:?} is not {:?}", name.as_str()),
+            "" => format!("nothing was deleted: confirm by typing the name, or add --confirm {name}"),
+            other => format!(
+                "nothing was deleted: you typed {other:?} instead of {:?}",
+                name.as_str()
+            ),
         }));
     }
     if let Some(path) = &export {
@@ -100,9 +103,9 @@ fn describe_journal(journal: &ListedJournal) -> bool {
     ));
     let writer = copy.writer.as_ref().filter(|writer| may_be_live(writer));
     match writer {
-        None => output::note("It has no live writer."),
+        None => output::note("No proxy is writing to this journal."),
         Some(writer) => output::note(&format!(
-            "warning: its writer {} {} live, and will stop serving. For a complete export, stop the journal's proxies first.",
+            "warning: the journal's writer {} {} live; the deletion stops its service. For a complete export, stop the journal's proxies first.",
             writer.holder_name,
             if writer.lease_remaining.is_some() {
                 "is"
@@ -117,10 +120,10 @@ fn describe_journal(journal: &ListedJournal) -> bool {
 async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
     // If stdin is a pipe, its first line is the journal's name, as the confirmation. A prompt here would read that line as a file name.
     if !io::stdin().is_terminal() {
-        output::note("For a last export, add --export FILE.");
+        output::note("To save the data as an RDB file before the deletion, add --export FILE.");
         return Ok(None);
     }
-    let file = prompt(env, "RDB file for a last export (empty for none): ").await?;
+    let file = prompt(env, "Save the data to this RDB file first (Enter to skip): ").await?;
     Ok((!file.is_empty()).then(|| file.into()))
 }
 

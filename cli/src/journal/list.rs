@@ -89,7 +89,7 @@ fn troubles(journal: &ListedJournal) -> Vec<String> {
         .map(|(node, why)| format!("{node}: {why}"));
     let unwell = journal.copies.iter().filter_map(|copy| {
         let why = match copy.condition.as_str() {
-            _ if copy.cluster.is_none() => "its copy has not joined the journal's Raft group yet".to_owned(),
+            _ if copy.cluster.is_none() => "this node has not joined the journal's Raft group yet".to_owned(),
             "" | "well" => return None,
             condition => format!("its disk reports the condition `{condition}`"),
         };

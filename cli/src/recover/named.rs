@@ -155,7 +155,7 @@ impl NamedJournal {
             self.furthest
                 .as_ref()
                 .filter(|dir| *dir != first)
-                .map(|dir| format!("{dir} has more writes of journal {name}")),
+                .map(|dir| format!("{dir} has more writes of journal {name} than the first directory")),
             base.map(|base| {
                 format!("journal {name} lacks its base {base}: copy the base's two files from another node")
             }),

@@ -208,12 +208,12 @@ fn describe_pauses(source: &JournalName, answer: Result<Answer, Error>) -> Vec<S
     };
     let about = |pause: Duration| format!("about {:.1} s", pause.as_secs_f64().max(0.1));
     let mut lines = vec![format!(
-        "{source}: {} for each batch of slots",
+        "{source}: {} pause for each batch of slots that moves",
         about(answer.pause)
     )];
     lines.extend(answer.slow_slots.iter().map(|slow| {
         let (slot, pause, size) = (slow.slot, about(slow.pause), output::size(slow.bytes));
-        format!("{source}: {pause} for slot {slot}, if clients write its large keys ({size})")
+        format!("{source}: {pause} pause for slot {slot}, if clients write its large keys ({size})")
     }));
     if answer.measured_keys < answer.keys {
         let (measured, keys) = (answer.measured_keys, answer.keys);

@@ -47,7 +47,7 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
             if !cell.differs.is_empty() {
                 let settings = cell.differs.join(", ");
                 text.push_str(&format!(
-                    "\n {} and the writer differ in these settings: {settings}",
+                    "\n {} and the serving cell differ in these settings: {settings}",
                     cell.name
                 ));
             }
@@ -146,7 +146,10 @@ fn head(view: &View, columns: Option<u16>) -> String {
             table.add_row(["compaction", &text]);
         }
         for replica in &status.differing {
-            table.add_row(["ALARM", &format!("{replica} DIFFERS from the journal")]);
+            table.add_row([
+                "ALARM",
+                &format!("the data of replica {replica} DIFFERS from the journal"),
+            ]);
         }
     }
     for (label, text) in view.journals.iter().flat_map(Summary::rows) {
@@ -240,7 +243,7 @@ fn adoption(view: &View) -> Option<String> {
             Some(format!("{} is being adopted: NOTHING IS DURABLE YET", r.address))
         }
         ADOPTING | ADOPTED => Some(format!(
-            "the journal replicates from {}: writes to that server are not durable until they go through a proxy",
+            "the journal is copying the Redis at {}: writes to that server are not durable until they go through a proxy",
             r.address
         )),
         _ => None,

@@ -45,7 +45,7 @@ pub(crate) async fn run(client: &Client, endpoints: &[String], output: Output) -
     let confirmed = client.describe(REQUEST_TIMEOUT).await;
     let confirmed = confirmed.map_err(|e| cause_of(&e));
     let confirmed = confirmed
-        .map_err(|why| Failure::unchecked(format!("no quorum confirms where the journal ends: {why}")))?;
+        .map_err(|why| Failure::unchecked(format!("can't verify: no quorum confirms the tail: {why}")))?;
     let (until, chain) = (confirmed.position.tail, confirmed.position.tail_chain);
     let bars = MultiProgress::new();
     let nodes = join_all(endpoints.iter().map(|e| check(client, e, until, chain, &bars))).await;

@@ -144,13 +144,13 @@ fn print(path: &Path, view: &DirectoryCheckView) {
             path.display()
         ));
         output::line(&format!(
-            "  {} bytes of editlogs, the log ends at record {}, its committed part at record {}",
+            "  {} bytes of editlogs; {} records were written so far, of which {} are known to be committed",
             view.bytes, view.log_end, view.committed_end
         ));
     }
     if let (Some(tail), Some(chain), Some(txid)) = (view.tail, &view.chain, view.txid) {
         output::line(&format!(
-            "  journal up to offset {tail}, txid {txid}, chain {chain}"
+            "  journal up to offset {tail}, transaction number {txid}, chain (checksum) {chain}"
         ));
     }
     for problem in &view.damage {

@@ -139,7 +139,7 @@ pub enum Command {
 
 /// The error for bytes that are not a valid command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a log entry can't be read: {0}")]
+#[error("an entry of the journal can't be read (it is damaged, or another release wrote it): {0}")]
 pub struct DecodeError(String);
 
 pub(super) mod kind {
@@ -305,7 +305,7 @@ impl Command {
                     1 => Some(r.name()?),
                     other => {
                         return Err(DecodeError(format!(
-                            "a flag in the entry is {other}, but must be 0 or 1"
+                            "a yes/no field in the entry is {other}, but must be 0 or 1"
                         )));
                     }
                 },
@@ -318,7 +318,7 @@ impl Command {
             kind::CATALOG => Command::Catalog(r.catalog_change()?),
             other => {
                 return Err(DecodeError(format!(
-                    "the entry's kind {other} is unknown or its content is malformed; a newer release may have written it"
+                    "the entry's kind {other} is unknown or its content is malformed"
                 )));
             }
         };
@@ -396,8 +396,7 @@ impl CommandReader {
     }
 
     fn holder(&mut self) -> Result<HolderId, DecodeError> {
-        HolderId::new(self.u64()?)
-            .ok_or_else(|| DecodeError("the entry has the invalid lease holder 0".into()))
+        HolderId::new(self.u64()?).ok_or_else(|| DecodeError("the entry has the invalid writer id 0".into()))
     }
 
     fn replid(&mut self) -> Result<ReplId, DecodeError> {
@@ -437,7 +436,7 @@ impl CommandReader {
         // catalog.
         let fully_understood = change.filter(|change| change.to_wire().encode_to_vec() == bytes);
         fully_understood
-            .ok_or_else(|| DecodeError("a change of the list of named journals is malformed".into()))
+            .ok_or_else(|| DecodeError("its change to the list of named journals is invalid".into()))
     }
 
     fn text(&mut self) -> Result<String, DecodeError> {

@@ -89,7 +89,7 @@ pub enum Refused {
         released: bool,
     },
     /// No writer has that epoch yet.
-    #[error("epoch {0} was never granted to a writer")]
+    #[error("the request names epoch {0}, but that epoch was never granted to a writer")]
     NeverGranted(Epoch),
     /// The leader decided that the lease had expired, but the writer renewed the lease before this entry was applied.
     #[error("the claim for the lease failed, because the current writer renewed the lease first")]
@@ -119,10 +119,10 @@ pub enum Refused {
         found: u32,
     },
     /// The payload consists neither of whole transactions nor of a fragment of one transaction.
-    #[error("the append holds neither whole transactions nor a fragment of one: {0}")]
+    #[error("the writer's append is refused as malformed (a bug in the writer): {0}")]
     Framing(String),
     /// The session's offset is not the tail.
-    #[error("the writer's session begins at offset {at}, but the journal's tail is at {tail}")]
+    #[error("the writer can't begin to write at offset {at}, because the journal's tail is at {tail}")]
     SessionNotAtTail {
         /// The session's offset.
         at: Offset,

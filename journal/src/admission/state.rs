@@ -312,7 +312,7 @@ impl Admission {
 
     fn record_lineage(&mut self, step: &LineageStep) -> Result<AdmissionOutcome, Refused> {
         let epoch = step.epoch.ok_or_else(|| {
-            Refused::Lineage("the request to record a new replid lacks the writer's epoch".into())
+            Refused::Lineage("the request to record a new replid lacks the writer's epoch (a bug)".into())
         })?;
         self.current_writer(epoch)?;
         let tail = self.position.tail;
@@ -339,7 +339,7 @@ impl Admission {
         let named = |name: Option<BaseName>| name.map_or("none".to_owned(), |name| name.to_string());
         if current != *previous && !planted::on("h19_any_base") {
             return refused(format!(
-                "it was made from {}, but the journal's base is {}",
+                "it was made from base {}, but the journal's base is now {}",
                 named(*previous),
                 named(current)
             ));
@@ -362,7 +362,7 @@ impl Admission {
             }
             Some(end) if base.at() > end => {
                 return refused(format!(
-                    "its offset lies beyond the end of its replid {}, which ends at {end}; the journal's tail is {tail}",
+                    "it is ahead of the journal, which holds the data of replid {} only up to offset {end}; the journal's tail is {tail}",
                     base.replid
                 ));
             }
@@ -511,7 +511,7 @@ impl Admission {
         };
         if !fits || (whole && last_end != payload.len()) {
             return Err(Refused::Framing(format!(
-                "the append completes {transactions} transactions in {} bytes, the last one at byte {last_end}, and begins {}",
+                "it must be whole transactions or a part of one, but it ends {transactions} in {} bytes (the last at byte {last_end}) and begins {}",
                 payload.len(),
                 if at_boundary {
                     "between two transactions"

@@ -117,14 +117,14 @@ impl BaseChecker {
         let record = record.ok_or(ReadError::NotFound { index: log_index })?;
         let Ok(Command::Append(entry)) = Command::decode(&record.payload) else {
             return Err(contradiction(
-                "this node's log entry holds no stream data, although the log's index says that it does",
+                "this node's log index points to an entry without Redis commands (damage or a bug)",
             ));
         };
         let before = at
             .since(entry.start)
             .and_then(|n| entry.payload.get(..n as usize));
         let before =
-            before.ok_or_else(|| contradiction("the index of this node's log points to the wrong entry"))?;
+            before.ok_or_else(|| contradiction("this node's log index is wrong (damage or a bug)"))?;
         // Count the transactions that ended before this entry. A transaction that began earlier and continues in this entry is not counted.
         let mut transactions = index.first_txid.get() - 1;
         let mut scanner = StreamScanner::with_db(index.db);
@@ -132,7 +132,9 @@ impl BaseChecker {
             || scanner.scan(before, |_| transactions += 1).is_err()
             || !scanner.at_boundary()
         {
-            return Err(contradiction("the base would end inside a transaction"));
+            return Err(contradiction(
+                "the base's offset is inside a transaction, so it is invalid",
+            ));
         }
         Ok(StreamPosition {
             chain: entry.chain.extend(before),
@@ -161,7 +163,7 @@ impl BaseChecker {
         };
         if in_log != in_manifest {
             return Err(BaseCheckError::Lies(format!(
-                "the base's manifest has {in_manifest:?} at offset {}, but the log has {in_log:?}",
+                "the base does not match the journal: it claims {in_manifest:?} at offset {}, but the log has {in_log:?}",
                 base.at()
             )));
         }

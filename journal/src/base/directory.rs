@@ -219,7 +219,7 @@ impl BaseDirectory {
             return Ok(None);
         }
         if self.held.contains_key(&base.name) {
-            let why = "this node already holds a base with this name and a different manifest".to_owned();
+            let why = "this node already holds a base with this name and different metadata".to_owned();
             return Err(PutError::Bad { name: base.name, why });
         }
         // Allow one transfer per file. Otherwise the first transfer could publish the base while the second is still writing to it.

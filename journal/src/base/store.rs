@@ -28,7 +28,7 @@ pub struct Incoming {
 }
 
 fn worker_ended_error() -> io::Error {
-    io::Error::other("the thread that stores the bases has stopped")
+    io::Error::other("this node's thread that stores the bases has stopped: restart the node")
 }
 
 impl BaseStore {

@@ -152,7 +152,8 @@ impl<'a> Lifecycle<'a> {
             // Don't reopen the copy if its Raft instance did not stop cleanly. The old instance could still cast a vote that the new
             // instance doesn't know of (H5).
             CloseReason::ForRepair if !is_clean => Err(NodeError::Raft(
-                "its shutdown failed, so the log can't be repaired in this process. Restart the node".into(),
+                "the shutdown was not clean, so the repair of the damaged log can't begin. Restart the node"
+                    .into(),
             )),
             closed => Ok(closed),
         }
@@ -187,7 +188,7 @@ impl<'a> Lifecycle<'a> {
                 if let Err(why) = copy.join_cluster(seed).await {
                     return NodeError::Raft(why);
                 }
-                tracing::info!(id = %identity.node, "this node has a new copy of the journal");
+                tracing::info!(id = %identity.node, "this node has created its own copy of the journal");
             }
             // Wait for a new catalog or a new invitation. `changed` cannot fail here, because both senders outlive this loop.
             tokio::select! {

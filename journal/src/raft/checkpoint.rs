@@ -162,7 +162,7 @@ impl Checkpoint {
             }
             tracing::warn!(
                 index,
-                "a checkpoint is damaged or belongs to another log: the node uses an older one"
+                "a cached summary of the log is damaged or from another log: the node uses an older one, and loses no data"
             );
             max_index = index.checked_sub(1)?;
         }

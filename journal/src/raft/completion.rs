@@ -10,5 +10,5 @@ pub(super) async fn wait_for_completion(submit: impl FnOnce(Done)) -> io::Result
     // The receiver is gone only if the caller has stopped waiting.
     submit(Box::new(move |result| drop(tx.send(result))));
     rx.await
-        .unwrap_or_else(|_| Err(io::Error::other("the storage thread has stopped")))
+        .unwrap_or_else(|_| Err(io::Error::other("this node's storage thread has stopped")))
 }

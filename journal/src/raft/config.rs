@@ -84,7 +84,9 @@ pub enum NodeError {
     #[error("{0}")]
     Twin(String),
     /// This version can't read the state at the log's beginning.
-    #[error("the checkpoint at the start of the trimmed log is damaged, or a newer release wrote it")]
+    #[error(
+        "the log can't be opened: the summary of its trimmed part is damaged, or a newer release wrote it"
+    )]
     Beginning,
     /// The bases can't be opened.
     #[error("the bases can't be opened: {0}")]

@@ -88,7 +88,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             // Read the offending record alone to get its error.
             self.read(read_end, read_end + 1, u64::MAX).await?;
             return Err(io::Error::other(format!(
-                "reading the log stopped at entry {read_end}, before the requested end {end}"
+                "reading the log stopped at entry {read_end}, before the requested end {end} (damage or a bug)"
             )));
         }
         Ok(entries)

@@ -231,7 +231,7 @@ impl QuorumReads {
         match (response.read, response.refused) {
             (Some(read), None) => Ok(log_id_from_wire(&read)),
             (_, why) => Err(ProposeError::NotReady(
-                why.unwrap_or_else(|| "the leader's answer is empty".into()),
+                why.unwrap_or_else(|| "the leader's answer is empty (a bug)".into()),
             )),
         }
     }

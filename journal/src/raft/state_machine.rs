@@ -105,7 +105,7 @@ impl JournalState {
         let (index, next) = (entry.log_id.index, self.next_index());
         if index != next {
             return Err(io::Error::other(format!(
-                "can't apply log entry {index}, because entry {next} must come next"
+                "the log has a gap (damage or a bug): can't apply log entry {index}, because entry {next} must come next"
             )));
         }
         self.since_checkpoint.entries += 1;
@@ -431,7 +431,7 @@ impl StateMachine {
             .filter(|c| c.applied == upto);
         let Some(checkpoint) = built else {
             return Err(io::Error::other(format!(
-                "can't trim the log up to entry {upto}, because no Raft snapshot exists there"
+                "can't trim the log up to entry {upto}, because the journal's state at that entry was not saved (a bug)"
             )));
         };
         start_log_after(&self.storage, &checkpoint).await?;
@@ -447,7 +447,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let current = lock(&self.snapshots).build().ok_or_else(|| {
-            io::Error::other("can't build a Raft snapshot, because the log has never been trimmed")
+            io::Error::other("Raft wants the log's trimmed part, but nothing was trimmed (a bug)")
         })?;
         Ok(snapshot_of(current))
     }

@@ -220,14 +220,14 @@ pub(crate) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
 
 pub(crate) fn entry_from_wire(entry: v1::RaftEntry) -> io::Result<Entry> {
     let id = entry.id.as_ref();
-    let id = id.ok_or_else(|| io::Error::other("a Raft entry has no id"))?;
+    let id = id.ok_or_else(|| io::Error::other("another node sent a log entry without an id (a bug)"))?;
     let kind = match entry.kind {
         WIRE_BLANK => RecordKind::Blank,
         WIRE_NORMAL => RecordKind::Normal,
         WIRE_MEMBERSHIP => RecordKind::Membership,
         other => {
             return Err(io::Error::other(format!(
-                "a Raft entry has the unknown kind {other}"
+                "another node sent a log entry of the unknown kind {other}: it may run a newer release, so upgrade this node"
             )));
         }
     };

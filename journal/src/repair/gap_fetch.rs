@@ -109,7 +109,7 @@ impl GapFetch {
             let record = entry_to_disk(&entry);
             if record.id.index != index || self.last().is_some_and(|last| record.id.term < last.term) {
                 return Err(format!(
-                    "the peer's record {:?} does not follow {:?}",
+                    "the peer's record {:?} can't be used for the repair: it does not follow the previous record {:?}",
                     record.id,
                     self.last()
                 ));
@@ -147,7 +147,7 @@ impl GapFetch {
         let needed = end.max(self.later_term_at.map_or(0, |index| index + 1));
         if !by_term && response.committed_end < needed {
             return Err(format!(
-                "the repair waits for records to be committed: the peer has committed those below {}, not all below {needed}",
+                "the repair waits for records to be committed: the peer has committed {} records, and {needed} are needed",
                 response.committed_end
             ));
         }

@@ -117,7 +117,7 @@ pub(crate) struct Access {
 }
 
 fn unknown_caller() -> Status {
-    Status::permission_denied("the node can't identify the caller")
+    Status::permission_denied("request refused: the node can't identify the caller (a bug)")
 }
 
 impl Access {

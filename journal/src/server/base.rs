@@ -175,7 +175,10 @@ pub(crate) async fn next_part(parts: &mut Streaming<v1::PutBaseRequest>) -> Next
 
 async fn begin(copy: &JournalCopy, part: Option<Part>) -> Result<Option<Incoming>, v1::Refusal> {
     let Some(Part::Start(start)) = part else {
-        return Err(invalid_field("start", "must come first"));
+        return Err(invalid_field(
+            "start",
+            "must be the first message of a base's upload",
+        ));
     };
     check(copy, &start.cluster_id, &start.journal)?;
     let base = decode_base(start.base.as_ref())?;
@@ -252,7 +255,7 @@ pub(crate) fn offer(open: &OpenCopy, r: v1::OfferFoldRequest) -> Result<bool, v1
     if !is_short(&r.replay) || !names(&r.differing) {
         return Err(invalid_field(
             "replay",
-            "or its list of differing replicas is too long",
+            "is too long, or the report's list of replicas that differ from the journal is too long",
         ));
     }
     let message: String = r.message.chars().take(TEXT_BYTES_MAX).collect();

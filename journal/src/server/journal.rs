@@ -104,7 +104,10 @@ fn check_report(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
     check_count("replicas", &r.replicas, REPLICAS_MAX)?;
     check_count("differing", &r.differing, DIFFERING_MAX)?;
     if r.warnings.len() > WARNINGS_MAX || r.warnings.iter().any(|text| text.len() > WARNING_BYTES_MAX) {
-        return Err(InvalidField::new("warnings", "are too many or too long"));
+        return Err(InvalidField::new(
+            "warnings",
+            "has too many texts, or one is too long",
+        ));
     }
     for address in &r.differing {
         check_length("differing", address, ADDRESS_BYTES_MAX)?;

@@ -36,9 +36,7 @@ fn member_address(host: &Host) -> Option<String> {
 fn problem(caller: &Caller, names: &[String], host: &str) -> Option<String> {
     let is_wildcard = host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
     let cause = if !caller.may(Role::Node) {
-        format!(
-            "other programs will refuse this node because of its certificate: {caller}, and a node needs the role node"
-        )
+        format!("other programs will refuse this node: {caller}, and a node needs the role node")
     } else if !is_wildcard && !names.iter().any(|name| covers(name, host)) {
         format!(
             "programs that connect to {host} refuse this node: its certificate names only the hosts {names:?}"

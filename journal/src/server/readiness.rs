@@ -89,7 +89,7 @@ impl Readiness {
             Ok::<(), String>(())
         };
         let checked = self.host.env.timeout(RPC_DEADLINE, checks).await;
-        checked.unwrap_or_else(|_| Err("a named journal has not caught up".to_owned()))
+        checked.unwrap_or_else(|_| Err("a named journal has not caught up on this node".to_owned()))
     }
 
     async fn check_named(&self, number: u64) -> Result<(), String> {

@@ -68,7 +68,7 @@ fn wrong_journal_refusal(copy: &JournalCopy, journal: &str) -> v1::Refusal {
     let is_listed = entries.any(|entry| entry.name.as_str() == journal);
     let why = match copy.consensus.role() {
         _ if !copy.journal().is_default() => {
-            format!("this stream is for the journal {ours:?}, not {journal:?}")
+            format!("this gRPC stream was opened for the journal {ours:?}, not {journal:?}")
         }
         RaftRole::NotBootstrapped => return proposal_refusal(ProposeError::NotBootstrapped),
         role if role == RaftRole::Learner || is_listed => {

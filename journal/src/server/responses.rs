@@ -96,7 +96,7 @@ pub(crate) fn unexpected_outcome(outcome: &AdmissionOutcome) -> v1::Refusal {
         AdmissionOutcome::Refused(r) => admission_refusal(r),
         other => refusal(
             Reason::NotReady,
-            format!("the request had an unexpected outcome in the log: {other:?}"),
+            format!("bug: the request had an unexpected outcome in the Raft log: {other:?}"),
         ),
     }
 }

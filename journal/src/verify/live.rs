@@ -120,7 +120,7 @@ impl LiveCheck {
         if !matches!(self.copy.env().timeout(CATCH_UP_TIMEOUT, reached).await, Ok(true)) {
             let tail = self.copy.progress().borrow().tail;
             return Err(Found::Unchecked(format!(
-                "the node has reached only offset {tail}, so it can't be checked up to {until}"
+                "the node has reached only offset {tail}, so its copy can't be checked up to offset {until}"
             )));
         }
         // Start at the log's beginning. The trimmed part can't be read, so trust the base that covers it.
@@ -128,7 +128,7 @@ impl LiveCheck {
             let (from, chain) = self.copy.begins_at();
             if from > until {
                 return Err(Found::Unchecked(format!(
-                    "the log was trimmed beyond offset {until} during the check"
+                    "the editlogs up to offset {until} were trimmed during the check: run it again"
                 )));
             }
             match self.extend_chain(from, chain, until).await {

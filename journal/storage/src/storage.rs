@@ -196,7 +196,7 @@ impl Storage {
     pub fn append(&self, records: Vec<LogRecord>, done: Done) {
         if let Some(r) = records.iter().find(|r| r.payload.len() > PAYLOAD_BYTES_MAX) {
             let message = format!(
-                "record {} has {} bytes, more than {PAYLOAD_BYTES_MAX}",
+                "record {} is too large to store: {} bytes, more than {PAYLOAD_BYTES_MAX}",
                 r.id.index,
                 r.payload.len()
             );
@@ -287,8 +287,9 @@ impl Storage {
     pub fn save_identity(&self, identity: Identity, done: Done) {
         let bytes = encode_identity(&identity).len();
         if bytes > SLOT_PAYLOAD_BYTES_MAX {
-            let message =
-                format!("the node's identity has {bytes} bytes, more than {SLOT_PAYLOAD_BYTES_MAX}");
+            let message = format!(
+                "the file `identity` would have {bytes} bytes; the limit is {SLOT_PAYLOAD_BYTES_MAX}"
+            );
             return done(Err(io::Error::new(io::ErrorKind::InvalidInput, message)));
         }
         self.submit(Op::Identity(Box::new(identity), done));

@@ -38,6 +38,6 @@ where
         started?;
         result_receiver
             .await
-            .map_err(|_| io::Error::other("a job on a disk worker thread panicked"))
+            .map_err(|_| io::Error::other("bug: a job on a disk worker thread panicked"))
     }
 }

@@ -407,7 +407,7 @@ impl JournalArchive {
         let path = self.base_path(name, MANIFEST);
         let base = format::open_base(&self.read_object(&path).await?).map_err(|e| format_error(&path, e))?;
         if base.name != *name {
-            let error = FormatError::Invalid(format!("the manifest belongs to base {}", base.name));
+            let error = FormatError::Invalid(format!("it describes another base, {}", base.name));
             return Err(format_error(&path, error));
         }
         Ok(base)

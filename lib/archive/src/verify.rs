@@ -113,7 +113,7 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
         for (i, name) in names.iter().enumerate() {
             if let Some(position) = position.filter(|position| position.at != *name) {
                 let problem = format!(
-                    "the archived stream ends at offset {}, and continues only at {name}",
+                    "an object is missing: the archived stream ends at offset {}, and continues only at {name}",
                     position.at
                 );
                 self.found.damage.push(problem);
@@ -157,7 +157,7 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
         }
         if let Some(end) = slot_record_end.filter(|end| *end < self.found.end) {
             let problem = format!(
-                "the archive has no slot record (hash slots) after offset {end}: upgrade the shard's replays"
+                "the archive has no slot record (the list of the shard's hash slots) after offset {end}: upgrade the shard's replays"
             );
             self.found.damage.push(problem);
         }
@@ -199,7 +199,7 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
             };
         }
         let is_whole = position == end && scanner.at_boundary();
-        Ok((!is_whole).then(|| format!("it ends at {position:?}, but its header says {end:?}")))
+        Ok((!is_whole).then(|| format!("its data ends at {position:?}, but its header says {end:?}")))
     }
 
     /// Advances `position` through the entries of `chunk`. Whenever a transaction ends at the offset of a base, the function compares that
@@ -303,7 +303,7 @@ fn check_continuity<'a>(
     position: &Place,
     scanner: &StreamScanner,
 ) -> Result<&'a v1::Entry, String> {
-    let actual = entry.entry.as_ref().ok_or("an entry is empty")?;
+    let actual = entry.entry.as_ref().ok_or("an archived entry is empty")?;
     let claimed = (
         actual.start,
         Chain::from_u64(actual.chain),

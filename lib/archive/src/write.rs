@@ -59,7 +59,7 @@ enum WriteError {
     #[error(transparent)]
     Gather(#[from] GatherError),
     #[error(
-        "the journal begins at offset {0}, after the archive's end, and no node holds a base to continue from"
+        "archiving can't continue: the journal begins at offset {0}, after the archive's end, and no node holds a base to continue from"
     )]
     NoBase(Offset),
     #[error(
@@ -217,7 +217,7 @@ impl ArchiveWriter {
             PutPolicy::CreateOnly
         } else {
             tracing::warn!(
-                "the store overwrites objects despite If-None-Match, so only one replay archives there at a time, and the others stand \
+                "the object store ignores conditional writes (If-None-Match), so only one replay archives there at a time, and the others stand \
                  by (docs/guides/archive.md)"
             );
             self.state.send_modify(|state| state.standby = true);

@@ -51,7 +51,7 @@ impl BaseReader {
             let expected = self.base.name.checksum;
             return match self.checksum {
                 Some(found) if found.get() != expected => Err(ClientError::Unavailable(format!(
-                    "base {} was read with the wrong checksum {:016x}",
+                    "the download of base {} is damaged: it has the wrong checksum {:016x}",
                     self.base.name,
                     found.get()
                 ))),
@@ -118,7 +118,7 @@ impl BaseReader {
                 let (from, at) = (chunk.from, self.at);
                 let end = from.saturating_add(chunk.bytes.len() as u64);
                 if from != at || chunk.bytes.is_empty() || end > self.base.bytes {
-                    let why = format!("the node sent bytes {from}..{end} of a base, but byte {at} was next");
+                    let why = format!("bug: the node sent a base's bytes {from}..{end}; byte {at} was due");
                     return Err(NodeError::fault(why));
                 }
                 if payload_crc(&chunk.bytes) != chunk.crc {
@@ -357,7 +357,7 @@ impl Client {
                 Some(offer_fold_response::Outcome::Yours(may_compact)) => Ok(may_compact),
                 Some(offer_fold_response::Outcome::Refused(r)) => Err(NodeError::refused(&r)),
                 None => Err(NodeError::fault(
-                    "the node's answer to the compaction offer (OfferFold) is empty",
+                    "the node did not say whether this program may compact the journal: its version may differ",
                 )),
             }
         };

@@ -113,7 +113,7 @@ impl Client {
             match nodes.call(timeout, journal.hand_over(request)).await?.outcome {
                 Some(Outcome::To(cell)) => Ok(convert::cell(&cell)?),
                 Some(Outcome::Refused(refused)) => Err(NodeError::refused(&refused)),
-                None => Err(NodeError::fault("the node's answer to HandOver is empty")),
+                None => Err(NodeError::fault("the node's answer to the failover is empty")),
             }
         };
         self.call_leader(deadline, send_request).await

@@ -376,7 +376,9 @@ impl Client {
                 Ok(Description { confirmed, ..found })
             }
             Some(describe_response::Outcome::Refused(r)) => Err(NodeError::refused(&r)),
-            None => Err(NodeError::fault("the node's answer to Describe is empty")),
+            None => Err(NodeError::fault(
+                "the node's status answer is empty: check its version",
+            )),
         }
     }
 

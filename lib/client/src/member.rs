@@ -106,7 +106,7 @@ impl Client {
                 Some(Outcome::GoesOn(text)) => Ok(Replacing::GoesOn(printable(&text))),
                 Some(Outcome::Done(_)) => Ok(Replacing::Done),
                 Some(Outcome::Refused(r)) => Err(NodeError::refused(&r)),
-                None => Err(NodeError::fault("the node's answer to ReplaceMember is empty")),
+                None => Err(NodeError::fault("the node's answer to `member replace` is empty")),
             }
         };
         self.call_leader(deadline, send_request).await
@@ -133,7 +133,7 @@ impl Client {
                 Some(Outcome::GoesOn(text)) => Ok(Replacing::GoesOn(printable(&text))),
                 Some(Outcome::Done(_)) => Ok(Replacing::Done),
                 Some(Outcome::Refused(r)) => Err(NodeError::refused(&r)),
-                None => Err(NodeError::fault("the node's answer to ChangeMember is empty")),
+                None => Err(NodeError::fault("the node's answer to a member change is empty")),
             }
         };
         self.call_leader(deadline, send_request).await

@@ -63,7 +63,7 @@ impl Client {
             match self.inner.nodes.call(timeout, rpc).await?.outcome {
                 Some(Outcome::Grant(g)) => Ok(convert::grant(&g, sent_at)?),
                 Some(Outcome::Refused(r)) => Err(NodeError::refused(&r)),
-                None => Err(NodeError::fault("the node's answer to AcquireWriter is empty")),
+                None => Err(NodeError::fault("the node's answer to a lease request is empty")),
             }
         };
         self.call_leader(deadline, send).await

@@ -83,7 +83,7 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
             if let Some(file) = file.filter(|_| error.use_stderr()) {
                 let _ = writeln!(
                     io::stderr(),
-                    "A flag named above may be set as a key in {}.",
+                    "If you did not pass a flag named above, look for its key in {}.",
                     file.display()
                 );
             }

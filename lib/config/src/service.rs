@@ -68,9 +68,9 @@ impl Service {
             (Some(path), _) => self.reload_file(path),
             (None, _) if !reloads.is_empty() => {}
             (None, Program::Node) => {
-                tracing::info!("SIGHUP is ignored: a journal node has no file to read again")
+                tracing::info!("SIGHUP is ignored: this node has no configuration file or certificates")
             }
-            (None, _) => tracing::info!("SIGHUP is ignored: there is no file to read again"),
+            (None, _) => tracing::info!("SIGHUP is ignored: this program has no configuration file"),
         }
     }
 
@@ -79,7 +79,7 @@ impl Service {
             Ok(file) => file,
             Err(problems) => {
                 tracing::error!(
-                    "SIGHUP: the file can't be used, so the settings stay as they are: {}",
+                    "SIGHUP: the configuration file can't be used, so the settings stay as they are: {}",
                     problems.join("; ")
                 );
                 return;
@@ -94,7 +94,9 @@ impl Service {
                 Err(error) => tracing::error!(%error, "SIGHUP: log-level can't be changed"),
             }
         } else if !reloadable_keys.is_empty() {
-            tracing::warn!("SIGHUP: a flag or a variable overrides log-level in the file");
+            tracing::warn!(
+                "SIGHUP: a flag or environment variable overrides log-level, so it stays as it is"
+            );
         }
         let path = path.display();
         if restart_keys.is_empty() {

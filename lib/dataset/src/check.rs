@@ -79,7 +79,7 @@ pub(crate) fn not_loading(map: &SlotMap) -> Result<(), Error> {
     match map.shards.iter().find(|shard| shard.record.is_loading) {
         None => Ok(()),
         Some(Shard { journal, .. }) => Err(Error::Refused(format!(
-            "{journal} is being restored or adopted: let that command finish, or repeat it"
+            "{journal} is being restored or adopted: wait for that to finish, or repeat its command if it was interrupted"
         ))),
     }
 }
@@ -127,7 +127,7 @@ pub(crate) fn assignment(map: &SlotMap, slots: &Slots, journal: &JournalName) ->
         {
             require_none(
                 &given.slots,
-                &format!("still have their keys in {other}: assign them all to {other}"),
+                &format!("still have their keys in {other}: assign all these slots to {other}"),
             )?;
         }
     }

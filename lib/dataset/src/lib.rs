@@ -151,7 +151,7 @@ impl Dataset {
             self.pause(
                 since,
                 format!(
-                    "the slot map of {} changes during every attempt to read it",
+                    "the shards of dataset {} keep changing while they are read: try again later",
                     self.name
                 ),
             )

@@ -122,7 +122,7 @@ impl Dataset {
             }
             if !from.record.slots.covers(&missing) {
                 return Err(Error::Unavailable(format!(
-                    "another command has moved slots of {source}, so the plan is outdated"
+                    "another command has moved slots of {source}, so this command's plan is outdated"
                 )));
             }
             let id = opened.take();

@@ -48,7 +48,7 @@ impl Dataset {
         match &remaining & slots {
             kept if kept.is_empty() => Ok(()),
             kept => Err(Error::Unavailable(format!(
-                "{journal} still has leftover keys in the slots {kept}: repeat the command"
+                "{journal} still has leftover keys in the slots {kept}, which it does not own: repeat the command"
             ))),
         }
     }

@@ -108,7 +108,7 @@ impl Dataset {
             if check::is_in_move(&map, journal) {
                 self.pause(
                     since,
-                    format!("{journal} still takes part in a move: see `redoubt shards list`"),
+                    format!("{journal} is still sending or receiving slots: see `redoubt shards list`"),
                 )
                 .await?;
             } else if shard.record.is_retired {
@@ -276,7 +276,7 @@ impl Dataset {
         match shard.record.slots == *slots && shard.record.is_loading == is_loading {
             true => Ok(()),
             false => Err(Error::Refused(format!(
-                "another command has created {} meanwhile",
+                "another command has meanwhile created the shard {} differently: see `redoubt shards list`",
                 shard.journal
             ))),
         }

@@ -41,7 +41,7 @@ pub(crate) fn notify(state: ServiceState<'_>) {
         return;
     };
     if let Err(error) = send(&socket, &state.message()) {
-        tracing::warn!(%error, ?socket, "can't report {state:?} to systemd");
+        tracing::warn!(%error, ?socket, "can't report the state {state:?} to systemd; the program runs on");
     }
 }
 

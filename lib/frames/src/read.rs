@@ -69,7 +69,7 @@ impl<R: AsyncRead + Send + Unpin + 'static> Reader<R> {
                 (END, why) => return Err(io::Error::other(String::from_utf8_lossy(&why))),
                 (kind, _) => {
                     return Err(io::Error::other(format!(
-                        "the peer sent a frame of the unknown kind {kind}"
+                        "the peer sent a message of the unknown kind {kind}: a version mismatch, or damaged data"
                     )));
                 }
             }
@@ -81,7 +81,7 @@ impl<R: AsyncRead + Send + Unpin + 'static> Reader<R> {
         let (kind, length) = (self.buffer.get_u8(), self.buffer.get_u32() as usize);
         if length > GRPC_MESSAGE_BYTES_MAX {
             return Err(io::Error::other(format!(
-                "the peer sent a frame that is too large: {length} bytes"
+                "the peer sent a message that is too large ({length} bytes): damaged data, or a bug"
             )));
         }
         self.fill(length).await?;

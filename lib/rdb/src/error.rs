@@ -23,7 +23,7 @@ pub enum RdbError {
         version: u32,
     },
     /// A value type that this reader does not know for the file's RDB version.
-    #[error("RDB version {version}: the value type {type_byte} at byte {at} is unknown to this Redoubt")]
+    #[error("the RDB (version {version}) is damaged or too new: unknown value type {type_byte} at byte {at}")]
     UnknownType {
         /// The version in the file.
         version: u32,
@@ -33,7 +33,7 @@ pub enum RdbError {
         at: u64,
     },
     /// An opcode that this reader does not know or can't interpret correctly.
-    #[error("RDB version {version}: opcode {opcode} at byte {at} is unknown to this Redoubt")]
+    #[error("the RDB (version {version}) is damaged or too new: unknown opcode {opcode} at byte {at}")]
     UnknownOpcode {
         /// The version in the file.
         version: u32,
@@ -51,7 +51,7 @@ pub enum RdbError {
         at: u64,
     },
     /// An element that must be buffered whole exceeds the reader's limit.
-    #[error("the RDB has an element of {bytes} bytes at byte {at}, but the limit is {bytes_max}")]
+    #[error("the RDB has an element of {bytes} bytes at byte {at}, but Redoubt reads at most {bytes_max}")]
     TooLarge {
         /// Its declared length.
         bytes: u64,
@@ -69,7 +69,7 @@ pub enum RdbError {
         why: Box<RdbError>,
     },
     /// More bytes follow the end of the RDB.
-    #[error("extra bytes follow the end of the RDB at byte {at}")]
+    #[error("the RDB is damaged: extra bytes follow its end at byte {at}")]
     BytesBehind {
         /// The length of the RDB.
         at: u64,

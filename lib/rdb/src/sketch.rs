@@ -67,7 +67,7 @@ impl fmt::Display for Differing {
         f.write_str(match self.how {
             Difference::Value => "has another value, type or time to live",
             Difference::Missing => "is missing",
-            Difference::Extra => "should not be there",
+            Difference::Extra => "exists, but should not",
         })
     }
 }

@@ -32,7 +32,7 @@ pub enum Error {
     #[error(transparent)]
     Reply(#[from] ReplyError),
     /// An incomplete reply exceeds the connection's limit.
-    #[error("the server's answer is too long")]
+    #[error("the Redis server's reply is longer than this program accepts")]
     TooLong,
     /// A reply in the replication handshake is invalid.
     #[error(transparent)]

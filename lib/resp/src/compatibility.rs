@@ -102,7 +102,7 @@ impl ServerCapabilities {
             && own != want
         {
             return Some(format!(
-                "the server has {own} databases, and the journal was last written by one with {want}: start it with \
+                "the server has {own} databases, and the journal was last written by a server with {want}: start this one with \
                  `--databases {want}`"
             ));
         }
@@ -113,7 +113,7 @@ impl ServerCapabilities {
         let same_flavor = self.flavor == last.flavor;
         let (name, version) = last.modules.iter().find(|m| same_flavor && !has(m))?;
         Some(format!(
-            "the server does not have the module {name} {version} (or newer) that the journal was last written with: load it, and \
+            "the server does not have the module {name} {version} (or newer) that the journal was last written with: load the module, and \
              start the server without data"
         ))
     }

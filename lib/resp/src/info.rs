@@ -65,7 +65,7 @@ impl<'a> Info<'a> {
 
 /// An INFO text that lacks a field or has a malformed one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("INFO's field {field} is missing or malformed")]
+#[error("the field {field} in the reply to INFO is missing or malformed")]
 pub struct InfoError {
     /// The field's name.
     pub field: &'static str,

@@ -18,30 +18,32 @@ use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_ELEMENTS_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
     /// A frame began with a byte that is not a type.
-    #[error("a reply can't begin with '{}'", .0.escape_ascii())]
+    #[error("the server's reply is not valid RESP: it begins with '{}'", .0.escape_ascii())]
     UnknownType(u8),
     /// A length is missing, or is not a plain decimal number. A streamed type also causes this error, because it has `?` in place of its
     /// length.
-    #[error("a reply has a malformed length")]
+    #[error("the server's reply is not valid RESP: a length is malformed")]
     BadLength,
     /// An aggregate has more than [`REPLY_ELEMENTS_MAX`] elements.
-    #[error("a reply has {0} elements, more than {REPLY_ELEMENTS_MAX}")]
+    #[error("the server's reply has {0} elements, but Redoubt accepts at most {REPLY_ELEMENTS_MAX}")]
     TooManyElements(u64),
     /// A bulk string has more than [`REPLY_BULK_BYTES_MAX`] bytes.
-    #[error("a reply has a string of {0} bytes, more than {REPLY_BULK_BYTES_MAX}")]
+    #[error(
+        "the server's reply has a string of {0} bytes, but Redoubt accepts at most {REPLY_BULK_BYTES_MAX}"
+    )]
     BulkTooLong(u64),
     /// Aggregates are nested too deeply. The limit is [`REPLY_DEPTH_MAX`](redoubt_types::limits::REPLY_DEPTH_MAX) when a frame is scanned,
     /// and [`RESP_DEPTH_MAX`](redoubt_types::limits::RESP_DEPTH_MAX) when a frame is decoded.
-    #[error("a reply is nested too deeply")]
+    #[error("the server's reply is nested more deeply than Redoubt accepts")]
     TooDeep,
     /// A line or string does not end with CR LF.
-    #[error("a reply does not end where its length says")]
+    #[error("the server's reply is not valid RESP: a line or string does not end with CR LF")]
     BadTrailer,
     /// The frame's boundary is known, but its content can't be decoded.
-    #[error("a reply's content can't be decoded")]
+    #[error("the server's reply is not valid RESP: a value can't be decoded")]
     BadContent,
     /// The scanner was used after an error.
-    #[error("an earlier reply on this connection was malformed")]
+    #[error("the connection to the server is unusable, because an earlier reply was malformed")]
     Poisoned,
 }
 

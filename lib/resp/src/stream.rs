@@ -17,25 +17,25 @@ use redoubt_types::limits::{BULK_BYTES_MAX, RESP_ELEMENTS_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// A command does not begin with `*`.
-    #[error("a command in the replication stream must begin with '*', not {}", quote_byte(*.0))]
+    #[error("the replication stream is damaged: a command begins with {} instead of '*'", quote_byte(*.0))]
     NotAnArray(u8),
     /// An argument does not begin with `$`.
-    #[error("an argument in the replication stream must begin with '$', not {}", quote_byte(*.0))]
+    #[error("the replication stream is damaged: an argument begins with {} instead of '$'", quote_byte(*.0))]
     NotABulk(u8),
     /// The number of arguments is missing, not a plain decimal, or 0.
-    #[error("a command in the replication stream has a malformed number of arguments")]
+    #[error("the replication stream is damaged: a command has a malformed number of arguments")]
     BadCount,
     /// The number of arguments is above [`RESP_ELEMENTS_MAX`].
-    #[error("a command in the replication stream has {0} arguments, more than {RESP_ELEMENTS_MAX}")]
+    #[error("a command in the replication stream has {0} arguments, above the limit of {RESP_ELEMENTS_MAX}")]
     TooManyElements(u64),
     /// The length of an argument is missing or not a plain decimal.
-    #[error("an argument in the replication stream has a malformed length")]
+    #[error("the replication stream is damaged: an argument has a malformed length")]
     BadLength,
     /// The length of an argument is above [`BULK_BYTES_MAX`].
-    #[error("an argument in the replication stream has {0} bytes, more than {BULK_BYTES_MAX}")]
+    #[error("an argument in the replication stream has {0} bytes, above the limit of {BULK_BYTES_MAX}")]
     BulkTooLong(u64),
     /// An argument is not followed by CR LF.
-    #[error("an argument in the replication stream does not end where its length says")]
+    #[error("the replication stream is damaged: an argument does not end where its length says")]
     BadTrailer,
     /// MULTI inside MULTI.
     #[error("the replication stream has a MULTI inside another MULTI")]

@@ -131,7 +131,7 @@ impl Caller {
         match certificate.map(Caller::parse_with_limit_flag).transpose()? {
             Some((caller, true)) if !caller.may_in(Role::Reader, journal) => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
-                format!("{caller}; this port serves journal {journal}"),
+                format!("{caller}, so it can't use this port of journal {journal}"),
             )),
             _ => Ok(()),
         }

@@ -96,7 +96,7 @@ impl SlotRecord {
     }
 
     fn check(&self, change: &Change) -> Result<(), &'static str> {
-        let is_idle = require(!self.is_moving(), "the shard takes part in another move");
+        let is_idle = require(!self.is_moving(), "the shard is still moving other slots");
         let is_active = require(!self.is_retired, "the shard is being removed");
         match change {
             Change::Create(_) | Change::CreateLoading(_) => {
@@ -105,11 +105,11 @@ impl SlotRecord {
             _ if self.revision == 0 => Err("the journal is not a shard"),
             Change::Open { slots, .. } => is_idle.and(require(
                 !slots.is_empty() && self.slots.covers(slots),
-                "the shard does not own these slots",
+                "the slots can't move: the source shard does not own them all",
             )),
             Change::Accept(incoming) => is_idle.and(is_active).and(require(
                 (&incoming.slots & &self.slots).is_empty(),
-                "the shard owns some of these slots already",
+                "the slots can't move: the target shard owns some of them already",
             )),
             // A given move's generation follows from the shard's generation. So that generation may rise only if the move ends.
             Change::Assign(slots, _) if self.given_move().is_some_and(|given| slots.covers(&given.slots)) => {
@@ -117,16 +117,18 @@ impl SlotRecord {
             }
             Change::Assign(..) => is_idle.and(is_active),
             Change::Retire => is_idle.and(require(self.slots.is_empty(), "the shard still owns slots")),
-            Change::Give(_) | Change::Drop(..) => {
-                require(self.open_move().is_some(), "the shard has no open outgoing move")
-            }
+            Change::Give(_) | Change::Drop(..) => require(
+                self.open_move().is_some(),
+                "no slot move is left to commit or cancel",
+            ),
             Change::Close => require(
                 self.given_move().is_some(),
-                "the shard has not given slots to another shard",
+                "can't finish a slot move: this shard has not handed any slots to another shard",
             ),
-            Change::Take(_) | Change::Abandon => {
-                require(self.incoming.is_some(), "the shard has no incoming move")
-            }
+            Change::Take(_) | Change::Abandon => require(
+                self.incoming.is_some(),
+                "no slots are moving to this shard, so no move can end",
+            ),
             Change::Begin(_) | Change::Standbys(_) | Change::Disown(_) | Change::Loaded => Ok(()),
         }
     }

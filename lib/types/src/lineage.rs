@@ -17,7 +17,7 @@ pub struct LineageStep {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LineageError {
     /// The step does not begin at the journal's tail.
-    #[error("a replid must begin at the journal's tail {tail}, not at {from}")]
+    #[error("a writer's new replication id must begin at the journal's tail (offset {tail}), not at {from}")]
     NotAtTail {
         /// The step's start offset.
         from: Offset,
@@ -25,10 +25,10 @@ pub enum LineageError {
         tail: Offset,
     },
     /// The epoch has introduced a replid already.
-    #[error("the writer of epoch {0} has already recorded a replid, and can't record a second one")]
+    #[error("the writer of epoch {0} can't change the journal's replication id a second time")]
     EpochHasOne(Epoch),
     /// The replid was used before.
-    #[error("the journal has already used the replication id {0}")]
+    #[error("a writer's replication id must be new, but the journal has already used {0}")]
     Known(ReplId),
 }
 

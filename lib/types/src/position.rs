@@ -31,7 +31,7 @@ impl Offset {
     pub const fn advance(self, bytes: u64) -> Self {
         match self.0.checked_add(bytes) {
             Some(n) => Offset(n),
-            None => panic!("a replication offset overflowed 64 bits"),
+            None => panic!("a bug in Redoubt: a replication offset overflowed 64 bits"),
         }
     }
 

@@ -81,7 +81,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     // A leader of an earlier release does not say that it is new.
     if serving.is_none() && !leader.cells.is_empty() {
         let message = format!(
-            "Cell {} holds the lease, but does not report its state to the leader.",
+            "Cell {} holds the writer's lease, but does not report its state to the journal's leader.",
             writer.holder_name
         );
         problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));

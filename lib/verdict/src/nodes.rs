@@ -129,7 +129,7 @@ fn reopen(name: &str, code: Unavailable) -> String {
             "Keep all other nodes running, because {name} fetches the damaged part from them. If its disk keeps failing, {replace}."
         ),
         Unavailable::CopyOpening => format!(
-            "Wait until {name} has read its log. If that never ends, make its `--dir` writable for the user of redoubt-journal, or {replace}."
+            "Wait until {name} has read its editlogs. If that never ends, make its `--dir` writable for the user of redoubt-journal, or {replace}."
         ),
         _ => format!(
             "Make the `--dir` of {name} and all files in it writable for the user of redoubt-journal, and then restart that node. If its disk is broken, {replace}."

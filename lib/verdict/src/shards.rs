@@ -70,7 +70,7 @@ impl DatasetFacts {
                 Kind::SlotsContested,
                 &self.contested,
                 "two owners",
-                format!("Choose the shard that keeps these slots, with the keys that it has: {}", holders(&self.contested)),
+                format!("Choose one owner ({}). Only its keys in these slots will be served", holders(&self.contested)),
             ),
         ];
         let found = faults.into_iter().filter(|(_, slots, ..)| !slots.is_empty());

@@ -25,13 +25,17 @@ pub(crate) fn check(host: &Host, workload: &ParsedWorkload, others: &[ParsedWork
     check_name(&workload.name)?;
     let count = workload.containers;
     if count != 1 {
-        return Err(format!("a host runs one container of a workload, not {count}"));
+        return Err(format!(
+            "a host runs only one container per instance or node, not {count}"
+        ));
     }
     check_ports(workload, others)?;
     match &workload.kind {
         Kind::Cell(cell) => {
             if cell.server.endpoints.is_empty() {
-                return Err("a cell needs the journal's endpoints".to_owned());
+                return Err(
+                    "a cell needs the journal's endpoints, and the request to the agent has none".to_owned(),
+                );
             }
             if workload.options().tls_secret.is_some() && host.tls.is_empty() {
                 return Err("tls-secret needs an agent with a certificate, because cells can then reach each other only with TLS".to_owned());
@@ -63,7 +67,7 @@ fn check_ports(workload: &ParsedWorkload, others: &[ParsedWorkload]) -> Result<(
     }
     for other in others.iter().filter(|other| other.name != workload.name) {
         if let Some(port) = ports(other).iter().find(|port| needed_ports.contains(port)) {
-            return Err(format!("port {port} belongs to {}", other.name));
+            return Err(format!("port {port} belongs to {} on this host", other.name));
         }
     }
     Ok(())

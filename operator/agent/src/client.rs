@@ -86,8 +86,11 @@ impl Site for AgentSite {
                 agent: self.name.clone(),
             };
             let response = connection.observe(request).await.map_err(failure)?;
-            let deployed = serde_json::from_str(&response.get_ref().deployed_json)
-                .map_err(|error| Failure::Transient(format!("can't decode the agent's answer: {error}")))?;
+            let deployed = serde_json::from_str(&response.get_ref().deployed_json).map_err(|error| {
+                Failure::Transient(format!(
+                    "can't decode the agent's answer (version mismatch?): {error}"
+                ))
+            })?;
             Ok((deployed, connection))
         };
         Box::pin(self.agents.executor.run_pooled(command, &self.pool, attempt))
@@ -126,7 +129,9 @@ impl Site for AgentSite {
             let mut connection = self.connection(idle).await?;
             let result = match connection.check(request).await {
                 Ok(response) => serde_json::from_str(&response.get_ref().result_json).map_err(|error| {
-                    Failure::Transient(format!("can't decode the agent's answer: {error}"))
+                    Failure::Transient(format!(
+                        "can't decode the agent's answer (version mismatch?): {error}"
+                    ))
                 })?,
                 Err(status) if status.code() == Code::Unimplemented => {
                     SettingsCheck::Skipped("the host's agent is too old to check settings".to_owned())
@@ -169,7 +174,7 @@ fn failure(status: Status) -> Failure {
         Code::InvalidArgument | Code::FailedPrecondition | Code::PermissionDenied | Code::OutOfRange => {
             Failure::Refused(why)
         }
-        Code::Unimplemented => Failure::refused("the service at this address is not an agent"),
+        Code::Unimplemented => Failure::refused("the service at this address is not redoubt-agent"),
         _ => Failure::Transient(why),
     }
 }

@@ -199,7 +199,7 @@ fn read_record(path: &Path) -> io::Result<Record> {
     if content["format"] != FORMAT {
         let found = &content["format"];
         return Err(io::Error::other(format!(
-            "it has format {found}, and this version reads format {FORMAT}"
+            "it has format {found}, but this version of the agent reads only format {FORMAT}"
         )));
     }
     Ok(serde_json::from_value(content["record"].take())?)

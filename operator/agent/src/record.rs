@@ -67,7 +67,9 @@ impl Record {
                 let parsed = ParsedWorkload::try_from(new.clone()).map_err(Failure::Refused)?;
                 let old = next.workload.replace(parsed);
                 if old.is_some_and(|old| discriminant(&old.kind) != discriminant(&new.kind)) {
-                    return Err(Failure::Refused(format!("the kind of {name} can't change")));
+                    return Err(Failure::Refused(format!(
+                        "the kind of {name} can't change (cell, plain server, node or etcd)"
+                    )));
                 }
             }
             Action::Revive { .. } | Action::Restart { .. } if self.current_workload().is_none() => {
@@ -102,9 +104,9 @@ impl Record {
                 Action::Route { .. } | Action::Remove { .. } => false,
             };
             let (verb, name) = action.verb_and_workload();
-            return is_allowed
-                .then_some(())
-                .ok_or_else(|| format!("an operator needs the lease to {verb} {name}"));
+            return is_allowed.then_some(()).ok_or_else(|| {
+                format!("can't {verb} {name}: the sender needs the lease that makes it the active operator")
+            });
         }
         match self.token {
             Some(highest) if token < highest => Err(format!(

@@ -39,7 +39,7 @@ pub fn main() -> ExitCode {
     };
     // The workloads inherit the limit.
     if let Err(error) = raise_open_files() {
-        tracing::warn!(%error, "the limit of open files can't be raised");
+        tracing::warn!(%error, "can't raise the limit of open files, so servers may take fewer clients");
     }
     exit_code(block_on(run(flags, host, service)))
 }

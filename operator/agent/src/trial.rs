@@ -44,7 +44,8 @@ impl Trials {
     pub(crate) async fn run(&self, host: &Host, workload: &ParsedWorkload) -> io::Result<SettingsCheck> {
         let Some(server) = workload.server() else {
             return Ok(SettingsCheck::Skipped(
-                "the agent checks only the settings of instances".to_owned(),
+                "the agent checks only the settings of instances, not of journal nodes or etcd members"
+                    .to_owned(),
             ));
         };
         let (config, rendering) = (server.directives(), render(host, workload));
@@ -128,7 +129,7 @@ impl Trial<'_> {
                 Outcome::Ready => match self.options.version {
                     Some(version) if !server::has_version(&read_text(&log)?, version) => {
                         return Ok(SettingsCheck::Refused(format!(
-                            "version: the program {} is not {version}",
+                            "version: the program {} is not {version}, the declared version",
                             command[0]
                         )));
                     }

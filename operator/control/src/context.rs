@@ -176,7 +176,9 @@ impl Context {
 
     pub(crate) fn client_at(&self, journal: &str, endpoints: Vec<String>) -> Result<Client, Failure> {
         if endpoints.is_empty() {
-            return Err(Failure::transient("no journal node is known yet"));
+            return Err(Failure::transient(
+                "the operator knows no journal node's address yet",
+            ));
         }
         let journal = JournalName::parse(journal).map_err(Failure::refused)?;
         let config = ClientConfig {

@@ -134,5 +134,5 @@ fn plan_quota(inputs: &PlanInputs<'_>, plan: &mut Plan) -> bool {
     false
 }
 
-const JOURNAL_REPLACED: &str = "its journal has a new cluster id, and its servers may hold writes that the journal lacks: save their data, then end \
+const JOURNAL_REPLACED: &str = "its journal was replaced (new cluster id), and its servers may hold writes that the journal lacks: save their data, then end \
                                 the processes of each cell that has not joined the new journal";

@@ -231,7 +231,7 @@ impl Reconciler {
                 start,
                 outcome,
             } = self.running.remove(index);
-            let panicked = || Err(Failure::transient("the task has panicked"));
+            let panicked = || Err(Failure::transient("internal error: the task has panicked"));
             let (result, effect) = match outcome.await.unwrap_or_else(panicked) {
                 Ok(TaskOutcome { text, effect }) => ((TaskResult::Done, text), effect),
                 Err(failure) => ((TaskResult::Failed, failure.to_string()), RecordChange::None),

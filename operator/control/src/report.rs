@@ -25,9 +25,9 @@ const READ_DEADLINE: Duration = Duration::from_secs(3);
 const CHECK_DEADLINE: Duration = Duration::from_secs(15);
 const PLAIN_RISK: &str = "it has no journal: a failover can lose acknowledged writes, and clients can read writes that are then lost";
 const HANDOVER: &str =
-    "this needs a handover: another container becomes the master, and clients must reconnect";
+    "this change needs a handover: another container becomes the master, and clients must reconnect";
 const OUTAGE: &str =
-    "this restarts the master, and no replica can take over: clients get no service meanwhile";
+    "this change restarts the master, and no replica can take over: clients get no service meanwhile";
 
 #[derive(Default, Serialize)]
 struct Report {
@@ -201,7 +201,9 @@ async fn check(context: &Context, name: &str, workload: &Workload) -> Option<Str
         Ok(Err(failure)) => failure.to_string(),
         Err(_) => "it did not answer in time".to_owned(),
     };
-    Some(format!("the settings are not checked on {name}: {why}"))
+    Some(format!(
+        "can't check in advance whether {name} accepts the settings: {why}"
+    ))
 }
 
 impl Report {

@@ -103,7 +103,9 @@ fn parse_state(text: &[u8]) -> ProbeReply {
         counts.split(',').next()?.parse::<u64>().ok()
     });
     let silence = info.number("master_last_io_seconds_ago");
-    let run_id = info.get("run_id").ok_or("the server's INFO has no run_id")?;
+    let run_id = info
+        .get("run_id")
+        .ok_or("the server's reply to INFO has no run_id")?;
     Ok(ServerState {
         run_id: run_id.to_owned(),
         version: info.product_and_version(),
@@ -125,7 +127,7 @@ impl Connection {
     pub(crate) async fn info(&mut self) -> Result<Vec<u8>, Failure> {
         let command = ["INFO", "server", "persistence", "replication", "keyspace"];
         let text = self.call(&command).await?.as_bytes().map(<[u8]>::to_vec);
-        text.ok_or_else(|| Failure::transient("the server's INFO is not text"))
+        text.ok_or_else(|| Failure::transient("the server's reply to INFO is not a string"))
     }
 
     pub(crate) async fn call(&mut self, command: &[&str]) -> Result<Value, Failure> {

@@ -49,7 +49,7 @@ pub(crate) async fn run(
     let result = tokio::select! {
         biased;
         () = stop => Ok(()),
-        _ = select_all(loops) => Err(io::Error::other("a part of the operator has panicked")),
+        _ = select_all(loops) => Err(io::Error::other("internal error: a part of the operator has panicked")),
     };
     tracing::info!("stopping");
     env.notify_service_manager(ServiceState::Stopping);

@@ -113,7 +113,7 @@ pub(crate) async fn observe(context: &Context, declared: &Instance, records: &[R
     };
     match read.await {
         Ok(map) => plan::plan(declared, records, &map),
-        Err(error) => Plan::Wait(format!("its slots can't be read: {error}")),
+        Err(error) => Plan::Wait(format!("can't read which shard owns which slots: {error}")),
     }
 }
 

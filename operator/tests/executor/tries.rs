@@ -78,7 +78,7 @@ async fn the_time_limit_ends_running_and_waiting_commands() {
         biased;
         _ = hang(command(Weight::Low).lasting(Duration::from_secs(3600))) => panic!("the long command ended"),
         result = finish_in_time(hang(command(Weight::Low))) => {
-            assert_eq!(result.unwrap_err().to_string(), "not started in time: earlier commands still hold all connections");
+            assert_eq!(result.unwrap_err().to_string(), "not started in time: earlier commands to this host or server still hold all connections");
         }
     }
 }

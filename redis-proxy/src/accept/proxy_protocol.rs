@@ -25,7 +25,7 @@ pub(crate) async fn read_header(conn: &mut Box<dyn Conn>) -> io::Result<Option<S
         conn.read_exact(&mut fixed).await?;
         let len = usize::from(u16::from_be_bytes([fixed[2], fixed[3]]));
         if len > PROXY_HEADER_BYTES_MAX {
-            return Err(malformed(format!("a header of {len} bytes is too long")));
+            return Err(malformed(format!("its length of {len} bytes exceeds the limit")));
         }
         head.extend_from_slice(&fixed);
         let begin = head.len();

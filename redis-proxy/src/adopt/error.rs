@@ -38,7 +38,7 @@ pub enum AdoptError {
     #[error(transparent)]
     NoMajority(#[from] NoMajority),
     /// A working file can't be written, for example because it exists or the disk is full.
-    #[error("can't write the server's data to a working file: {0}")]
+    #[error("can't write the server's data to a temporary file: {0}")]
     Spool(io::Error),
     /// The stream can't be resumed where it was cut.
     #[error(

@@ -19,7 +19,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Runs rounds while the session lasts, and ends the session when there is another writer.
 pub async fn run(session: Arc<Session>, env: Env, client: Client, holder: HolderId) {
     // Without rounds no reply is ever released. So the session must end with this task, however the task ends.
-    let _end = session.end_with_guard("the proxy's task that confirms the epoch for quorum reads has ended");
+    let _end =
+        session.end_with_guard("a bug ended the proxy's task that confirms the epoch for quorum reads");
     tokio::select! {
         biased;
         _ = session.wait_end() => {}

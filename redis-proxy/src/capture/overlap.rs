@@ -21,7 +21,9 @@ pub enum OverlapError {
     #[error("can't compare the server's last bytes with the journal's: {0}")]
     NotRead(String),
     /// The server's bytes differ from the journal's.
-    #[error("byte {at} is {server:#04x} in the server's stream and {journal:#04x} in the journal")]
+    #[error(
+        "the server and the journal differ: byte {at} is {server:#04x} in the server's stream and {journal:#04x} in the journal"
+    )]
     Differs {
         /// The index of the first differing byte, counted from the start of the stream.
         at: u64,

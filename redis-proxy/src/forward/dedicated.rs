@@ -193,7 +193,7 @@ async fn serve_proven(
         let ended = connection.run(&mut arrival.permit.charge, must_leave).await;
         match ended {
             Err(ConnectionEnd::Dropped(why)) => {
-                tracing::debug!(arrival.peer, why, "client connection dropped")
+                tracing::debug!(arrival.peer, why, "closed a client's connection")
             }
             Err(ConnectionEnd::Evicted) => warn_of_eviction(&common.log, &arrival.peer),
             Ok(_) | Err(ConnectionEnd::Delivered | ConnectionEnd::MayShare) => {}

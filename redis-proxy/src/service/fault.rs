@@ -169,14 +169,14 @@ impl Fault {
             Fault::LessMemory(error) => Fault::Refused(Refusal::Oom, error.clone()).warning(server),
             Fault::WritesHeld => Warning::new(
                 Topic::WritesFail,
-                "the server delays all writes, because a direct client has paused it or it shuts down",
+                "the server delays all writes, because it is shutting down, or a direct client has sent CLIENT PAUSE",
                 format!(
                     "Send `CLIENT UNPAUSE` or `SHUTDOWN ABORT` to the server at {address}. {OR_FAIL_OVER}"
                 ),
             ),
             Fault::NoBarrier => Warning::new(
                 Topic::Outage,
-                "the server does not answer the proxy's barrier (INFO replication), so no reply is released",
+                "the server does not answer the proxy's INFO replication, so clients get no replies",
                 format!(
                     "Let the proxy's user run INFO, COMMAND and CLIENT INFO, and send \
                      `CONFIG SET client-output-buffer-limit \"normal 0 0 0\"` to the server at {address}. {OR_FAIL_OVER}"

@@ -83,7 +83,7 @@ impl Probe {
                     self.refusals.end_series();
                     let mut warning = lasting.fault.warning(server);
                     if lasting.is_held_back {
-                        warning.remedy += " The cell has just handed over because of such a fault, so only `redoubt failover` makes it hand \
+                        warning.remedy += " This cell recently handed over after a similar fault, so only `redoubt failover` makes it hand \
                              over again.";
                     }
                     Service {
@@ -243,7 +243,7 @@ impl Probe {
         if (error.starts_with("NOPERM") || error.contains("unknown command")) && self.key.take().is_some() {
             tracing::info!(
                 error,
-                "the probe sends PING instead of a write, so some faults show only when clients are refused. Give the proxy's user \
+                "the proxy tests the server with PING instead of a write, so it notices some faults late. Give the proxy's user \
                  `+setrange ~{PROBE_KEY}*`, which takes effect at the next takeover"
             );
         }
@@ -277,7 +277,7 @@ fn publish(published: &mut Service, measured: Service) -> bool {
         None => tracing::info!("clients are served again"),
     }
     if measured.gives_way.is_some() && published.gives_way.is_none() {
-        tracing::warn!("this cell asks the leader for a handover to a fit standby");
+        tracing::warn!("this faulty cell asks the leader for a handover to a healthy standby");
     }
     std::mem::replace(published, measured) != *published
 }

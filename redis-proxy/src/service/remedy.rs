@@ -72,10 +72,10 @@ pub(crate) fn for_cause(cause: &Cause, server: &Upstream) -> String {
         ),
         Cause::UnknownCommand => format!(
             "Remove that command's `rename-command` from the configuration of the server at {address}, and restart the server. An ACL \
-             can keep the command from clients instead."
+             can deny the command to clients instead."
         ),
         Cause::NoAnswer => format!(
-            "Start the server at {address}, or correct the proxy's `--upstream`. If the server runs, kill it first. If its log says \
+            "Start the server at {address}, or correct the proxy's `--upstream`. If the server hangs, kill it first. If its log says \
              that it has too many open files, also raise its `ulimit -n`."
         ),
     }
@@ -90,7 +90,7 @@ pub(crate) fn warning(topic: Topic, failed: &str, error: &impl HasCause, server:
 /// Returns why a standby is unfit whose server gets nothing from the replay at the address `replay`.
 pub(crate) fn stall_reason(replay: &str, offset: Offset) -> String {
     with_remedy(
-        &format!("the replay {replay} has stopped feeding the server at {offset}"),
+        &format!("the replay {replay} has stopped feeding the server at offset {offset}"),
         "Restart that `redoubt-replay`, and let its host reach its `--endpoints`. If a client has paused the server, send it \
          `CLIENT UNPAUSE`.",
     )

@@ -261,7 +261,7 @@ impl Applier {
             _ => {
                 let reply = info.as_error();
                 let failure =
-                    Diagnosis::of_reply(reply.unwrap_or_default(), reply.unwrap_or("it has restarted"));
+                    Diagnosis::of_reply(reply.unwrap_or_default(), reply.unwrap_or("the server restarted"));
                 Err(io::Error::other(failure).into())
             }
         }

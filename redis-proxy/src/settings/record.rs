@@ -156,7 +156,9 @@ impl Recorder {
                 )),
                 None => server::check_definitions(control, &edit.entries)
                     .await?
-                    .map(|(name, error)| format!("no standby would accept the master's {name}: {error}")),
+                    .map(|(name, error)| {
+                        format!("standbys would refuse the master's setting {name}: {error}")
+                    }),
             };
             self.commit(epoch, &edit, obstacle)
                 .await

@@ -71,7 +71,8 @@ impl AdoptedServer {
                 }
                 // The last result stays, so a server that has stopped answering can still be replaced.
                 Err(error) => {
-                    let failed = "can't compare the adopted server's slots with the shard's slot record";
+                    let failed =
+                        "can't compare the adopted server's slots with the shard's slots in the journal";
                     let warning = remedy::warning(Topic::Retry, failed, &error, &self.upstream);
                     retry.failed(self.cell.env.now(), warning);
                 }
@@ -123,12 +124,12 @@ fn refusal(nodes: &Nodes, record: &SlotRecord, map: &SlotMap) -> Option<String> 
         (
             map.unowned(),
             "has moved",
-            "use `redoubt shards assign` to give them to the shard of the old master that has their keys",
+            "use `redoubt shards assign` to give them to the shard whose adopted server has their keys",
         ),
         (
             &nodes.own_slots - &record.slots,
-            "has given this server another shard's keys in",
-            "if that shard does not give up those slots soon, copy the keys to it, and send CLUSTER DELSLOTS to this server",
+            "has taken from another shard and given to this server",
+            "if that shard still claims them after a while, copy their keys to it, and send CLUSTER DELSLOTS to this server",
         ),
     ];
     let (slots, fault, remedy) = faults.into_iter().find(|(slots, ..)| !slots.is_empty())?;

@@ -83,7 +83,7 @@ impl Link {
         let frame = self.0.frame(ReplyScanner::shallow()).await.map_err(broken)?;
         let message = commands(&frame).next().and_then(Result::ok);
         let parts = message
-            .ok_or_else(|| broken("the other shard sent an invalid message"))?
+            .ok_or_else(|| broken("its message is invalid: a bug or a version mismatch"))?
             .args;
         Ok(parts.into_iter().map(|part| frame.slice_ref(part)).collect())
     }

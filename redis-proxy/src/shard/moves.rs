@@ -50,7 +50,7 @@ const SERVER_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The interval between two checks of the server's slots, which a script can change.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-const ADOPTED: &str = "the master is still the adopted server: run `redoubt failover` for each shard first";
+const ADOPTED: &str = "an adopted master can't move slots: run `redoubt failover` for each shard first";
 
 /// The task that performs a session's moves.
 pub(super) struct Mover {
@@ -149,7 +149,7 @@ impl Mover {
         };
         match self.server().await {
             Ok((_, nodes)) if nodes.others > 0 || nodes.stand_in.is_none() => {
-                let why = "a script or a direct client has sent it CLUSTER MEET, or removed the proxy from its CLUSTER NODES";
+                let why = "a script or a direct client has added a node to the server's CLUSTER NODES, or removed the proxy from it";
                 return Err(EndReason::ServerChanged(why.to_owned()));
             }
             Ok((_, nodes)) if !nodes.has_exactly(&own, &importing) => {
@@ -191,7 +191,7 @@ impl Mover {
         if record.master.as_ref().map(|master| master.epoch) == Some(self.session.epoch) {
             return Ok(record);
         }
-        let why = "the shard's slot record shows that a newer master has taken over";
+        let why = "the journal shows that a newer master has taken over this shard";
         Err(WriterError::Fenced(why.to_owned()).into())
     }
 

@@ -58,7 +58,7 @@ pub(super) async fn send(cell: &Arc<ShardCell>, session: &Session, mut published
             let space = Arc::clone(&peer.free_bytes).try_acquire_many_owned(bytes);
             if !space.is_ok_and(|space| peer.batches.try_send((Arc::clone(&batch), space)).is_ok()) {
                 log.warn(format!(
-                    "the shard {} is too slow, so its subscribers miss Pub/Sub messages",
+                    "forwarding Pub/Sub messages to the shard {} is too slow, so its subscribers miss some",
                     shard.journal
                 ));
             }

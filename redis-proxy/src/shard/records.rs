@@ -79,13 +79,13 @@ impl ShardCell {
     pub(super) async fn begin(&self, epoch: Epoch) -> Result<String, Failure> {
         let last_master = self.read_own_record().await?.master;
         let cluster = self.client.cluster().ok_or_else(|| {
-            Failure::Interrupted("the proxy does not know the journal's cluster id yet".to_owned())
+            Failure::Interrupted("no journal node has told the proxy its cluster id yet".to_owned())
         })?;
         if last_master.is_some_and(|master| master.cluster != cluster) {
             // A recovery may have taken this record back to a time when it had slots that another shard has now (S16).
             if let Some(journal) = self.fetch(Freshness::AllConfirmed).await?.unavailable.first() {
                 return Err(Failure::Interrupted(format!(
-                    "after a recovery, every shard must confirm its slots, but no quorum answers for {journal}"
+                    "after a recovery, every shard must confirm its slots, but no quorum answers for journal {journal}"
                 )));
             }
         }
@@ -159,7 +159,7 @@ impl ShardCell {
                 match listed.await {
                     Ok(_) => retry.succeeded(),
                     Err(error) => {
-                        let cause = format!("the standbys can't be listed for cluster clients: {error}");
+                        let cause = format!("can't update the standbys that cluster clients see: {error}");
                         retry.failed(self.env.now(), Warning::new(Topic::Nodes, cause, REACH_THE_NODES));
                     }
                 }

@@ -101,7 +101,7 @@ impl ClusterServer {
         let reply = self.call_all(&commands).await?.pop().unwrap_or(Value::Null);
         let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
         Ok(Nodes::parse(&text)
-            .ok_or_else(|| io::Error::other(format!("its CLUSTER NODES is unreadable: {text:.200}")))?)
+            .ok_or_else(|| io::Error::other(format!("can't parse CLUSTER NODES: {text:.200}")))?)
     }
 
     /// Gives the server the slots `own`, and the stand-in all others. Of those, `importing` stay open to commands after `ASKING`.

@@ -91,7 +91,7 @@ impl ShardTakeover {
         self.master = state.is_master().then(|| state.clone());
         if self.retired == Some(run_id) {
             let remedy = format!(
-                "Stop this cell once all shards have handed over. If it was not adopted: {START_AGAIN}"
+                "If you adopted this server, stop its cell once every shard has had its failover. Otherwise: {START_AGAIN}"
             );
             let cause = "the server belongs to a Redis Cluster that Redoubt does not manage, so it can't be a standby";
             return Err(refused(cause, &remedy).into());
@@ -192,7 +192,7 @@ impl ShardTakeover {
         let cell = Arc::clone(&self.cell);
         let epoch = self
             .epoch
-            .ok_or_else(|| Failure::Interrupted("this cell is not the journal's writer".to_owned()))?;
+            .ok_or_else(|| Failure::Interrupted("this cell can't take over without the lease".to_owned()))?;
         let secret = cell.begin(epoch).await?;
         let (mut own, mut importing) = cell.routes.borrow().server_slots();
         let (mut server, nodes) = self.inspect(run_id).await?;
@@ -380,7 +380,7 @@ async fn bus_port(server: &mut ClusterServer) -> Result<u16, Failure> {
         Ok(port) => Some(port),
     };
     let remedy = "Restart the server with `cluster-port PORT`.";
-    port.ok_or_else(|| refused("the server's bus port is unknown", remedy))
+    port.ok_or_else(|| refused("the proxy can't work out the server's cluster bus port", remedy))
 }
 
 /// Closes the connections of earlier sessions. Their unread commands could otherwise change slots or keys later (S12).

@@ -92,7 +92,7 @@ impl Health {
                     .map_or(Some(DEFAULT_LAG_BYTES), parse_size);
                 match lag {
                     Some(lag) => self.replica(lag).await,
-                    None => return bad_request("lag is a number of bytes, such as 100kb or 1MB"),
+                    None => return bad_request("?lag= must be a size, such as 100kb or 1MB"),
                 }
             }
             _ => return None,
@@ -170,7 +170,9 @@ impl Health {
         check_standby(&self.recent_observation()?)?;
         let ready = self.ready()?;
         if self.context.env.now().since(self.started) < after {
-            return Err(format!("it has caught up, but has not run for {after:?} yet"));
+            return Err(format!(
+                "this standby has caught up, but its proxy has not run for {after:?} yet"
+            ));
         }
         Ok(format!("has caught up, and {ready}"))
     }

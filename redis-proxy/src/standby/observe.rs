@@ -258,7 +258,7 @@ impl Observer {
         }
         if !state.replication.link_up {
             let remedy = match state.replication.sync_in_progress {
-                true => "Wait until the server has received its base.".to_owned(),
+                true => "Wait until the server has finished its full sync.".to_owned(),
                 false => format!(
                     "Start the `redoubt-replay` of this cell, with `--listen {}`, and let it reach its `--endpoints`. If the replay has a \
                      password, send `CONFIG SET masterauth PASSWORD` to the server at {}.",

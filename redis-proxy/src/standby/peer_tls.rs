@@ -78,7 +78,7 @@ fn require_writer_role(certificate: &[u8], journal: &JournalName) -> io::Result<
     match Caller::of(certificate)? {
         cell if cell.may_in(Role::Writer, journal.as_str()) => Ok(()),
         other => Err(io::Error::other(format!(
-            "{other}; a cell needs the role writer in journal {journal}"
+            "{other}; a cell's certificate needs the role writer in journal {journal}"
         ))),
     }
 }

@@ -26,7 +26,7 @@ pub(crate) async fn run(context: Arc<CellContext>, server: watch::Receiver<Serve
     let mut may_reach = upstream.starts_with(UNIX) || is_loopback(host_of(upstream));
     let (mut has_passed, mut retry) = (false, env.retry());
     let remedy = format!(
-        "Start the `redoubt-replay` of this cell, with `--listen {replay}`. If it is already running, kill it first."
+        "Start the `redoubt-replay` of this cell, with `--listen {replay}`. If it runs but hangs, kill it first."
     );
     while !planted::on("stalled_standby_is_fit") {
         let began = env.now();

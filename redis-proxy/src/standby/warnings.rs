@@ -115,7 +115,7 @@ impl Audit {
                 && server.config_get(name).await.is_ok_and(|value| value == "local")
             {
                 let why = format!(
-                    "the server's `{name} local` applies to every client of {port}, because the server sees only the proxy"
+                    "the server's `{name} local` also admits remote clients of {port}, because the server sees only the local proxy"
                 );
                 let remedy = format!("Restart the server with `{name} no`.");
                 found.push((name, with_remedy(&why, &remedy)));

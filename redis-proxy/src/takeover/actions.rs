@@ -50,12 +50,12 @@ impl fmt::Display for Action {
         match self {
             Action::Look => f.write_str("inspect the server"),
             Action::Describe => f.write_str("read the journal's tail and last writer"),
-            Action::Prepare(_) => f.write_str("set the replica's backlog"),
+            Action::Prepare(_) => f.write_str("set the server's replication backlog"),
             Action::Acquire => f.write_str("acquire the next epoch"),
             Action::RecordSession(s) => {
                 write!(
                     f,
-                    "record the session: epoch {}, {} ({}) at {}",
+                    "record the session in the journal: epoch {}, run_id {} ({}) at offset {}",
                     s.epoch, s.run_id, s.server, s.at
                 )
             }

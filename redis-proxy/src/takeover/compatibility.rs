@@ -33,7 +33,7 @@ pub fn fitness_of(state: &ServerState) -> ServerCapabilities {
 pub fn why_not_compactable(dump: &[u8]) -> Option<String> {
     let why = reads_files_of(dump).err()?;
     Some(format!(
-        "the server's RDBs can't be read, so compaction fails and the journal keeps growing: {why}"
+        "the server's RDBs can't be read by this Redoubt version, so compaction fails and the journal keeps growing: {why}"
     ))
 }
 

@@ -438,7 +438,9 @@ impl Takeover {
         }
         match reason {
             EndReason::Fenced(why) => self.wait(RETRY_MIN, format!("fenced: {why}")),
-            reason => self.start_over(format!("the session ended: {reason}")),
+            reason => self.start_over(format!(
+                "the session ended, so this cell does not serve: {reason}"
+            )),
         }
     }
 }

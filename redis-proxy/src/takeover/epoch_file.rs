@@ -88,7 +88,7 @@ impl EpochFile {
             file.write_at(&[IoSlice::new(text.as_bytes())], 0)
         });
         if let Err(error) = written {
-            tracing::debug!(%error, "can't write the epoch file: a restart will wait for the lease");
+            tracing::debug!(%error, "can't save the epoch: a restarted proxy must wait until the lease ends");
         }
     }
 }

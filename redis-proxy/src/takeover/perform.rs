@@ -138,7 +138,7 @@ impl Performer {
                 // A test can pause the takeover here, to kill the proxy after REPLICAOF NO ONE but before the lineage is recorded.
                 while planted::held("pause_before_lineage") {
                     tracing::warn!(
-                        "the takeover is held before the lineage record, because a test has paused it"
+                        "the takeover is held before the lineage record (which stores the new replid), because a test has paused it"
                     );
                     env.sleep(HELD_PAUSE).await;
                 }
@@ -248,7 +248,7 @@ impl Performer {
                 path = %path.display(),
                 bytes,
                 "the former master has writes that the journal lacks, so its dataset is saved at this path before it \
-                 becomes a replica. Clients got no reply to those writes, except perhaps before a recovery. Inspect the \
+                 becomes a replica. Clients got no reply to those writes, unless a recovery from lost nodes dropped them. Inspect the \
                  file if data is missing, and then delete it"
             ),
             Err(why) if save == Save::Required => {

@@ -236,7 +236,7 @@ impl Server {
         if let Some(error) = replies.iter().find_map(Value::as_error) {
             tracing::warn!(
                 "can't close the server's direct clients, which can now see writes that may be lost. Allow the proxy's \
-                 user CLIENT KILL, and restart those clients: {error}{}",
+                 user to run CLIENT KILL, and restart those clients: {error}{}",
                 advice(error)
             );
         }

@@ -103,7 +103,7 @@ impl ServerState {
         (self.server.version.0 < MAJOR_MIN && !planted::on("h23_any_version")).then(|| {
             let cause = format!(
                 "the server is {}, but the proxy needs 7.0 or later: an older server replicates relative TTLs, so keys \
-                 would live longer after every replay",
+                 would live longer each time the journal is replayed",
                 self.name()
             );
             with_remedy(
@@ -162,7 +162,7 @@ impl ServerState {
         (is_foreign && !planted::on("h26_foreign_stream_is_progress")).then(|| {
             with_remedy(
                 &format!(
-                    "its replay feeds the server from another journal, under replid {}",
+                    "its replay feeds the server from another journal than this proxy's, under replid {}",
                     replication.replid
                 ),
                 "Restart `redoubt-replay` with the proxy's `--endpoints`, `--journal` and `--cluster`.",
@@ -204,7 +204,7 @@ impl ServerState {
         let replication = &self.replication;
         if self.server.run_id != promotion.run_id {
             let why = format!(
-                "the server's run_id is {}, not {}",
+                "the server has restarted during the takeover: its run_id is {}, not {}",
                 self.server.run_id, promotion.run_id
             );
             return Err(NotPromotable::Changed(why));
@@ -234,7 +234,7 @@ impl ServerState {
         }
         if replication.offset > promotion.at {
             return Err(NotPromotable::Changed(format!(
-                "the server's offset {} is past the tail {} of the journal",
+                "the server has writes that the journal lacks: its offset {} is past the tail {}",
                 replication.offset, promotion.at
             )));
         }

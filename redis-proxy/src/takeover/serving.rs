@@ -85,7 +85,7 @@ impl Cell {
         keeper.bind(&session);
         let shard = self.performer.shard.as_mut().map(|shard| shard.start(&session));
         if matches!(shard, Some(None)) {
-            return EndReason::ServerChanged("the server does not have its shard's slots".to_owned());
+            return EndReason::ServerChanged("the takeover did not assign it the shard's slots".to_owned());
         }
         let _recording = env.spawn(recorder.attach(Arc::clone(&session)));
         let seen = self.signals.server_observation.subscribe();
@@ -163,7 +163,7 @@ impl Cell {
         let reason = capture.run(append, stop).await;
         self.serving.send_replace(None);
         serving_guard.end(&session);
-        tracing::info!(epoch = %grant.epoch, %reason, "the session ended");
+        tracing::info!(epoch = %grant.epoch, %reason, "the session ended: this cell stops serving");
         if let Some(adopted) = adopted {
             adopted.finish().await;
             self.signals.hand_over_refusal.send_replace(String::new());
@@ -178,7 +178,10 @@ async fn prepare_handover(session: &Session, env: &Env, has_paused_writes: &Atom
     session.drain_clients();
     // Limit the wait. A client that still has no reply at the deadline is blocked, and may wait for something that never happens.
     let left = env.timeout(HAND_OVER_CLIENTS_MAX, session.clients.closed()).await;
-    tracing::debug!(all = left.is_ok(), "stopped waiting for the clients to leave");
+    tracing::debug!(
+        all = left.is_ok(),
+        "the handover has stopped waiting for clients to disconnect"
+    );
     has_paused_writes.store(true, Ordering::Relaxed);
     if let Err(error) = pause_writes::pause_writes(session, env).await {
         tracing::info!(%error, "can't pause the server's writes: it may need a full sync after the handover");

@@ -98,7 +98,7 @@ impl BarrierTimeout {
         tracing::debug!(
             why,
             ?failing,
-            "the server's reply to the barrier (INFO replication) is invalid"
+            "the server's reply to the proxy's offset query (INFO replication) is invalid"
         );
         if failing > self.failing_max {
             let why = format!("it has not reported its replication offset for {failing:?}: {why}");
@@ -233,7 +233,7 @@ async fn connect(session: &Session, env: &Env) -> Result<Control, ProveError> {
 
 /// The probe reports a barrier that keeps failing.
 fn not_reached(error: &io::Error) -> BarrierResult {
-    tracing::debug!(%error, "the connection for the barrier (INFO replication) has failed");
+    tracing::debug!(%error, "the connection for INFO replication to the server failed");
     BarrierResult::NoReply
 }
 
@@ -249,7 +249,7 @@ pub(crate) fn barrier_result_of(session: &Session, reply: &Value) -> BarrierResu
             // H9: offsets of different histories can't be compared. If someone else sends REPLICAOF and then REPLICAOF NO ONE, the server
             // keeps its run_id but continues in a new history. Its offset there need not be lower, so only the replid shows the change.
             if replid != session.replid && !planted::on("h09_fence_ignores_replid") {
-                return BarrierResult::Changed(format!("its replid is {replid}, not {}", session.replid));
+                return BarrierResult::Changed(format!("its replid is now {replid}, not {}", session.replid));
             }
             BarrierResult::Offset(offset)
         }
@@ -271,7 +271,7 @@ pub(crate) fn barrier_result_of(session: &Session, reply: &Value) -> BarrierResu
             let said = reply.as_error().unwrap_or("an unreadable reply");
             tracing::warn!(
                 said,
-                "the server's reply to INFO replication has no offset, so no reply is released: allow the proxy's user INFO, \
+                "the server's reply to INFO replication has no offset, so clients get no replies: let the proxy's user run INFO, \
                  and don't rename that command"
             );
             BarrierResult::Failed(format!("INFO replication was answered with {said}"))

@@ -164,7 +164,7 @@ fn check_process(session: &Session, server: &Value) -> Result<(), ProveError> {
     if session.peers.set_faults(faults) && faults.hincrbyfloat {
         let (major, minor, patch) = info.version;
         tracing::warn!(
-            "the server's version, {major}.{minor}.{patch}, has a fault: after an HINCRBYFLOAT a replica forgets the field's time \
+            "the server's version, {major}.{minor}.{patch}, has a bug: after an HINCRBYFLOAT a replica forgets the field's time \
              to live. Upgrade to Redis 7.4.6, Redis 8.0.4 or Valkey 9.0.2, or later"
         );
     }

@@ -31,17 +31,17 @@ pub(crate) async fn kill_long_scripts(session: Arc<Session>, env: Env, after: Du
         };
         match kill_attempt.await {
             Ok(replies) if replies.iter().any(|reply| reply.as_error().is_none()) => {
-                tracing::warn!("a script that kept the server busy for more than {after:?} was ended");
+                tracing::warn!("the proxy killed a script that kept the server busy for more than {after:?}");
             }
             Ok(replies) => {
                 let why = replies.iter().find_map(Value::as_error).unwrap_or_default();
                 tracing::error!(
-                    "a script keeps the server busy for more than {after:?}, and can't be ended. If it has written, wait, \
+                    "a script keeps the server busy for more than {after:?}, and can't be killed. If it has written data, wait until it ends, \
                      or restart the server so that another cell takes over: {why}"
                 );
             }
             Err(error) => {
-                tracing::warn!("can't end a long script, because the request to the server failed: {error}")
+                tracing::warn!("can't send the server SCRIPT KILL for a long-running script: {error}")
             }
         }
         env.sleep(RETRY_PAUSE).await;

@@ -51,7 +51,7 @@ pub(crate) async fn run(
     };
     if pid.is_none() {
         tracing::info!(
-            "the server's process is not visible in /proc, so a stopped server is noticed only after \
+            "the server's process is not visible in /proc, so a frozen server is noticed only after \
              --release-deadline-ms. For a faster failover, let the proxy share the server's process namespace"
         );
         if planted::on("silent_server_gets_no_barrier") {

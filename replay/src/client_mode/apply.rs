@@ -96,7 +96,7 @@ impl Follower {
             write_position(&mut target, &self.config.into, key, &broken).await
         };
         if let Err(error) = marked.await {
-            tracing::error!("can't mark the target as broken in its position key: {error}");
+            tracing::error!("can't record in the target that it differs from the journal; empty it: {error}");
         }
     }
 }

@@ -36,11 +36,11 @@ pub enum BaseError {
         error: RdbError,
     },
     /// The RDB is valid, but its digest differs from the manifest.
-    #[error("the journal's base at {0} does not match its recorded digest")]
+    #[error("the journal's base at {0} is damaged: it does not match its recorded digest")]
     OtherContent(Offset),
     /// The base has module data that belongs to no key.
     #[error(
-        "the journal's base at {0} has data of a module that belongs to no key, and no command can write such data to the target"
+        "the journal's base at {0} has module data outside any key, which client mode can't copy to the target"
     )]
     ModuleData(Offset),
     /// An item of the base can't be turned into commands.

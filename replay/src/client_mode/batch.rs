@@ -152,7 +152,7 @@ pub(crate) enum Outcome {
 
 /// A command that failed on the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{command} before offset {offset} failed: {error}. {}", consequence(*.applied))]
+#[error("{command} before offset {offset} failed on the target: {error}. {}", consequence(*.applied))]
 pub struct Failure {
     /// The command's name.
     pub command: String,
@@ -221,7 +221,7 @@ pub(crate) fn is_temporary(error: &str) -> bool {
 
 fn describe(value: &Value) -> String {
     match value {
-        Value::Array(results) => format!("an array of {}", results.len()),
+        Value::Array(results) => format!("an unexpected array of {} results", results.len()),
         Value::Simple(text) => format!("+{}", text.escape_ascii()),
         Value::Int(n) => format!(":{n}"),
         _ => "of an unexpected type".to_owned(),

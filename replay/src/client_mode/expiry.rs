@@ -38,7 +38,7 @@ const FIELD_MS_MAX: i64 = (1 << 46) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExpiryError {
     /// The time is relative, so it depends on when the effect is applied.
-    #[error("the command has a relative expiry time, which no server from 7.0 on replicates")]
+    #[error("its expiry time is relative; client mode needs absolute times, as Redis 7.0 and later send")]
     Relative,
     /// The arguments are malformed.
     #[error("the command's expiry time is invalid")]

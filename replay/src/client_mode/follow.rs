@@ -372,7 +372,7 @@ impl Follower {
                 // loads the new base.
                 Err(TailError::BeforeBeginning { .. }) if place.offset == Offset::ZERO => {
                     return Err(DisconnectReason::Retry(
-                        "the journal now has a base, which the target must load first".to_owned(),
+                        "the journal was trimmed, so the target must load its base first".to_owned(),
                     ));
                 }
                 Err(TailError::BeforeBeginning { beginning }) => {

@@ -159,7 +159,7 @@ impl Follower {
         let journal = journal.map_err(base_read_error)?;
         if journal.base.is_none() && loaded.is_some() {
             return Err(DisconnectReason::Retry(
-                "the journal node that answered has no base yet".to_owned(),
+                "the target is loading a base, but the journal node that answered has none yet".to_owned(),
             ));
         }
         Ok(journal.base)

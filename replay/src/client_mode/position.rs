@@ -218,7 +218,7 @@ pub enum Unfollowable {
     OtherFilter(String, String),
     /// It was detached.
     #[error(
-        "it was let go (--let-go) at offset {0}, so its keys expire normally and it can't follow the journal again: use an \
+        "it was detached by --let-go at offset {0}, so its keys expire normally and it can't follow the journal again: use an \
          empty server"
     )]
     LetGo(Offset),

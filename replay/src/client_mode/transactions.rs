@@ -19,7 +19,7 @@ pub(crate) const TRANSACTION_BYTES_MAX: usize = 1 << 30;
 pub enum TransactionError {
     /// The journal's history differs from the history that was applied.
     #[error(
-        "the target's position belongs to another history: the chain (the stream's checksum) before {at} is {journal} in the \
+        "the target was fed from another history than this journal's: the chain (the stream's checksum) before {at} is {journal} in the \
          journal, and {known} in the target"
     )]
     OtherHistory {
@@ -31,7 +31,7 @@ pub enum TransactionError {
         known: Chain,
     },
     /// Bytes are missing or repeated.
-    #[error("the journal sent bytes from offset {start}, but offset {at} is next")]
+    #[error("a bug: the journal sent bytes from offset {start}, but the target needs offset {at} next")]
     Gap {
         /// The start of the received bytes.
         start: Offset,
@@ -47,7 +47,7 @@ pub enum TransactionError {
         error: StreamError,
     },
     /// A transaction is too large to be applied at once.
-    #[error("the transaction at offset {0} has more than {TRANSACTION_BYTES_MAX} bytes")]
+    #[error("the transaction at offset {0} has more than {TRANSACTION_BYTES_MAX} bytes, client mode's limit")]
     TooLarge(Offset),
 }
 

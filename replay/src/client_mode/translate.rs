@@ -75,7 +75,7 @@ pub enum TranslateError {
     },
     /// An included key's new value depends on an excluded key.
     #[error(
-        "{command} before offset {at} writes a key that --only-prefix includes, from a key that it excludes and that the target \
+        "{command} before offset {at} writes a key inside --only-prefix, but reads a key outside it, which the target \
          lacks. Include both keys, or run `redoubt compact` and start again with an empty server"
     )]
     DependsOnWhatIsOut {
@@ -106,7 +106,7 @@ pub enum TranslateError {
         why: String,
     },
     /// A command's arguments are malformed.
-    #[error("{command} before offset {at} can't be read")]
+    #[error("the journal's {command} before offset {at} has malformed arguments, so it can't be applied")]
     Unreadable {
         /// The command's name.
         command: String,

@@ -34,21 +34,21 @@ pub(super) enum CompactionError {
     #[error("can't compare the new base with {server}: {source}")]
     Live { server: String, source: LiveError },
     #[error(
-        "{0} requires a password, but the replay gives its password only to a replica that has sent the same one: set that \
+        "{0} requires a password, but the replay logs in only to a replica that has itself sent that password: set that \
          server's masterauth"
     )]
     Untrusted(String),
     #[error("{0} requires TLS: set the replay's --tls-client-ca")]
     NeedsTls(String),
     #[error(
-        "{server} is at offset {at} of replid {replid}, which is not in the journal's lineage, or not committed"
+        "{server} is at offset {at} of replid {replid}, which is not in the journal's lineage of replids, or not committed, so no base can be checked"
     )]
     Lineage {
         server: String,
         at: Offset,
         replid: ReplId,
     },
-    #[error("{server} is at offset {at}, which the current base already covers")]
+    #[error("{server} is at offset {at}, which the current base already covers: nothing to compact")]
     NothingNew { server: String, at: Offset },
     #[error("{server} differs from the journal at {at}: {detail}; {}", outcome(*.is_reloaded))]
     Differs {
@@ -58,7 +58,7 @@ pub(super) enum CompactionError {
         is_reloaded: bool,
     },
     #[error(
-        "{server} ({theirs}) differs from the scratch server ({ours}) at {at}: {detail}; they are different servers, so the \
+        "{server} ({theirs}) differs from the scratch server ({ours}) at {at}: {detail}; their products or versions differ, so the \
          replay can't tell which one is wrong"
     )]
     DifferentServers {
@@ -76,7 +76,7 @@ pub(super) enum CompactionError {
 
 fn outcome(is_reloaded: bool) -> &'static str {
     match is_reloaded {
-        true => "that server is disconnected and gets a full sync",
+        true => "the replay disconnects that server and gives it a full sync",
         false => "that server keeps its data, and the journal keeps its base",
     }
 }

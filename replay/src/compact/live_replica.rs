@@ -171,7 +171,7 @@ async fn request_psync(
     match conn.psync(env, identity, (replid, from), within).await? {
         HandshakeOutcome::FullResync { replid, offset } => Ok(Some((replid, offset))),
         HandshakeOutcome::Continue { replid: Some(other) } if other != replid => Err(LiveError::Refused(
-            format!("the server continues the stream under another replid, {other}"),
+            format!("the server's replid has changed to {other} during the compaction"),
         )),
         HandshakeOutcome::Continue { .. } => Ok(None),
         HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(LiveError::Refused(why)),

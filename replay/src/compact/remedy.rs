@@ -35,7 +35,7 @@ impl CompactionError {
                 is_reloaded: true, ..
             } => "Wait: the replay gives that server a full sync.",
             CompactionError::Differs { .. } => {
-                "Write the keys that differ again through redoubt-proxy, or start a standby for the replay to compare with."
+                "Set each differing key again through redoubt-proxy, or start a standby for the replay to compare with."
             }
             _ => return None,
         };
@@ -76,7 +76,7 @@ pub(super) fn login_remedy(why: &str, user: Option<&str>) -> Option<String> {
             "Remove `replica-password-file` from the settings of redoubt-replay, and restart the replay.".to_owned()
         }
         _ if why.contains("unknown command") => {
-            "Remove the `rename-command` of that command from the server's configuration, and restart the server.".to_owned()
+            "Remove the `rename-command` line for the unknown command from the server's configuration, and restart the server.".to_owned()
         }
         _ => return None,
     })

@@ -44,7 +44,7 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
         if let Some(done) = running.as_mut().and_then(|r| (&mut r.task).now_or_never()) {
             running = None;
             let done =
-                done.unwrap_or_else(|| CompactionReport::Failed("the compaction's task panicked".to_owned()));
+                done.unwrap_or_else(|| CompactionReport::Failed("the compaction crashed (a bug)".to_owned()));
             if done != CompactionReport::Done {
                 shared.compaction_counters().failed += 1;
             }

@@ -77,7 +77,7 @@ pub(super) async fn run(
         match (found, former) {
             (Some(found), former) if former.as_ref().is_none_or(|former| former.remedy != found.remedy) => {
                 tracing::warn!(
-                    "this replay makes no bases, so the journal keeps growing unless another replay compacts (in that case, set --compact \
+                    "this replay can't compact, so the journal keeps growing unless another replay compacts (if one does, set --compact \
                      off here): {found}"
                 );
             }

@@ -50,11 +50,11 @@ pub(crate) enum LinkError {
     Base(ClientError),
     #[error("can't read the journal: {0}")]
     Tail(#[from] TailError),
-    #[error("the journal's stream does not continue the bytes that the replica has received: {0}")]
+    #[error("the journal's next bytes don't follow those that the replica has received, which is a bug: {0}")]
     Plan(#[from] PlanError),
     #[error("the replica's data differs from the journal, so the replica must do a full sync")]
     Differs,
-    #[error("the replica has stopped reading, and another replica needs its buffer memory")]
+    #[error("the replica has stopped reading, so the replay gives its buffer memory to another replica")]
     Stalled,
 }
 
@@ -269,7 +269,7 @@ async fn reply_to_psync<'a>(
     let shared = &replica.shared;
     if !request.psync2 {
         // Without psync2 the replica can't receive the newest replid, which every reply must name (H15).
-        let why = "redoubt-replay needs replicas with capa psync2";
+        let why = "redoubt-replay needs replicas with capa psync2, and this replica did not announce it";
         return refuse(conn, why, SAME_PROGRAM).await;
     }
     let (had_base, differs) = {
@@ -359,7 +359,7 @@ fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
         && lineage.steps().all(|step| step.replid != *replid)
     {
         let (address, journal) = (&replica.address, replica.shared.client.journal());
-        tracing::warn!(address, %replid, "the replica's data is not from journal {journal}, and is overwritten");
+        tracing::warn!(address, %replid, "the replica's data is not from journal {journal}: a full sync replaces it");
     }
 }
 

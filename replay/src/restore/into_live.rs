@@ -133,10 +133,10 @@ pub enum GiveError {
         why: String,
     },
     /// The RDB can't be read.
-    #[error("the dataset can't be read: {0}")]
+    #[error("the RDB file to restore can't be read: {0}")]
     Io(#[from] io::Error),
     /// The RDB is damaged.
-    #[error("the dataset can't be read: {0}")]
+    #[error("the RDB file to restore can't be read: {0}")]
     Rdb(#[from] RdbError),
 }
 
@@ -306,7 +306,9 @@ impl LiveRestore<'_> {
             .map_err(failed)?;
         let state = conn.state().await.map_err(failed)?;
         if state.is_cluster {
-            return Err(unfit("it is part of a Redis cluster".to_owned()));
+            return Err(unfit(
+                "it is part of a Redis cluster, which is not supported".to_owned(),
+            ));
         }
         if state.is_replica {
             return Err(unfit(

@@ -40,7 +40,7 @@ pub(crate) async fn read(env: &Env, path: PathBuf) -> Result<RdbContent, Content
     })?;
     content
         .await
-        .unwrap_or_else(|_| Err(io::Error::other("the task that reads the RDB panicked").into()))
+        .unwrap_or_else(|_| Err(io::Error::other("reading the RDB crashed, which is a bug").into()))
 }
 
 fn read_blocking(env: &Env, path: &Path) -> Result<RdbContent, ContentError> {

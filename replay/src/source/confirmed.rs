@@ -49,7 +49,7 @@ async fn describe(client: &Client, endpoints: &[String]) -> Result<Description, 
     let description = client.describe(CONFIRM_DEADLINE).await?;
     if !description.confirmed {
         return Err(ClientError::Unavailable(
-            "a journal node answered, but no quorum confirmed its answer".to_owned(),
+            "a journal node answered, but no majority of the nodes confirmed its answer".to_owned(),
         ));
     }
     Ok(description)

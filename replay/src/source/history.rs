@@ -58,14 +58,14 @@ pub enum HistoryError {
     #[error("the journal can't be read: {0}")]
     Tail(#[from] TailError),
     /// The nodes were silent for too long.
-    #[error("the journal sent no data: {0}")]
+    #[error("the journal nodes sent no data: {0}")]
     Silent(#[from] Elapsed),
     /// The bytes are not a replication stream.
-    #[error("the journal's stream can't be read: {0}")]
+    #[error("the journal's data is not a valid replication stream: {0}")]
     Stream(#[from] StreamError),
     /// The stream does not continue the base's chain.
     #[error(
-        "the journal's chain (the stream's checksum) at offset {at} is {found}, but the base implies {expected}"
+        "the base and the editlogs don't match: the journal's chain (checksum) at offset {at} is {found}, but the base implies {expected}"
     )]
     Chain {
         /// The offset at which the chains were compared.

@@ -10,7 +10,7 @@ use redoubt_dataset::Dataset;
 use redoubt_env::Env;
 use redoubt_proxy::adopt::Adoption;
 
-const NEXT_STEPS: &str = "The guarantees begin after these steps (docs/guides/adoption.md):
+const NEXT_STEPS: &str = "Redoubt's guarantees hold only after these steps (docs/guides/adoption.md):
   1. Start new cells for each shard.
   2. Move all clients to the proxies.
   3. Hand each shard over to a new cell: `redoubt failover --journal SHARD`.

@@ -159,7 +159,7 @@ async fn find_moment(
             None => "",
         };
         let text = format!(
-            "{} slots are read up to offset {}{time}{remark}",
+            "reading the keys of {} slots up to offset {}{time}{remark}",
             part.slots.len(),
             part.at
         );
@@ -170,7 +170,7 @@ async fn find_moment(
         let lag = Duration::from_millis(lag_ms);
         if (part.is_given || last.is_some()) && lag > source.lag_max {
             let why = format!(
-                "the archive of the slots {:.200} ends {} before the time to restore. Their shard was down or did not archive \
+                "the archive of the slots {:.200} ends {} before the requested time. Their shard was down or did not archive \
                  here, or {} belongs to an earlier dataset. Raise --lag-max to accept the older keys",
                 part.slots,
                 duration::format(lag),
@@ -218,7 +218,7 @@ fn with_archive_list(why: &str, archived: &[Span]) -> Failure {
     };
     let list = String::from_iter(archived.iter().map(line));
     Failure::failed(format!(
-        "{why}. The archive has these journals, and --skip CLUSTER-ID ignores one:{list}"
+        "{why}. To ignore one of the archive's journals, pass --skip CLUSTER-ID. They are:{list}"
     ))
 }
 
@@ -228,7 +228,7 @@ fn with_advice(error: ShardedError, archived: &[Span]) -> Failure {
             with_archive_list(&error.to_string(), archived)
         }
         ShardedError::Owner(OwnerError::NoOwner(_)) => Failure::failed(format!(
-            "{error}. If those slots were moving then, choose another time. If their shard was removed since, use --archive"
+            "{error}. If those slots were moving at the requested time, choose another time. If their shard was removed since, use --archive"
         )),
         error => failure(error),
     }

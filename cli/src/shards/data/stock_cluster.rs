@@ -104,7 +104,7 @@ async fn inspect(env: &Env, upstream: &Upstream) -> Result<Vec<Node>, Failure> {
         return refuse("gives an invalid reply to CLUSTER NODES");
     };
     if own.is_migrating || has_atomic_migration(text(2), replies.get(4)) {
-        return refuse("has an open migration: let it end, or run `redis-cli --cluster fix`");
+        return refuse("has an open migration of slots: let it end, or run `redis-cli --cluster fix`");
     }
     let parameter = |name: &str| replies.get(3)?.field(name)?.as_str();
     if parameter("cluster-databases").is_some_and(|count| count != "1") {

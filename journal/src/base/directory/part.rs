@@ -84,7 +84,7 @@ impl PartialBase {
         let name = self.base.name;
         if self.received_bytes() + bytes.len() as u64 > self.base.bytes {
             let why = format!(
-                "received more than the {} bytes that the base's manifest gives as its size",
+                "received more than the {} bytes that were announced as the base's size",
                 self.base.bytes
             );
             return Err(PutError::Bad { name, why });

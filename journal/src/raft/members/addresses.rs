@@ -446,7 +446,9 @@ impl AddressKeeper {
         request: v1::RaftMeetRequest,
     ) -> Result<v1::RaftMeetResponse, String> {
         let caller = self.caller().ok_or("this node belongs to no cluster yet")?;
-        let envelope = request.envelope.ok_or("field `envelope` is missing")?;
+        let envelope = request
+            .envelope
+            .ok_or("a Raft request names no cluster (a bug)")?;
         let cluster = caller.cluster.to_string();
         if envelope.cluster_id != cluster {
             let mut why = format!(
@@ -483,7 +485,7 @@ impl AddressKeeper {
                 Ok(true) if self.is_led_by(id.get(), request.life) => {
                     let (name, at) = (&peer.name, &peer.address);
                     response.refused = Some(format!(
-                        "{name} was the leader at {at} a moment ago, so its new address is not accepted yet"
+                        "another process was the leader under the name {name} at {at} a moment ago, so the new address is not accepted yet"
                     ));
                 }
                 Ok(_) => self

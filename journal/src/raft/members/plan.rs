@@ -157,7 +157,7 @@ pub(crate) fn next_step(
             let responding_id = at.node.get();
             match membership.members.get(&id) {
                 _ if id != responding_id => Err(format!(
-                    "{} belongs to another node than {name}: {} ({}). To put that node in its place, run \
+                    "the address {} leads to another node than {name}: {} ({}). To replace the member with that node, run \
                          `redoubt member replace {name} HOST:PORT`",
                     at.address,
                     at.name,

@@ -115,7 +115,7 @@ fn unreachable(status: tonic::Status) -> RPCError<TypeConfig> {
 
 fn malformed(detail: &str) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&AnyError::error(format!(
-        "a peer's answer is malformed: {detail}"
+        "another node's Raft answer is malformed (a bug or a version mismatch): {detail}"
     ))))
 }
 
@@ -140,7 +140,7 @@ fn append_to_wire(
 
 fn higher_vote(r: &v1::RaftAppendResponse) -> PeerResult<Vote> {
     let vote = r.vote.as_ref().map(vote_from_wire);
-    vote.ok_or_else(|| malformed("it reports a higher vote, but does not include that vote"))
+    vote.ok_or_else(|| malformed("it reports a newer election, but omits the vote"))
 }
 
 fn append_from_wire(r: v1::RaftAppendResponse) -> PeerResult<AppendEntriesResponse<TypeConfig>> {
@@ -160,7 +160,7 @@ fn stream_result(r: v1::RaftAppendResponse) -> PeerResult<StreamAppendResult<Typ
         Kind::Success | Kind::Partial => Ok(matching),
         Kind::Conflict => match matching {
             Some(id) => Err(StreamAppendError::Conflict(id)),
-            None => return Err(malformed("it reports a conflict, but names no log entry")),
+            None => return Err(malformed("it says that the logs differ, but not at which entry")),
         },
         Kind::HigherVote => Err(StreamAppendError::HigherVote(higher_vote(&r)?)),
         Kind::Refused => return Err(refused(r.message)),
@@ -251,7 +251,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let mut responses = client.append_entries(request).await?.into_inner();
             let response = responses.message().await?;
             response.map(tonic::Response::new).ok_or_else(|| {
-                tonic::Status::unavailable("the peer closed the replication stream without an answer")
+                tonic::Status::unavailable("the other node closed the Raft stream without an answer")
             })
         };
         let response = self.call_with_deadline(RPCTypes::AppendEntries, option.hard_ttl(), call);

@@ -99,7 +99,7 @@ impl Peers {
             match greeted.map_err(std::io::Error::other).flatten() {
                 Ok(()) => return Ok(frames::call(&self.env, Method::AppendEntries, conn, requests)),
                 Err(error) => {
-                    tracing::debug!(address, %error, "a peer refuses the framed protocol, so log entries go to it by gRPC")
+                    tracing::debug!(address, %error, "a node refuses the faster protocol, so log entries go to it by gRPC")
                 }
             }
             drop(conn);

@@ -23,7 +23,7 @@ pub(crate) fn check_envelope(
     cluster: &str,
     me: NodeId,
 ) -> Result<(), String> {
-    let envelope = envelope.ok_or("field `envelope` is missing")?;
+    let envelope = envelope.ok_or("a Raft request names no cluster (a bug in its sender)")?;
     if redoubt_env::planted::on("h06_any_incarnation") {
         return Ok(());
     }

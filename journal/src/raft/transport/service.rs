@@ -59,7 +59,12 @@ fn append_response(result: StreamAppendResult<TypeConfig>) -> v1::RaftAppendResp
 }
 
 fn append_request(request: v1::RaftAppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, String> {
-    let vote = vote_from_wire(request.vote.as_ref().ok_or("field `vote` is missing")?);
+    let vote = vote_from_wire(
+        request
+            .vote
+            .as_ref()
+            .ok_or("a Raft request lacks `vote` (a bug)")?,
+    );
     let entries: Result<_, _> = request.entries.into_iter().map(entry_from_wire).collect();
     Ok(AppendEntriesRequest {
         vote,
@@ -70,7 +75,12 @@ fn append_request(request: v1::RaftAppendRequest) -> Result<AppendEntriesRequest
 }
 
 fn vote_request(request: &v1::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>, String> {
-    let vote = vote_from_wire(request.vote.as_ref().ok_or("field `vote` is missing")?);
+    let vote = vote_from_wire(
+        request
+            .vote
+            .as_ref()
+            .ok_or("a Raft request lacks `vote` (a bug)")?,
+    );
     let last = request.last.as_ref().map(log_id_from_wire);
     Ok(VoteRequest {
         leadership_transfer: request.leadership_transfer,
@@ -216,7 +226,7 @@ impl Raft for RaftService {
         let result = async {
             let raft = self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
             let from = request.from_leader.as_ref().map(vote_from_wire);
-            let from = from.ok_or("field `from_leader` is missing")?;
+            let from = from.ok_or("a Raft request lacks `from_leader` (a bug)")?;
             let last = request.last.as_ref().map(log_id_from_wire);
             let transfer = TransferLeaderRequest::new(from, request.to, last);
             let response = raft.handle_transfer_leader(transfer).await;
@@ -277,7 +287,10 @@ impl Raft for RaftService {
         let request = request.into_inner();
         let result = async {
             self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
-            let base = request.base.as_ref().ok_or("field `base` is missing")?;
+            let base = request
+                .base
+                .as_ref()
+                .ok_or("a Raft request lacks `base` (a bug)")?;
             let base = redoubt_proto::base_from(base).map_err(|e| e.to_string())?;
             let vouched = match request.adopts {
                 true => self.copy.vouch_for_first(&base),
@@ -305,7 +318,12 @@ impl Raft for RaftService {
         let request = request.into_inner();
         let result = async {
             let raft = self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
-            let vote = vote_from_wire(request.vote.as_ref().ok_or("field `vote` is missing")?);
+            let vote = vote_from_wire(
+                request
+                    .vote
+                    .as_ref()
+                    .ok_or("a Raft request lacks `vote` (a bug)")?,
+            );
             let state = Checkpoint::decode(&request.state)
                 .ok_or("this node can't decode the leader's snapshot; the leader may run a newer release")?;
             let at = state.admission_state.tail;
@@ -315,7 +333,7 @@ impl Raft for RaftService {
             let installed = installed.map_err(|fatal| fatal.to_string())?;
             tracing::info!(
                 at = at.get(),
-                "installed the leader's snapshot, because the leader has trimmed the entries that this node lacked"
+                "this node skips ahead to the start of the leader's log, because the leader has trimmed the entries that this node lacked"
             );
             Ok::<_, String>(installed.vote)
         };

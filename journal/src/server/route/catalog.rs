@@ -131,7 +131,7 @@ impl Router {
             Some(number) => Err(refusal(
                 Reason::Invalid,
                 format!(
-                    "the journal \"{name}\" was not deleted: its number is {number}, but the request names {}",
+                    "the journal \"{name}\" was not deleted: its number is {number}, but the request is for {}, perhaps an earlier journal",
                     r.number
                 ),
             )),

@@ -62,7 +62,7 @@ impl Router {
         let mut voters = voters.filter(|voter| new.is_none_or(|new| new.node != voter.node));
         let leaving = voters.find(|voter| voter.name == old || voter.node.to_string() == old)?;
         let Some(survey) = self.0.survey().await else {
-            return Some("no quorum confirms the list of journals".to_owned());
+            return Some("waiting for a quorum to confirm the list of journals".to_owned());
         };
         let journal = survey.journal_depending_on(leaving.node)?;
         Some(format!(
@@ -74,7 +74,7 @@ impl Router {
     async fn progress(&self, new: Option<&SeedMember>) -> ChangeProgress {
         let Some(survey) = self.0.survey().await else {
             return ChangeProgress::GoesOn(
-                "the members of the journal `default` have changed; the named journals have yet to change theirs"
+                "the journal `default` has the new members; waiting for the other journals to follow"
                     .to_owned(),
             );
         };

@@ -14,13 +14,16 @@ impl Router {
     /// Invites this node's copy of a journal to join the journal's Raft group. The journal's own task performs the join. If this request
     /// performed the join, the caller could interrupt the start of Raft by disconnecting.
     fn invite(&self, request: v1::JoinGroupRequest) -> Result<(), String> {
-        let join = request.join.ok_or("field `join` is missing")?;
+        let join = request
+            .join
+            .ok_or("the request to join a journal lacks the field `join`")?;
         let handle = self.0.copy_by_number(request.number);
         let handle = handle.ok_or("this node has no such journal")?;
         let open = handle.open_copy().map_err(|status| status.message().to_owned())?;
         if open.copy.identity().node.get() != join.node_id {
             return Err(
-                "the request to join is for an earlier copy of the journal, with another node id".to_owned(),
+                "the request to join is outdated: it names an earlier copy of the journal on this node"
+                    .to_owned(),
             );
         }
         handle.invitation.send_replace(Some(ClusterMembershipSeed {

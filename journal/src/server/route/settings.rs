@@ -53,7 +53,7 @@ fn check_watch(copy: &JournalCopy, access: &Access, r: &v1::WatchSettingsRequest
 async fn store(copy: &JournalCopy, change: &SettingsChange) -> Result<bool, Refusal> {
     if change.bytes_after(&copy.state().settings) > Settings::BYTES_MAX {
         let why = format!(
-            "a journal keeps at most {} MiB of users and parameters",
+            "a journal keeps at most {} MiB of ACL users and CONFIG parameters",
             Settings::BYTES_MAX >> 20
         );
         return Err(refusal(Reason::Invalid, why));
@@ -102,7 +102,7 @@ impl Router {
         if change.epoch.is_none() {
             return Err(refusal(
                 Reason::Invalid,
-                "a change of a user or parameter must name the writer's epoch",
+                "the request to change an ACL user or CONFIG parameter lacks the writer's epoch",
             ));
         }
         copy.leads().map_err(proposal_refusal)?;

@@ -84,7 +84,7 @@ impl shard_masters_server::ShardMasters for Router {
         } else if epoch != Some(r.epoch) {
             response.refused = Some(refusal(
                 Reason::Fenced,
-                "the caller is not the shard's current master",
+                "the calling proxy is not the shard's current writer",
             ));
         } else {
             if let Some(answer) = r.answer {

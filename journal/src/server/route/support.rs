@@ -72,7 +72,7 @@ impl Router {
         match response.unwrap_or_else(|e| Err(Status::unavailable(e.to_string()))) {
             Ok(()) => Ok(()),
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-                let why = format!("{name} runs a version that keeps no {content}: upgrade it first");
+                let why = format!("{name} runs a version that can't store {content}: upgrade it first");
                 Err(refusal(Reason::Invalid, why))
             }
             Err(status) => {

@@ -102,7 +102,7 @@ impl Gap {
     pub fn describe(&self) -> String {
         let records = match self.end {
             Some(end) if end == self.first => {
-                "no record is missing, but a note to discard uncommitted records may be lost".to_owned()
+                "no record is missing, but discarded, uncommitted records may reappear".to_owned()
             }
             Some(end) if end == self.first + 1 => format!("record {} can't be read", self.first),
             Some(end) => format!("records {} to {} can't be read", self.first, end - 1),
@@ -357,7 +357,7 @@ pub(crate) fn load(files: &dyn Files, dir: &Path, node: NodeId) -> Result<(Patch
         match decode(&bytes, number, node) {
             Some(patch) => patches.push(patch),
             None => {
-                tracing::warn!(patch = %path.display(), "a patch file from an earlier repair is damaged, and is ignored")
+                tracing::warn!(patch = %path.display(), "an earlier repair's patch file is damaged and ignored: its editlog may need another repair")
             }
         }
     }

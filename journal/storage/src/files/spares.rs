@@ -405,7 +405,7 @@ impl Space {
             match editlog::remove(&*self.files, &spare.path) {
                 Ok(()) => {
                     tracing::warn!(
-                        "the disk is full: removed a spare editlog to free space for an essential write"
+                        "the disk is full: removed a spare (preallocated, empty) editlog to free space for an essential write"
                     );
                     return Ok(true);
                 }

@@ -224,7 +224,7 @@ impl WriteQueue {
                 tracing::error!(%path, offset, "stored data is damaged, and must be repaired from the other nodes. Check the disk")
             }
             Err(error) => {
-                tracing::error!(%path, offset, %error, "stored data is damaged, and the damage can't be recorded for the next start. Check the disk")
+                tracing::error!(%path, offset, %error, "stored data is damaged, and the next start may not notice and repair it. Check the disk")
             }
         }
         lock(&self.damage_counters).rot_met += 1;
@@ -396,7 +396,7 @@ impl WriteQueue {
                 state: state.to_vec(),
             };
             if !lock(&self.shared).can_begin_after(trimmed) {
-                let error = io::Error::other(format!("the log does not hold the record {trimmed:?}"));
+                let error = io::Error::other(format!("bug: the trim point {trimmed:?} is not in the log"));
                 return Err(Failure::new("trim the log in", &self.dir)(error));
             }
             if !redoubt_env::planted::on("trimmed_without_a_beginning") {

@@ -462,7 +462,7 @@ impl Writer {
             _ => Ok(()),
         };
         if let Err(error) = free_unused_space() {
-            tracing::warn!(path = %self.path.display(), %error, "can't free the unused disk space of a sealed editlog");
+            tracing::warn!(path = %self.path.display(), %error, "can't free the unused disk space of a finished editlog: no data is affected");
         }
     }
 
@@ -485,7 +485,7 @@ impl Writer {
             // record positions of a patched editlog must therefore stay in memory.
             Ok(()) => !sealed.is_patched,
             Err(error) => {
-                tracing::warn!(%error, "can't store an editlog's summary: the next start scans that editlog");
+                tracing::warn!(%error, "can't cache an editlog's index: no data is lost, but the next start must scan that editlog");
                 false
             }
         }

@@ -157,7 +157,7 @@ pub enum ReadError {
         index: u64,
     },
     /// The log does not hold the record, for example because it was trimmed.
-    #[error("record {index} is not in the log")]
+    #[error("record {index} is not in this node's editlogs")]
     NotFound {
         /// The requested index.
         index: u64,

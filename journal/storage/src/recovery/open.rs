@@ -173,7 +173,7 @@ fn new_node_id(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
     };
     NodeId::new(random).ok_or_else(|| OpenError::Contradiction {
         path: dir.to_owned(),
-        what: "the randomly drawn node id is 0, which is invalid".to_owned(),
+        what: "the new random node id is 0, which is invalid: start the node again".to_owned(),
     })
 }
 

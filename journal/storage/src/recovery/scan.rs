@@ -229,7 +229,7 @@ impl Scan {
                 return Err(OpenError::Contradiction {
                     path: dir.to_owned(),
                     what: format!(
-                        "its log was trimmed up to record {}, but does not continue after that record",
+                        "the editlogs were trimmed up to record {}, but the next record is missing",
                         beginning.trimmed.index
                     ),
                 });

@@ -362,7 +362,7 @@ impl Merge<'_> {
             match self.remove_or_recycle(old, number, recycled.is_none()) {
                 // On a copy-on-write file system, even a removal needs space. The next start removes the file.
                 Err(failure) if failure.is_out_of_space() => {
-                    tracing::warn!(%failure, "can't remove a merged editlog while the disk is full: the next start removes it");
+                    tracing::warn!(%failure, "the disk is full, so the next start will remove an editlog that a merge replaced");
                 }
                 disposed => recycled = recycled.or(disposed?),
             }

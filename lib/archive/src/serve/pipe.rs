@@ -47,7 +47,7 @@ impl Pipe {
                 .add_service(shards)
                 .serve_with_incoming(incoming);
             if let Err(e) = serving.await {
-                tracing::error!("the archive's reader has stopped: {e}");
+                tracing::error!("this program can't read the archive any more, after an internal error: {e}");
             }
         });
         Pipe {

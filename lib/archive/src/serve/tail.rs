@@ -146,7 +146,7 @@ impl Cursor {
             self.pending_download = Some((wanted, download));
             return Ok(false);
         };
-        let panicked = || refusal(Reason::NotReady, "the task that reads the archive panicked");
+        let panicked = || refusal(Reason::NotReady, "bug: the archive's read task panicked");
         let chunk = fetched.ok_or_else(panicked)??;
         let (start, end) = (chunk.span.start.at, chunk.end());
         if at < start {

@@ -18,7 +18,7 @@ use redoubt_types::{Chain, Offset, WallTime, payload_crc};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GatherError {
     /// The entry does not start where the previous entry ended.
-    #[error("the journal sent an entry at offset {found}, but offset {expected} is next")]
+    #[error("bug: the journal sent an entry at offset {found}, but the archive needs offset {expected}")]
     NotContiguous {
         /// The start of this entry.
         found: Offset,

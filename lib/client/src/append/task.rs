@@ -148,7 +148,7 @@ impl AppendTask {
             Ok(found) if self.window.is_retry_useless(&found.position) => {
                 let (end, chain) = (found.position.pending_end, found.position.pending_chain);
                 let message = format!(
-                    "{}; a quorum reports that the journal ends at offset {end} with chain {chain}",
+                    "{}; retrying is useless: the journal ends at offset {end} (checksum {chain}), and the writer's data does not continue from there",
                     refused.message
                 );
                 Some(AppendError::Refused {
@@ -251,7 +251,7 @@ impl AppendTask {
                 id,
                 refused: Refusal::from_wire(&r),
             },
-            None => return Err(StreamEnd::fault("the node's answer to Append is empty")),
+            None => return Err(StreamEnd::fault("the node's answer to an append is empty")),
         };
         let mut appended = self.window.on_response(response)?;
         if planted::on("h14_sent_at_of_answer") {

@@ -196,18 +196,19 @@ impl Window {
             Some(first) if self.sent > 0 && first.entry.id == id => first,
             Some(first) => {
                 let (expected, sent) = (first.entry.id, self.sent);
-                let why = format!("the node answered request {id} instead of {expected} ({sent} were sent)");
+                let why =
+                    format!("bug: the node answered append {id} instead of {expected} ({sent} pending)");
                 return Err(StreamEnd::fault(why));
             }
             None => {
-                let why = format!("the node answered request {id}, but no request was pending");
+                let why = format!("bug: the node answered append {id}, but no append was pending");
                 return Err(StreamEnd::fault(why));
             }
         };
         match response {
             AppendResponse::Admitted { end, .. } if end != first.end => {
                 let why = format!(
-                    "the node accepted append request {id} up to offset {end} instead of {}",
+                    "bug: the node accepted append request {id} up to offset {end} instead of {}",
                     first.end
                 );
                 Err(StreamEnd::fault(why))
@@ -219,7 +220,7 @@ impl Window {
 
     fn on_admitted(&mut self, tail: Offset, duplicate: bool) -> Result<Appended, StreamEnd> {
         let Some(first) = self.unanswered.pop_front() else {
-            let why = "the node acknowledged an entry that was never sent";
+            let why = "bug: the node acknowledged an entry that was never sent";
             return Err(StreamEnd::fault(why));
         };
         self.sent -= 1;

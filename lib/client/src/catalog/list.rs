@@ -165,7 +165,7 @@ fn journal(node: &str, listed: &v1::ListedJournal) -> Result<ListedJournal, Inva
         JournalName::parse(&listed.name).map_err(|e| InvalidField::new("journal.name", e.to_string()))?;
     let trouble = match (listed.trouble.as_str(), &listed.copy) {
         ("", Some(_)) => None,
-        ("", None) => Some("its copy is not open"),
+        ("", None) => Some("the node has not opened its copy of the journal"),
         (trouble, _) => Some(trouble),
     };
     let copies = listed.copy.iter().map(|c| copy(node, c));
@@ -241,9 +241,10 @@ pub(super) fn merge(lists: &[NodeList]) -> Option<(JournalList, ClosedCopies)> {
                     list.closed.get(&merged.number).copied()
                 }
                 None => {
-                    merged
-                        .troubles
-                        .push((list.node.clone(), "it has no copy yet".to_owned()));
+                    merged.troubles.push((
+                        list.node.clone(),
+                        "the node has no copy of the journal yet".to_owned(),
+                    ));
                     Some(Unavailable::CopyMissing)
                 }
             };

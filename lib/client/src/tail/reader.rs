@@ -351,7 +351,7 @@ impl TailTask {
             Some(tail_response::Event::Refused(refused)) => return Err(NodeError::refused(&refused).into()),
             None => {
                 return Err(StreamEnd::fault(
-                    "the node sent an empty event in the read stream",
+                    "the node sent the reader an empty or unknown message: its version may differ",
                 ));
             }
         }
@@ -390,7 +390,7 @@ fn decode_entry(tailed: v1::TailEntry) -> Result<ReceivedEntry, InvalidField> {
         epoch: epoch("entry.epoch", e.epoch)?,
         replid: replid("entry.replid", &e.replid)?,
         first_txid: Txid::new(tailed.first_txid)
-            .ok_or_else(|| InvalidField::new("first_txid", "must not be 0"))?,
+            .ok_or_else(|| InvalidField::new("first_txid", "transaction number 0 is invalid"))?,
         transactions: tailed.groups,
         db: Db::new(tailed.db),
         at_transaction_start: tailed.at_group_start,

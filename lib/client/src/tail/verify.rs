@@ -165,7 +165,7 @@ impl Verifier {
     pub(crate) fn start(&mut self, node_lineage: &Lineage, tail: Offset) -> Result<(), Rejected> {
         if self.tail_at_start.replace(tail).is_some() {
             return Err(Rejected::Misbehaved(
-                "the node sent a second start message on one stream".to_owned(),
+                "bug: the node sent a second start message during one read of the journal".to_owned(),
             ));
         }
         match &self.lineage {
@@ -217,7 +217,7 @@ impl Verifier {
         }
         if step.from > self.position {
             let why = format!(
-                "the node sent the replid change {step:?} too early, at offset {}",
+                "bug: the node sent the change of replication id {step:?} too early, at offset {}",
                 self.position
             );
             return Err(Rejected::Misbehaved(why));
@@ -251,7 +251,7 @@ impl Verifier {
         let last = lineage.last().replid;
         if last != e.replid {
             let why = format!(
-                "the entry at offset {} has replid {} instead of {last}",
+                "the journal's entry at offset {} has the replication id {} instead of {last}",
                 e.start, e.replid
             );
             return Err(Rejected::Damaged(why));
@@ -292,7 +292,7 @@ impl Verifier {
         }
         if tail > self.position {
             let why = format!(
-                "the node reports that the journal ends at offset {tail}, but has sent data only up to offset {}",
+                "bug: the node reports that the journal ends at offset {tail}, but has sent data only up to offset {}",
                 self.position
             );
             return Err(Rejected::Misbehaved(why));
@@ -309,7 +309,7 @@ impl Verifier {
         match (&self.lineage, self.tail_at_start) {
             (Some(lineage), Some(_)) => Ok(lineage),
             _ => Err(Rejected::Misbehaved(
-                "the node's stream does not begin with a start message".to_owned(),
+                "bug: the node sent journal data before its start message".to_owned(),
             )),
         }
     }

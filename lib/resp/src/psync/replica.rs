@@ -61,7 +61,7 @@ pub enum HandshakeOutcome {
 
 /// A reply from the master that can't be understood. The connection must be closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the master answered {step} with {}", .line.escape_ascii())]
+#[error("replication failed: the master answered {step} with the unexpected reply {}", .line.escape_ascii())]
 pub struct MasterAnswerError {
     /// The request that was answered.
     pub step: &'static str,

@@ -50,7 +50,9 @@ impl Agent for Api {
         let peer = self.authorize(&request, &request.get_ref().agent, Role::Admin);
         let Peer { caller, address } = peer.inspect_err(|status| self.log_failure(status))?.clone();
         let workload: Workload = serde_json::from_str(&request.get_ref().workload_json).map_err(|error| {
-            Status::invalid_argument(format!("the agent can't decode the workload: {error}"))
+            Status::invalid_argument(format!(
+                "the agent can't decode the settings (version mismatch?): {error}"
+            ))
         })?;
         // A check can load a module, so the log names its caller.
         let caller = caller.map(|caller| caller.name);
@@ -69,7 +71,9 @@ impl Api {
         let (peer, request) = (peer.clone(), request.into_inner());
         let (epoch, task) = (request.epoch, request.task);
         let action: Action = serde_json::from_str(&request.action_json).map_err(|error| {
-            Status::invalid_argument(format!("the agent can't decode the action: {error}"))
+            Status::invalid_argument(format!(
+                "the agent can't decode the request (version mismatch?): {error}"
+            ))
         })?;
         let performed = self.workloads.perform(Token { epoch, task }, &action).await;
         performed.map_err(|failure| match failure {
@@ -90,7 +94,9 @@ impl Api {
         needed: Role,
     ) -> Result<&'a Peer, Status> {
         match request.extensions().get::<Peer>() {
-            None => Err(Status::permission_denied("the agent can't identify the caller")),
+            None => Err(Status::permission_denied(
+                "internal error: the agent can't identify the caller",
+            )),
             Some(Peer {
                 caller: Some(caller), ..
             }) if !caller.may(needed) => Err(Status::permission_denied(format!(

@@ -98,8 +98,10 @@ fn launch(command: &mut Command, ends_with_agent: bool) -> io::Result<Infallible
     rustix::process::setsid()?;
     // The agent needs its capabilities for virtual IPs. A server must not have them.
     rustix::thread::clear_ambient_capability_set()?;
-    io::stdin()
-        .read_exact(&mut [0])
-        .map_err(|_| io::Error::other("the agent ended or failed before it wrote the pid file"))?;
+    io::stdin().read_exact(&mut [0]).map_err(|_| {
+        io::Error::other(
+            "the program was not started: the agent ended or failed before it wrote the pid file",
+        )
+    })?;
     Err(command.stdin(Stdio::null()).exec())
 }

@@ -181,7 +181,9 @@ impl Supervisor {
             record.roles().iter().try_for_each(rotate)
         });
         if let Err(error) = file_work.await {
-            self.log.warn(format!("a log can't be rotated: {error}"));
+            self.log.warn(format!(
+                "can't rotate a process's log file, so it keeps growing: {error}"
+            ));
         }
     }
 

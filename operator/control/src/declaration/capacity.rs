@@ -53,13 +53,14 @@ impl Capacity {
         }
         for (name, count) in &instance.containers {
             let cluster = self.clusters.get_mut(name);
-            let cluster =
-                cluster.ok_or_else(|| format!("its rule names the cluster {name}, which is not declared"))?;
+            let cluster = cluster.ok_or_else(|| {
+                format!("its placement rule names the cluster {name}, which is not declared")
+            })?;
             if !cluster.is_kubernetes {
                 cluster.add_to_hosts(name, instance, *count)?;
             } else if !instance.server.addresses.is_empty() {
                 return Err(format!(
-                    "the setting addresses works only on hosts; in the Kubernetes cluster {name}, clients use a Service"
+                    "the key addresses works only on hosts; in the Kubernetes cluster {name}, clients use a Service"
                 ));
             }
         }
@@ -83,7 +84,7 @@ impl Cluster {
         for (program, settings, flag) in listeners {
             if shards > 1 && settings.contains_key(flag) {
                 return Err(format!(
-                    "its shards may share a host, and would all use the port of {program}.{flag}"
+                    "its shards may share a host, where they can't all listen on the port of {program}.{flag}: remove that flag"
                 ));
             }
         }

@@ -193,7 +193,7 @@ pub(super) fn instance(
 fn spread(rule: &Rule, count: u32) -> Result<BTreeMap<String, u32>, String> {
     let clusters: Vec<_> = [&rule.master].into_iter().chain(&rule.replicas).collect();
     if BTreeSet::from_iter(&clusters).len() < clusters.len() {
-        return Err("its rule names a cluster twice".to_owned());
+        return Err("its placement rule names a cluster twice".to_owned());
     }
     let mut counts: BTreeMap<_, _> = clusters.iter().map(|name| ((*name).clone(), 0)).collect();
     for n in 0..count as usize {

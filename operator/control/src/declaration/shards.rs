@@ -87,7 +87,7 @@ pub(super) fn check(instance: &Instance, earlier: &BTreeMap<String, Instance>) -
     if instance.port_after(count).is_none() {
         let ports = instance.server.options.cell_ports();
         return Err(format!(
-            "port is too high for {count} shards with {ports} ports each"
+            "the first port is too high for {count} shards with {ports} ports each"
         ));
     }
     conflicting_key(instance).map_or(Ok(()), |key| {

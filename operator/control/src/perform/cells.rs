@@ -147,7 +147,8 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
     };
     // The holder id is the task's number. An operator that resumes the task therefore uses the same id, and need not wait for the lease of
     // the earlier try to expire.
-    let holder = HolderId::new(job.token.task).ok_or_else(|| Failure::transient("the task has no number"))?;
+    let holder = HolderId::new(job.token.task)
+        .ok_or_else(|| Failure::transient("internal error: the deletion task has no number"))?;
     let delete = || async move {
         let list = client.journals(REQUEST_TIMEOUT).await;
         let list = list.map_err(Failure::transient)?;

@@ -54,7 +54,9 @@ impl TaskContext {
     pub(super) fn check_lease(&self) -> Result<(), Failure> {
         match self.store.lease.is_valid() {
             true => Ok(()),
-            false => Err(Failure::transient("this operator's lease has run out")),
+            false => Err(Failure::transient(
+                "this operator's lease has run out, so it is no longer active",
+            )),
         }
     }
 

@@ -99,7 +99,7 @@ pub(super) async fn hand_over(job: &TaskContext, from: &Target, to: Target) -> R
         }
         if is_master(&old.info().await?) || !is_master(&connect(job, &to).await?.1) {
             return Err(Failure::Refused(format!(
-                "{} did not catch up within {CATCH_UP_MAX:?}",
+                "the handover failed: {} did not catch up with the master within {CATCH_UP_MAX:?}",
                 to.container
             )));
         }
@@ -215,7 +215,7 @@ fn is_handing_over(info: &[u8]) -> bool {
 fn host_and_port(target: &Target) -> Result<(&str, &str), Failure> {
     let address = target.address.as_deref();
     let split = address.and_then(|address| Some((host_of(address), address.rsplit_once(':')?.1)));
-    split.ok_or_else(|| Failure::Refused(format!("{} has no address", target.container)))
+    split.ok_or_else(|| Failure::Refused(format!("the address of {} is not known", target.container)))
 }
 
 fn command(weight: Weight, target: &Target, action: &str) -> Command {

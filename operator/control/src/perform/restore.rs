@@ -120,7 +120,7 @@ fn summarize(files: &dyn Files, path: &Path) -> io::Result<Summary> {
 fn check_version(job: &TaskContext, server: &str) -> Result<(), Failure> {
     match job.instance.server.options.version {
         Some(declared) if is_too_old(&declared.to_string(), server) => Err(Failure::Refused(format!(
-            "{declared} can't read the RDB file, which {server} has written or built"
+            "the declared version {declared} is too old for the RDB file to restore, which comes from {server}"
         ))),
         _ => Ok(()),
     }
@@ -147,7 +147,7 @@ async fn acquire(job: &TaskContext, client: &Client) -> Result<(HolderId, Grant)
         || grant.epoch != before.writer.epoch.map_or(Epoch::FIRST, Epoch::next)
     {
         return Err(Failure::transient(
-            "another writer took the journal's lease while the restore began",
+            "the restore did not begin: another writer took the journal's lease first",
         ));
     }
     job.check_lease()?;

@@ -37,7 +37,7 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         _ if !plan.is_settled() => {}
         JournalState::Found(FoundJournal {
             writer: Some(cell), ..
-        }) => plan.add_wait_reason(format!("the cell {cell} still serves")),
+        }) => plan.add_wait_reason(format!("the deletion waits until the cell {cell} stops serving")),
         // The restore has never written, so there is nothing to export.
         JournalState::Found(journal) if record.awaits_restore && journal.end.offset == 0 => {
             let base = LastBase {
@@ -74,7 +74,7 @@ pub(super) fn remove_from_site(
             "{name} has containers to remove, and does not answer: {error}"
         )),
         _ if inputs.record.strangers.contains(name) => plan.add_wait_reason(format!(
-            "{name} keeps its containers, since they have data of unknown origin"
+            "the containers on {name} are not removed: they have data of unknown origin, which may be the real dataset"
         )),
         // Send the removal even if the site looks empty, because an earlier deployment may still be on its way to the site. The removal has
         // a newer token, so the site will refuse that deployment.

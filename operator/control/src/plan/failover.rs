@@ -67,7 +67,9 @@ fn choose_among_cells<'a>(inputs: &PlanInputs<'a>, journal: &FoundJournal) -> Su
     }
     let old = inputs.observed.container(from);
     if old.is_some_and(|old| !old.has_ended() && !matches!(old.role, Role::Silent(_))) {
-        return Err(format!("the master {from} has no lease"));
+        return Err(format!(
+            "the master {from} has lost the writer's lease, and no cell serves yet"
+        ));
     }
     let standbys = inputs.containers().filter_map(|container| match container.role {
         Role::Replica { offset } if container.name() != from => Some((container, offset)),
@@ -168,7 +170,7 @@ fn server_with_most_keys<'a>(inputs: &PlanInputs<'a>) -> Result<&'a ObservedCont
         (is_master_with_data, probe.keys, preference(inputs, container))
     });
     best.map(|(container, _)| container)
-        .ok_or_else(|| "no server answers yet".to_owned())
+        .ok_or_else(|| "no master can be chosen, because no server answers yet".to_owned())
 }
 
 fn loaded_servers<'a>(

@@ -45,7 +45,7 @@ fn point_at_master(inputs: &PlanInputs<'_>, master: &Target, plan: &mut Plan) {
         let why = match container.loaded_state().map(|probe| &probe.master_address) {
             _ if inputs.record.strangers.contains(&container.site) => {
                 plan.add_wait_reason(format!(
-                    "{} has data of unknown origin: save it, then make the server a replica of {} yourself",
+                    "{} has data of unknown origin: save that data, then make the server a replica of {} yourself",
                     container.name(),
                     master.container
                 ));

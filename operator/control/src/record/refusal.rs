@@ -11,7 +11,7 @@ impl Record {
     pub(crate) fn refusal(&self, declared: &Instance, observed: &ObservedInstance) -> Option<String> {
         let earlier = &self.instance;
         if declared.journal != earlier.journal {
-            return Some("`journal` can't change in the declaration of an existing instance".to_owned());
+            return Some("the key `journal` of an existing instance can't change".to_owned());
         }
         if declared.server.options.shard != earlier.server.options.shard {
             return Some(SHARDS_KEY_IS_FIXED.to_owned());
@@ -23,7 +23,7 @@ impl Record {
             && declared.server.secret != earlier.server.secret
             && !self.may_swap_secrets(declared, observed)
         {
-            return Some("its secret can't change".to_owned());
+            return Some("its secret can't change (without a journal, only a swap with a deployed second-secret is allowed)".to_owned());
         }
         self.version_refusal(declared, observed)
     }

@@ -81,7 +81,7 @@ fn next_step(declared: &Instance, records: &[Record], map: &SlotMap) -> NextStep
     }
     if map.shards.iter().any(|shard| shard.record.is_loading) {
         return Err(
-            "its restore or adoption has not finished: if that command was interrupted, run it again"
+            "its restore or adoption has not finished: if `redoubt shards restore` or `redoubt shards adopt` was interrupted, run it again"
                 .to_owned(),
         );
     }

@@ -93,7 +93,9 @@ impl Executor {
         } = &*self.0;
         let deadline = env.now().plus(policy.time_limit(&command));
         let time_left = || deadline.since(env.now());
-        let mut error = "not started in time: earlier commands still hold all connections".to_owned();
+        let mut error =
+            "not started in time: earlier commands to this host or server still hold all connections"
+                .to_owned();
         let mut tries = 0;
         while let Ok(permit) = env.timeout(time_left(), permits.acquire(&command)).await {
             let timeout = self.timeout(&command, tries).min(time_left());

@@ -86,7 +86,7 @@ async fn restart(
         || set["status"]["observedGeneration"] != set["metadata"]["generation"]
     {
         return Err(Error::Unavailable(format!(
-            "the StatefulSet {workload} is not up to date yet"
+            "can't restart the Pod yet: the StatefulSet {workload} is not up to date"
         )));
     }
     api.delete(ObjectKind::Pod, &pod).await

@@ -61,7 +61,7 @@ impl From<kube::Error> for Error {
     fn from(error: kube::Error) -> Self {
         let kube::Error::Api(status) = error else {
             let cause = redoubt_executor::root_cause(&error);
-            return Error::Unavailable(format!("can't reach the API server: {cause}"));
+            return Error::Unavailable(format!("can't reach the Kubernetes API server: {cause}"));
         };
         let (code, text) = (status.code, status.message.trim());
         let message = format!("the API server answers {code}: {text}");
@@ -95,7 +95,7 @@ impl Api {
         let opened = opened.unwrap_or_else(|error| Err(error.into()));
         opened
             .map(Api)
-            .map_err(|error| Error::Unavailable(format!("can't load the cluster's credentials: {error}")))
+            .map_err(|error| Error::Unavailable(format!("can't load the Kubernetes credentials: {error}")))
     }
 
     pub(crate) fn watchable(&self, kind: ObjectKind) -> kube::Api<DynamicObject> {
@@ -114,7 +114,7 @@ impl Api {
         match list.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) => Ok(items),
             _ => Err(Error::Unavailable(
-                "the API server's answer is not a list".to_owned(),
+                "the Kubernetes API server's answer to a list request has no `items`".to_owned(),
             )),
         }
     }
@@ -171,10 +171,9 @@ impl Api {
 async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
     // `Config::infer` would use whichever cluster the user's own kubeconfig selects.
     let mut config = match (site.kubeconfig, site.context) {
-        (None, None) => {
-            Config::incluster().map_err(|error| format!("outside a Pod, set `kubeconfig`: {error}"))?
-        }
-        (None, Some(_)) => return Err("`context` needs `kubeconfig`".into()),
+        (None, None) => Config::incluster()
+            .map_err(|error| format!("outside a Pod, set the key `kubeconfig`: {error}"))?,
+        (None, Some(_)) => return Err("the key `context` needs the key `kubeconfig`".into()),
         (Some(path), context) => {
             let options = KubeConfigOptions {
                 context,

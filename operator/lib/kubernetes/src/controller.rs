@@ -94,7 +94,7 @@ async fn reconcile_until_done(site: &Cluster, name: String) -> String {
 
 async fn keep_sweeping(site: &Cluster, relisted: &Notify) {
     loop {
-        let command = Command::new(Weight::Low, &site.name, "sweep the workloads").once();
+        let command = Command::new(Weight::Low, &site.name, "queue all workloads for reconciling").once();
         let outcome = site.run(command, |api| sweep(site, api)).await;
         site.env.sleep(RETRY_PAUSE).await;
         if outcome.is_ok() {

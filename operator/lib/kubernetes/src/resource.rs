@@ -176,8 +176,7 @@ impl WorkloadSpec {
     }
 
     pub(crate) fn server(&self) -> Result<(&Server, &Options), Error> {
-        let why =
-            "the operator runs no quorum members in Kubernetes: install journal nodes with the Helm chart";
+        let why = "the operator runs no journal or etcd members in Kubernetes: install the journal with Helm";
         let Some(server) = self.workload.server() else {
             return Err(Error::Refused(why.to_owned()));
         };
@@ -231,11 +230,13 @@ impl Removals {
 
 pub(crate) fn check_token(token: Token, highest: Token) -> Result<(), Error> {
     if token == Token::NONE {
-        return Err(Error::Refused("the operator does not hold the lease".to_owned()));
+        return Err(Error::Refused(
+            "this operator does not hold the operators' lease".to_owned(),
+        ));
     }
     if token < highest {
         return Err(Error::Refused(format!(
-            "task {} of epoch {} is outdated: the cluster has seen task {} of epoch {}",
+            "task {} of epoch {} is outdated: this cluster has already had the operator's task {} of epoch {}",
             token.task, token.epoch, highest.task, highest.epoch
         )));
     }

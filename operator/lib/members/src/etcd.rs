@@ -142,7 +142,7 @@ fn health(status: &Status, leader: &Status) -> Health {
 fn roster(list: MemberList, health: impl Fn(u64) -> Health) -> Result<Roster, Failure> {
     let members = list.members.into_iter().map(|member| {
         let Ok([address]) = <[String; 1]>::try_from(member.peer_urls) else {
-            let why = format!("the member {:x} must have exactly one peer URL", member.id);
+            let why = format!("etcd's member {:x} must have exactly one peer URL", member.id);
             return Err(Failure::Refused(why));
         };
         Ok(Member {

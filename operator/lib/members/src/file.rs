@@ -207,7 +207,9 @@ fn setting(service: Service, key: &str, value: &toml::Value) -> Result<String, S
 fn host_and_port(text: &str) -> Result<String, String> {
     let address = parse_address(text)?;
     match address.parse::<SocketAddr>() {
-        Ok(socket) if socket.ip().is_unspecified() => Err(format!("other members can't reach {address}")),
+        Ok(socket) if socket.ip().is_unspecified() => {
+            Err(format!("others can't reach the wildcard {address}"))
+        }
         Ok(socket) => Ok(socket.to_string()),
         Err(_) => Ok(address),
     }

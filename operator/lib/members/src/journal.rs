@@ -64,7 +64,7 @@ impl JournalAdapter {
         let nodes = self.nodes.get(&self.env, addresses, None);
         let attempt = || async { Ok(nodes.status().await) };
         let (mut report, mut leaders) = (ServiceReport::default(), Vec::new());
-        let command = command(Weight::Low, "ask for the members");
+        let command = command(Weight::Low, "ask the nodes for their status");
         for (address, status) in self.executor.run(command, attempt).await? {
             match status {
                 Ok(status) => {
@@ -112,7 +112,7 @@ impl JournalAdapter {
                 closed_copies(&list, &voter.peer)
             };
             for (journal, why, code) in closed {
-                let reason = format!("journal {journal} is closed on {}: {why}", voter.peer);
+                let reason = format!("the copy of journal {journal} is closed on {}: {why}", voter.peer);
                 unfinished.insert(journal.clone(), reason);
                 if !code.is_opening_by_itself() {
                     voter.failed_copies.insert(journal, why);
@@ -207,7 +207,7 @@ impl JournalAdapter {
         let description = nodes.describe(RPC_DEADLINE).await?;
         let first = description.lineage.steps().next().map(|step| step.replid);
         let first =
-            first.ok_or_else(|| ClientError::Unavailable("the journal has no replid yet".to_owned()))?;
+            first.ok_or_else(|| ClientError::Unavailable("the nodes report no replid yet".to_owned()))?;
         let newcomer = connect(&self.env, vec![address.to_owned()], None);
         let identity = newcomer.identify(address).await?;
         newcomer.join(address, description.cluster, first, node).await?;

@@ -106,7 +106,7 @@ impl Planner<'_> {
                 && response.address != listed.address
             {
                 return Some(format!(
-                    "{name} has the address {}: write that in the members file instead of {}",
+                    "{name} reports its own address as {}: write that in the members file instead of {}",
                     response.address, listed.address
                 ));
             }
@@ -121,7 +121,7 @@ impl Planner<'_> {
         let foreign = self.observed.report.foreign.as_ref()?;
         let followed = &self.memory.roster.as_ref()?.cluster;
         Some(format!(
-            "{first} belongs to the cluster {foreign}, not {followed}: stop it, or restart the operator if {followed} is gone for good"
+            "{first} belongs to the cluster {foreign}, not {followed}: stop that node, or restart the operator if {followed} is gone for good"
         ))
     }
 

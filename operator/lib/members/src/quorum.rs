@@ -165,13 +165,16 @@ impl Quorum {
     async fn read_file(&mut self) -> Result<MembersFile, Plan> {
         let read = || {
             read_small(&**self.env.files(), &self.path, FILE_BYTES_MAX)
-                .map_err(|error| Plan::Refuse(format!("can't read it: {error}")))
+                .map_err(|error| Plan::Refuse(format!("can't read the file: {error}")))
         };
         let bytes = read()?;
         if self.bytes.as_ref() != Some(&bytes) {
             self.env.sleep(REREAD_AFTER).await;
             if read()? != bytes {
-                return Err(Plan::Wait(format!("{} is being written", self.path.display())));
+                return Err(Plan::Wait(format!(
+                    "waiting while {} is being written",
+                    self.path.display()
+                )));
             }
         }
         let file = MembersFile::parse(self.service, self.bytes.insert(bytes)).map_err(Plan::Refuse)?;

@@ -87,7 +87,7 @@ impl Writer {
 
     pub(crate) async fn release(&self) {
         // Invalidate the lease locally first, before another operator can take it.
-        self.record_renewal(Err(StoreError::Lost("it was released".to_owned())));
+        self.record_renewal(Err(StoreError::Lost("this operator released it".to_owned())));
         if let Err(error) = self.client.release(self.epoch, self.holder, RPC_DEADLINE).await {
             tracing::debug!("can't release the operator's lease, so it will expire: {error}");
         }

@@ -86,7 +86,7 @@ impl Metrics {
         );
         page.gauges(
             "virtual_ip_verdict",
-            "Where the master is, as far as this host can tell",
+            "Where the virtual IP's master is, as far as this host can tell",
             labelled.map(|(mut labels, report)| {
                 labels.push(("verdict", report.master_location.name().to_owned()));
                 (labels, Value::Whole(1))

@@ -123,7 +123,9 @@ impl Kernel {
         if network.can_reset(address) {
             match connections::reset(ip) {
                 Ok(0) => {}
-                Ok(count) => tracing::info!(%ip, count, "reset the connections on the virtual IP"),
+                Ok(count) => {
+                    tracing::info!(%ip, count, "reset the departing virtual IP's client connections")
+                }
                 Err(error) => tracing::warn!(
                     %ip, %error,
                     "can't reset the connections on the virtual IP, so some clients wait for their own timeout: use a kernel with CONFIG_INET_DIAG_DESTROY, or give idle clients TCP keepalives"
@@ -139,7 +141,7 @@ impl Kernel {
         match removed.map_err(io_error) {
             // The address has just expired.
             Err(error) if error.raw_os_error() == Some(EADDRNOTAVAIL) => Ok(()),
-            removed => removed.inspect(|()| tracing::info!(%ip, "removed the virtual IP")),
+            removed => removed.inspect(|()| tracing::info!(%ip, "removed the virtual IP from this host")),
         }
     }
 

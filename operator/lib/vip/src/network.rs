@@ -74,7 +74,7 @@ impl Network {
             (None, Some(name)) => Err(format!(
                 "the interface {name} is missing, or has no global address of the same IP version"
             )),
-            (None, None) => Err("no interface has an address in its network".to_owned()),
+            (None, None) => Err("no interface of this host has an address in its network".to_owned()),
         }
     }
 }

@@ -93,7 +93,7 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
             return poll.response.clone();
         }
         Err(Failure::transient(
-            "the operator's latest status request has not been answered yet",
+            "the site has not answered the operator's latest status request yet",
         ))
     }
 }

@@ -24,7 +24,7 @@ pub trait Site: Send + Sync {
     /// Asks the site's programs whether they accept the settings of `workload`. The check MUST NOT change a workload, or use the ports,
     /// sockets or data of one. The default checks nothing.
     fn check<'a>(&'a self, _workload: &'a Workload) -> BoxFuture<'a, Result<SettingsCheck, Failure>> {
-        let why = "this kind of cluster can't check settings in advance".to_owned();
+        let why = "this kind of site can't check settings in advance".to_owned();
         Box::pin(std::future::ready(Ok(SettingsCheck::Skipped(why))))
     }
 

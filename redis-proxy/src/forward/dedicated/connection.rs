@@ -433,7 +433,7 @@ impl Connection {
                         && released.starts_with(b"-MOVED ") =>
                 {
                     Step::Close(ConnectionEnd::Dropped(
-                        "the client caches keys, and has used a slot that is moving",
+                        "the client uses CLIENT TRACKING, and has used a slot that is moving to another shard",
                     ))
                 }
                 Poll::Pending => Step::Idle,

@@ -118,7 +118,7 @@ pub(super) enum OutOfStep {
     #[error("the server sent an unrequested reply")]
     Unrequested,
     /// The reply at a barrier's position is neither a valid reply to the barrier nor an error.
-    #[error("the server's reply to the barrier (INFO replication) is neither its INFO nor an error")]
+    #[error("the server's reply to the proxy's own INFO replication is neither INFO text nor an error")]
     NoBarrier,
 }
 

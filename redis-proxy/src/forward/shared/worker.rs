@@ -156,7 +156,7 @@ impl Worker {
         let session = Arc::clone(&self.session);
         // This guard ends the session when the worker ends, unless the proxy is stopping. So no task waits for ever for a worker that is
         // gone.
-        let end = session.end_with_guard("the proxy's task for the shared connection has ended");
+        let end = session.end_with_guard("a bug ended the proxy's task for the shared connection");
         // While the proxy stops, the worker is dropped once the clients have left. The session must outlive the worker in that case,
         // because the session still has bytes to commit.
         let _end = end.unless(self.common.draining.clone());

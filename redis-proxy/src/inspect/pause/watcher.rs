@@ -37,7 +37,7 @@ fn start_loading_writes(session: &Arc<Session>, env: &Env) {
                         return;
                     }
                     Err(error) => {
-                        let failed = "can't read the server's write commands, so `CLIENT PAUSE WRITE` holds all commands";
+                        let failed = "can't ask the server which commands write, so `CLIENT PAUSE WRITE` holds all commands";
                         let warning = remedy::warning(Topic::Retry, failed, &error, &session.upstream);
                         retry.failed(env.now(), warning);
                     }

@@ -59,7 +59,7 @@ impl Applier {
             if !has_rights {
                 let cause = "the proxy may not read the adopted server's users, so a failover would lose them and their passwords";
                 let remedy = format!(
-                    "Send `ACL SETUSER {} {USER_RIGHTS}` to that server. To keep no users, run `redoubt settings off`.",
+                    "Send `ACL SETUSER {} {USER_RIGHTS}` to that server. To accept that loss, run `redoubt settings off`.",
                     self.upstream.own_user()
                 );
                 return Err(ApplyError::Refused(with_remedy(cause, &remedy)));

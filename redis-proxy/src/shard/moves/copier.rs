@@ -52,7 +52,7 @@ impl Target<'_> {
         });
         let mut answer = tokio::select! {
             biased;
-            _ = ended => return Err(Failure::Interrupted("the target shard began a new epoch, or the move was cancelled".to_owned())),
+            _ = ended => return Err(Failure::Interrupted("a takeover in the target shard began a new epoch, or the move was cancelled".to_owned())),
             answer = self.cell.env.timeout(deadline, exchange) => answer.map_err(broken)??,
         };
         let arguments = answer.split_off(1);
@@ -153,7 +153,7 @@ impl Copier<'_> {
             for (key, replies) in batch.iter().zip(replies.chunks(2)) {
                 let (expiry, dump) = match replies {
                     [Value::Bulk(dump), _] if dump.len() > DUMP_BYTES_MAX => {
-                        let why = format!("a key in slot {} has more than 512 MB", slot_of(key));
+                        let why = format!("a key in slot {} exceeds a move's limit of 512 MB", slot_of(key));
                         return Err(Failure::Refused(why));
                     }
                     [Value::Bulk(dump), Value::Int(expiry @ -1..)] => (*expiry.max(&0), dump.clone()),

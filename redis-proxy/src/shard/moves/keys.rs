@@ -48,7 +48,7 @@ impl ClusterServer {
         let commands = Vec::from_iter(slots.iter().copied().map(list));
         let lists: Option<Vec<_>> = self.call_all(&commands).await?.into_iter().map(strings).collect();
         Ok(lists
-            .ok_or_else(|| io::Error::other("the reply to CLUSTER GETKEYSINSLOT is unreadable"))?
+            .ok_or_else(|| io::Error::other("can't parse the server's reply to CLUSTER GETKEYSINSLOT"))?
             .concat())
     }
 

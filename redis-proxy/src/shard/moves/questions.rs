@@ -108,7 +108,7 @@ impl Mover {
         let example = printable(&String::from_utf8_lossy(&example));
         let count: u64 = counts.iter().map(|(_, count)| count).sum();
         Err(self.leftovers(&format!(
-            "these slots hold leftover keys ({count}, such as \"{example:.60}\" in slot {slot})"
+            "in the slots to move, the target shard already has leftover keys ({count}, such as \"{example:.60}\" in slot {slot})"
         )))
     }
 

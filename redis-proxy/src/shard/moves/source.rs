@@ -139,7 +139,7 @@ impl Mover {
         {
             // A shard without slots can be removed, with all its keys (S20).
             return Err(self.leftovers(&format!(
-                "the source shard would have no slots left, but still hold leftover keys ({count})"
+                "the source would give away its last slots, but has leftover keys ({count}) in other shards' slots"
             )));
         }
         if let Some(answered) = self.shard.unanswered.take(Delay::Module, slots) {
@@ -170,7 +170,7 @@ impl Mover {
             }
         }
         Err(Failure::Interrupted(
-            "a script or a module keeps writing to the frozen slots".to_owned(),
+            "a script or a module keeps writing to the moving slots, so their copy can't finish".to_owned(),
         ))
     }
 

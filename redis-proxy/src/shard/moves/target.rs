@@ -28,7 +28,7 @@ const INPUT_LIMIT_MIN: usize = 1024 * 1024;
 const INPUT_MARGIN_BYTES: usize = 64 * 1024;
 
 fn invalid() -> Failure {
-    Failure::Refused("the source shard sent an invalid message".to_owned())
+    Failure::Refused("the source shard sent an invalid message: a bug or a version mismatch".to_owned())
 }
 
 fn parse_accept(message: &[Bytes]) -> Option<Incoming> {
@@ -99,7 +99,7 @@ impl Mover {
     }
 
     async fn accept(&mut self, link: &mut Link, wants_all_limits: bool) -> Result<(), Failure> {
-        let is_busy = || Failure::Interrupted("the shard takes part in another move".to_owned());
+        let is_busy = || Failure::Interrupted("the target shard is busy with another move".to_owned());
         if self.shard.is_adopted {
             return Err(Failure::Refused(ADOPTED.to_owned()));
         } else if self.record()?.is_moving() {
@@ -147,7 +147,7 @@ impl Mover {
                 watch.check_not_flushed()?;
                 if memory(&mut server).await?.1 != evicted_before {
                     return Err(Failure::Refused(
-                        "its memory is full, and it evicts keys: raise its maxmemory".to_owned(),
+                        "the target's server is full, and evicts keys: raise its maxmemory".to_owned(),
                     ));
                 }
             }
@@ -165,7 +165,7 @@ impl Mover {
                 None if env.now() < until => env.sleep(RETRY_PAUSE).await,
                 None => {
                     return Err(Failure::Interrupted(format!(
-                        "its disk quota is nearly used up: run `redoubt compact --journal {journal}`, or raise the quota"
+                        "the target's disk quota is nearly used up: run `redoubt compact --journal {journal}`, or raise the quota"
                     )));
                 }
             }
@@ -212,7 +212,7 @@ impl Mover {
                 let bytes = parts.iter().map(Bytes::len).sum::<usize>() as u64;
                 if memory(server).await?.0.is_some_and(|free| free < 3 * bytes) {
                     return Err(Failure::Refused(
-                        "the keys don't fit its memory: raise its maxmemory".to_owned(),
+                        "the keys don't fit the target server's memory: raise its maxmemory".to_owned(),
                     ));
                 }
                 let commands = restores(parts, slots).ok_or_else(invalid)?;

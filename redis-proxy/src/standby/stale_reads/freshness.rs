@@ -104,7 +104,7 @@ impl SharedState {
         let is_recent = reached.is_some_and(|(asked_at, _)| self.env.now().since(*asked_at) <= age);
         if !is_recent {
             return Some(format!(
-                "STALE this replica may lack writes that are more than {age:?} old"
+                "STALE this replica may be more than {age:?} behind the journal"
             ));
         }
         let applied = applied_on(&self.status.settings.borrow(), run_id);

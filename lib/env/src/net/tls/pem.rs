@@ -150,8 +150,8 @@ impl PemFile {
     /// line breaks, that line contains the whole private key.
     fn malformed(&self, error: &Error) -> io::Error {
         match error {
-            Error::MissingSectionEnd { .. } => self.error("missing section end marker"),
-            Error::IllegalSectionStart { .. } => self.error("illegal section start"),
+            Error::MissingSectionEnd { .. } => self.error("the PEM file lacks an -----END line"),
+            Error::IllegalSectionStart { .. } => self.error("the PEM file has a bad -----BEGIN line"),
             other => self.error(other),
         }
     }

@@ -95,7 +95,7 @@ impl Gateway {
         let pems = [ca?, cert?, key?];
         if self.client.as_ref().is_none_or(|(old, _)| *old != pems) {
             let client = client(&pems)
-                .map_err(|error| format!("can't use the files of [tls]: {}", root_cause(&*error)))?;
+                .map_err(|error| format!("can't use the TLS files for etcd: {}", root_cause(&*error)))?;
             self.client = Some((pems, client));
         }
         Ok(())

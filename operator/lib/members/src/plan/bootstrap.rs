@@ -78,7 +78,9 @@ impl Planner<'_> {
     fn wait_for_data(&self) -> Option<Plan> {
         let process = self.processes().find(|process| self.may_have_data(process))?;
         let why = self.observed.failure_reason(&process.address);
-        Some(Plan::Wait(format!("{process} may have data: {why}")))
+        Some(Plan::Wait(format!(
+            "no new cluster is bootstrapped, because {process} may have data: {why}"
+        )))
     }
 
     fn create_journal(&self) -> Plan {
@@ -162,9 +164,9 @@ impl Planner<'_> {
         let is_starting = process.is_some_and(|p| p.removing || !p.is_running() || !p.container.has_data);
         let why = match self.observed.response_from(&listed.address) {
             None => self.observed.failure_reason(&listed.address),
-            Some(_) if is_starting => "its host has not confirmed yet that it runs",
+            Some(_) if is_starting => "its host's agent has not confirmed yet that it runs",
             Some(response) if !response.known_members.is_empty() => {
-                "it was a member before, and needs an empty directory"
+                "it was a member before, and needs an empty data directory to join"
             }
             Some(_) => return None,
         };

@@ -46,7 +46,7 @@ impl Planner<'_> {
         let dropped: Vec<_> = dropped.iter().map(|voter| voter.peer.to_string()).collect();
         (2 * kept < voter_count && !dropped.is_empty()).then(|| {
             Plan::Refuse(format!(
-                "it drops or moves {}, and keeps only {kept} of the {voter_count} voters{state}: keep at least half, and change the rest afterwards",
+                "the file drops or moves {}, and keeps only {kept} of the {voter_count} voters{state}: keep at least half, and change the rest later",
                 dropped.join(", ")
             ))
         })
@@ -243,7 +243,7 @@ impl Planner<'_> {
             .as_ref()
             .filter(|_| self.observed.reachable_host(listed).is_none())?;
         Some(Plan::Wait(format!(
-            "{host} is silent: if it is gone for good, give {} another host in the members file",
+            "{host} is silent: if that host is gone for good, give {} another host in the members file",
             listed.name
         )))
     }
@@ -269,7 +269,7 @@ impl Planner<'_> {
             _ if stray.removing => {
                 format!("{stray} is not a member, so its process and data are being removed")
             }
-            Some(_) => format!("{stray} is not a member, but its host has failed to discard it"),
+            Some(_) => format!("{stray} is not a member, but its host has failed to discard its process"),
             None => format!("{stray} is not a member, but is kept: it may have the data of another cluster"),
         }))
     }

@@ -125,7 +125,9 @@ async fn follow(
         });
         match reader.read(UNREAD_MAX).await {
             Ok(entries) => snapshot.send_modify(|snapshot| snapshot.update(entries, &host, unread)),
-            Err(error) if is_first_try => tracing::warn!(%error, "can't read the operator's journal"),
+            Err(error) if is_first_try => {
+                tracing::warn!(%error, "can't read the virtual IPs' masters from the operator's journal")
+            }
             Err(_) => {}
         }
     }

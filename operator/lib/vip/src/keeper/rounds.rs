@@ -69,7 +69,7 @@ impl KeeperLoop {
             }
             let outcome = self.round().await;
             if !is_failing && let Err(error) = &outcome {
-                tracing::error!(%error, "can't update the virtual IPs");
+                tracing::error!(%error, "can't update this host's virtual IPs, and will try again");
             }
             is_failing = outcome.is_err();
         }
@@ -83,7 +83,7 @@ impl KeeperLoop {
         for vip in wanted {
             match self.wanted.iter().find(|first| first.ip == vip.ip) {
                 Some(first) => {
-                    tracing::warn!(ip = %vip.ip, follows = first.instance, ignored = vip.instance, "two instances share a virtual IP")
+                    tracing::warn!(ip = %vip.ip, follows = first.instance, ignored = vip.instance, "two instances share a virtual IP: it follows only the first")
                 }
                 None => self.wanted.push(vip.clone()),
             }
@@ -205,7 +205,7 @@ impl KeeperLoop {
         for address in &network.marked {
             if self.settings.leave_on_stop {
                 self.kernel.make_permanent(address.link, address.ip).await?;
-                tracing::info!(ip = %address.ip, "left the virtual IP in place");
+                tracing::info!(ip = %address.ip, "the stopping agent left the virtual IP in place");
             } else {
                 self.kernel.reset_and_remove(address, &network).await?;
             }
@@ -218,7 +218,7 @@ impl AddressReport {
     fn log_changes(&self, ip: IpAddr, last: Option<&AddressReport>) {
         let (instance, held) = (&self.instance, self.is_held);
         if last.is_none_or(|last| (last.master_location, last.is_held) != (self.master_location, held)) {
-            tracing::info!(%ip, instance, verdict = self.master_location.name(), held, "the virtual IP has a new state");
+            tracing::info!(%ip, instance, verdict = self.master_location.name(), held, "the virtual IP's state has changed (verdict: where its master is; held: is the IP here)");
         }
         if let Some(why) = &self.problem
             && last.is_none_or(|last| last.problem != self.problem)

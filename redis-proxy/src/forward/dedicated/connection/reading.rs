@@ -34,7 +34,7 @@ impl Connection {
     pub(super) fn read_client(&mut self, cx: &mut Context<'_>) -> Step {
         if self.settings.as_ref().is_some_and(|watch| watch.is_overloaded()) {
             return Step::Close(ConnectionEnd::Dropped(
-                "too many changes of users or parameters are unanswered",
+                "the client has sent too many changes of users or parameters that still await replies",
             ));
         }
         let full = self.outbound.len() >= CLIENT_OUTBOUND_BYTES_MAX;

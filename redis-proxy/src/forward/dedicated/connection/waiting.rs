@@ -28,7 +28,9 @@ impl Connection {
             lapse.cut_off_at
         };
         if self.listening_since.is_some() && self.listening_since <= lapsed_at {
-            return Some(ConnectionEnd::Dropped("the writer's lease has expired"));
+            return Some(ConnectionEnd::Dropped(
+                "the writer's lease expired: the client may miss messages",
+            ));
         }
         if is_blocked
             && Some(self.last_read_at) <= lapse.cut_off_at

@@ -81,7 +81,7 @@ impl SharedConnection {
             Poll::Pending => return false,
             Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {}
             Poll::Ready(_) => {
-                self.lose_link("the server closed it", clients);
+                self.lose_link("the server closed the connection", clients);
                 return true;
             }
         }
@@ -164,7 +164,7 @@ impl SharedConnection {
         now: BootTime,
         clients: &mut ClientTable,
     ) -> bool {
-        tracing::warn!(%error, "the replies on the shared connection no longer match its commands: the proxy replaces that connection");
+        tracing::warn!(%error, "the server's replies on the connection that clients share no longer match its commands: the proxy reconnects");
         for slot in self.pipeline.discard_since_barrier() {
             clients.drop_client(slot);
         }
@@ -179,7 +179,7 @@ impl SharedConnection {
     fn lose_link(&mut self, why: &str, clients: &mut ClientTable) {
         tracing::info!(
             why,
-            "lost the shared connection to the server: clients that await a reply on it are closed"
+            "lost the connection to the server that clients share: the proxy closes the clients that await a reply on it"
         );
         self.pipeline.connection_lost();
         self.outbound.clear();

@@ -59,7 +59,7 @@ pub(super) async fn open_and_run(
             GROUP_REFUSED_PAUSE
         }
         Err(error) => {
-            tracing::debug!(?identity, %error, "can't open a shared connection for these clients: they keep their dedicated connections");
+            tracing::debug!(?identity, %error, "can't open a shared connection to the server for the clients with this login: each keeps its own");
             GROUP_RETRY_PAUSE
         }
     };

@@ -59,7 +59,7 @@ impl Spares {
                 match prove_for_client(&session, &task_env).await {
                     Ok(proven) => Some(proven),
                     Err(error) => {
-                        tracing::debug!(%error, "can't open a spare connection to the server");
+                        tracing::debug!(%error, "can't open a spare server connection for future clients");
                         task_env.sleep(UPSTREAM_RETRY_PAUSE).await;
                         None
                     }

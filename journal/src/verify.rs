@@ -110,7 +110,7 @@ fn replay(salvage: &Salvage, mut replayed: impl FnMut(u64)) -> Result<Option<Pos
         None => (Admission::new(), 0),
         Some(state) => {
             let start = Checkpoint::decode(state)
-                .ok_or("the state saved at the last trim is damaged, or from a newer release")?;
+                .ok_or("the summary of the log's trimmed part is damaged, or a newer release wrote it")?;
             (Admission::from(start.admission_state), start.applied.index + 1)
         }
     };

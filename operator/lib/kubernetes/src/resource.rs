@@ -176,7 +176,7 @@ impl WorkloadSpec {
     }
 
     pub(crate) fn server(&self) -> Result<(&Server, &Options), Error> {
-        let why = "the operator runs no journal or etcd members in Kubernetes: install the journal with Helm";
+        let why = "the operator runs no journal or etcd members in Kubernetes: use the Helm chart";
         let Some(server) = self.workload.server() else {
             return Err(Error::Refused(why.to_owned()));
         };

@@ -7,7 +7,6 @@
 use super::connection::BarrierReply;
 use super::timer::poll_timer;
 use super::{Worker, poll_until_end};
-use crate::accept::incoming::IncomingClient;
 use crate::accept::thread_state::ThreadContext;
 use crate::forward::identity::Identity;
 use crate::forward::shared::client::AfterReplies;

@@ -148,6 +148,7 @@ Process::open(pid)
              OOMPolicy=continue\n\
              TimeoutStopSec={timeout}ms\n\
              LimitNOFILE=65536\n\
+             UMask=0027\n\
              NoNewPrivileges=yes\n",
             command = words.join(" "),
             dir = escape(directory.workload(name)),

@@ -294,8 +294,8 @@ impl Cells {
         // If this leader has no report from the claimant, there is no offset to compare, so the claimant does not wait. Such a claimant
         // may not be a cell at all (the operator is one example), and then has no server that could lag.
         let claimant_offset = reports.cells.get(&claimant.get())?.0.offset;
-        reports.free.take_if(|(known, _)| *known != epoch);
-        let (_, since) = *reports.free.get_or_insert((epoch, now));
+        let known = reports.free.filter(|(known, _)| *known == epoch);
+        let (_, since) = *reports.free.insert(known.unwrap_or((epoch, now)));
         let until = since.plus(NEAREST_CELL_HEAD_START);
         let is_nearer = |(cell, at): &(v1::Cell, BootTime)| {
             // Ignore the last writer. Its server may report an offset beyond the tail, but those extra bytes are not in the journal.

@@ -11,8 +11,6 @@
 use crate::error::Fault;
 use crate::listpack::{Item, int24, take};
 
-const TRUNCATED: Fault = Fault::Broken("a ziplist's element extends beyond the ziplist");
-
 /// An iterator over the elements of a ziplist.
 pub(crate) struct Ziplist<'a> {
     rest: &'a [u8],
@@ -22,6 +20,7 @@ pub(crate) struct Ziplist<'a> {
     /// The position of the previous element.
     previous_at: usize,
     left: Option<u16>,
+    ended: bool,
 }
 
 /// Bytes before the first element.
@@ -45,11 +44,17 @@ impl<'a> Ziplist<'a> {
             tail: u32::from_le_bytes(*tail) as usize,
             previous_at: HEAD_BYTES,
             left: (count < u16::MAX).then_some(count),
+            ended: false,
         })
     }
 
     fn step(&mut self) -> Result<Option<Item<'a>>, Fault> {
+        const TRUNCATED: Fault = Fault::Broken("a ziplist's element extends beyond the ziplist");
+        if self.ended {
+            return Ok(None);
+        }
         if let [0xff] = self.rest {
+            self.ended = true;
             if self.tail != self.previous_at {
                 return Err(Fault::Broken(
                     "a ziplist's last element is not where its header says",
@@ -74,15 +79,17 @@ impl<'a> Ziplist<'a> {
             return Err(Fault::Broken("a ziplist's element has a wrong backward length"));
         }
         self.previous_at = begin;
-        element(&mut self.rest).map(Some)
+        element(&mut self.rest)?.ok_or(TRUNCATED).map(Some)
     }
 }
 
-/// Reads an element, starting at its encoding.
-fn element<'a>(rest: &mut &'a [u8]) -> Result<Item<'a>, Fault> {
-    let &[first] = take::<1>(rest).ok_or(TRUNCATED)?;
+/// Reads an element, starting at its encoding. Returns `None` if it is truncated.
+fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
+    let Some(&[first]) = take::<1>(rest) else {
+        return Ok(None);
+    };
     let string = |rest: &mut &'a [u8], bytes: usize| rest.split_off(..bytes).map(Item::Bytes);
-    let item = match first {
+    Ok(match first {
         0..0x40 => string(rest, usize::from(first)),
         0x40..0x80 => {
             take(rest).and_then(|&[low]| string(rest, usize::from(first & 0x3f) << 8 | usize::from(low)))
@@ -95,8 +102,7 @@ fn element<'a>(rest: &mut &'a [u8]) -> Result<Item<'a>, Fault> {
         0xfe => take(rest).map(|n| Item::Number(i8::from_le_bytes(*n).into())),
         0xf1..=0xfd => Some(Item::Number(i64::from(first - 0xf1))),
         _ => return Err(Fault::Broken("a ziplist's element has an unknown encoding")),
-    };
-    item.ok_or(TRUNCATED)
+    })
 }
 
 impl<'a> Iterator for Ziplist<'a> {

@@ -72,6 +72,8 @@ async fn test_runner_as_user(machine: &Machine, number: u8, user: &str, systemct
     for process in ["replay", "server", "proxy"] {
         let policy = machine.run(&format!("{systemctl} show -P OOMPolicy {}", unit(process)));
         assert_eq!(policy, "continue", "{process}");
+        let mask = machine.run(&format!("{systemctl} show -P UMask {}", unit(process)));
+        assert_eq!(mask, "0027", "{process}");
     }
 
     machine.run(&format!("systemctl restart {agent}"));

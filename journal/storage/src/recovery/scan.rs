@@ -87,6 +87,7 @@ impl Scan {
                     progress(bytes);
                 }
             };
+            // A pass that finds a later term after a gap notes that term, and gives up. The next pass uses the note.
             let noted_before = later_terms.clone();
             let scan = Self::read_once(env, dir, node, metadata, &mut later_terms, &mut report_new_file);
             if later_terms == noted_before {

@@ -4,7 +4,7 @@ use crate::Magic;
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer};
 use crate::listpack::{Item, Listpack};
-use std::borrow::Cow;
+use crate::number::Decimal;
 
 pub(crate) const HASH_CUT_OFF: &str = "a hash's data is cut off";
 const TRUNCATED: Fault = Fault::Broken(HASH_CUT_OFF);
@@ -76,16 +76,20 @@ fn read_listpack_fields(bytes: &[u8], each: FieldCallback<'_>) -> Result<(), Fau
     while let Some(name) = items.next() {
         let name = name?;
         let value = items.next().ok_or(TRUNCATED)??;
-        let written = items.next().ok_or(TRUNCATED)??.number().ok_or(TRUNCATED)?;
-        let time_ms = (written != 0).then_some(written);
-        each(&as_string(name), &as_string(value), time_ms);
+        let time_ms = items.next().ok_or(TRUNCATED)??.number().ok_or(TRUNCATED)?;
+        with_bytes(name, &mut |name| {
+            with_bytes(value, &mut |value| {
+                each(name, value, (time_ms != 0).then_some(time_ms))
+            });
+        });
     }
     Ok(())
 }
 
-fn as_string(item: Item<'_>) -> Cow<'_, [u8]> {
+/// Passes an element to `to` as a string.
+fn with_bytes(item: Item<'_>, to: &mut dyn FnMut(&[u8])) {
     match item {
-        Item::Bytes(bytes) => Cow::Borrowed(bytes),
-        Item::Number(n) => Cow::Owned(n.to_string().into_bytes()),
+        Item::Bytes(bytes) => to(bytes),
+        Item::Number(n) => to(Decimal::new(n).as_bytes()),
     }
 }

@@ -131,8 +131,10 @@ async fn prove_until_session_ends(
             Err(ProveError::Changed(_)) => return Err(None),
             Err(ProveError::Unavailable(error)) => {
                 let failed = "the proxy can't open a connection to the server for a client";
-                let warning = remedy::warning(Topic::Refusals, failed, &error, &session.upstream);
-                retry.failed(common.env.now(), warning);
+                retry.failed(
+                    common.env.now(),
+                    remedy::warning(Topic::Refusals, failed, &error, &session.upstream),
+                );
                 common.env.sleep(UPSTREAM_RETRY_PAUSE).await;
             }
         }
@@ -228,8 +230,15 @@ impl Client<'_> {
             Forwarding::Same => self.read_command().await?,
             Forwarding::Ping => encoded(&[b"PING", OWN]),
         };
-        let reply = self.send_command(&command).await.ok();
-        let refused = reply.as_ref().is_some_and(|reply| reply.starts_with(b"-"));
+        let Ok(reply) = self.send_command(&command).await else {
+            if forwarding == Forwarding::Same {
+                // The command's outcome is unknown.
+                return None;
+            }
+            self.moved.first = Some(head);
+            return Some(BusyOutcome::Deferred);
+        };
+        let refused = reply.starts_with(b"-");
         if forwarding == Forwarding::Ping {
             if !refused {
                 self.moved.first = Some(head);
@@ -237,8 +246,7 @@ impl Client<'_> {
             }
             self.skip_command().await?;
         }
-        // Without a reply, the command's outcome is unknown.
-        self.write(&reply?).await?;
+        self.write(&reply).await?;
         let quits = head.is(0, "quit");
         self.moved.busy_state.track_command(head, command, refused);
         (!quits).then_some(BusyOutcome::Replied)

@@ -66,12 +66,17 @@ impl Space {
             editlog::write_zeros(&*file, zeros, end)?;
             file.sync_data()
         };
-        let zeroed = zero_recycled();
-        lock(&self.state).recycling = zeroed.is_ok().then_some((number, end));
-        if zeroed.is_err() {
-            self.files.remove(&path)?;
+        match zero_recycled() {
+            Ok(()) => {
+                lock(&self.state).recycling = Some((number, end));
+                Ok(true)
+            }
+            Err(e) => {
+                lock(&self.state).recycling = None;
+                self.files.remove(&path)?;
+                Err(e)
+            }
         }
-        zeroed.map(|()| true)
     }
 
     /// Turns a fully zeroed editlog into a spare.
@@ -115,8 +120,10 @@ impl Space {
     fn make_spare(&self) -> io::Result<bool> {
         let number = lock(&self.state).allocate_number();
         let path = self.path(number);
-        let checked = self.check_space_for_spare();
-        let made = match checked.and_then(|()| self.files.open(&path, Mode::CreateNew)) {
+        let made = match self
+            .check_space_for_spare()
+            .and_then(|()| self.files.open(&path, Mode::CreateNew))
+        {
             Ok(file) => self
                 .preallocate(&*file)
                 .and_then(|()| file.sync_data())
@@ -126,18 +133,24 @@ impl Space {
             Err(e) => Err(e),
         };
         let mut state = lock(&self.state);
-        if made.is_ok() {
-            state.spares.insert(number, 0);
-        }
-        // After any kind of error, assume that the disk has no more free space.
-        state.refused = made.is_err();
-        self.publish_free_space(&mut state);
-        let Err(e) = made else { return Ok(true) };
-        // Remove the unfinished spare, because it may occupy the disk's last free blocks.
-        remove_if_present(&*self.files, &path)?;
-        match is_out_of_space(e.kind()) {
-            true => Ok(false),
-            false => Err(e),
+        match made {
+            Ok(()) => {
+                state.spares.insert(number, 0);
+                state.refused = false;
+                self.publish_free_space(&mut state);
+                Ok(true)
+            }
+            Err(e) => {
+                // After any kind of error, assume that the disk has no more free space.
+                state.refused = true;
+                self.publish_free_space(&mut state);
+                // Remove the unfinished spare, because it may occupy the disk's last free blocks.
+                remove_if_present(&*self.files, &path)?;
+                match is_out_of_space(e.kind()) {
+                    true => Ok(false),
+                    false => Err(e),
+                }
+            }
         }
     }
 
@@ -148,10 +161,12 @@ impl Space {
             let state = lock(&self.state);
             (state.next_base, state.is_claimed)
         };
-        if is_claimed || !next_base.leaves_space_for(self.editlog_bytes, self.files.volume(&self.dir)?.free) {
-            return Err(io::ErrorKind::StorageFull.into());
+        match !is_claimed
+            && next_base.leaves_space_for(self.editlog_bytes, self.files.volume(&self.dir)?.free)
+        {
+            true => Ok(()),
+            false => Err(io::ErrorKind::StorageFull.into()),
         }
-        Ok(())
     }
 
     /// Writes more zeros to the next spare, once the active editlog is half full.

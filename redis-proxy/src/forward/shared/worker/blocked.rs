@@ -59,16 +59,24 @@ impl ClientTable {
             return true;
         }
         let has_new_input = !was_read && (client.next.is_some() || !client.arrival.input.is_empty());
-        let read = read_into(client, &mut self.scratch, &self.common.env);
-        let ends = self.draining || (read == Poll::Ready(Some(0)) && !has_new_input);
-        if ends {
-            client.after_replies = AfterReplies::Ends;
-        } else if read == Poll::Ready(None) {
-            self.remove_client(slot.key);
-            return true;
-        }
+        let has_more = match read_into(client, &mut self.scratch, &self.common.env) {
+            _ if self.draining => {
+                client.after_replies = AfterReplies::Ends;
+                false
+            }
+            Poll::Ready(Some(0)) if !has_new_input => {
+                client.after_replies = AfterReplies::Ends;
+                false
+            }
+            Poll::Ready(Some(1..)) => true,
+            Poll::Ready(None) => {
+                self.remove_client(slot.key);
+                return true;
+            }
+            Poll::Ready(Some(0)) | Poll::Pending => has_new_input,
+        };
         let is_served = client.outbox.len() > owed || !matches!(client.after_replies, AfterReplies::Stays);
-        if !ends && (has_new_input || matches!(read, Poll::Ready(Some(1..)))) {
+        if has_more {
             client.last_read_at = Some(self.common.env.now());
             self.queue_for_reading(slot);
         }

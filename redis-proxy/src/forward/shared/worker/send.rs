@@ -207,6 +207,7 @@ impl BatchSender {
                 }
                 ParseOutcome::Stopped if client.may_detach() => return clients.close_or_move(slot),
                 ParseOutcome::Stopped => return,
+                // The next round finds the client stopped, and closes it.
                 ParseOutcome::Incomplete if clients.draining => client.after_replies = AfterReplies::Ends,
                 ParseOutcome::Incomplete => match read_into(client, &mut clients.scratch, &self.common.env) {
                     Poll::Ready(Some(0)) => client.after_replies = AfterReplies::Ends,

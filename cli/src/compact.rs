@@ -32,7 +32,7 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
         e => Failure::unavailable(format!("can't request a compaction: {e}")),
     })?;
     if timeout.is_zero() {
-        output::line_about(client.journal(), "a compaction is requested");
+        output::line_about(client.journal(), "requested a compaction");
         return Ok(());
     }
     let until = env.now().plus(timeout);

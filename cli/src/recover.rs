@@ -220,7 +220,7 @@ fn print_found(view: &RecoveryReport, best: &Path) {
         ));
     } else {
         output::line(&format!(
-            "{path} has the most complete copy of journal default, but NOT of every journal. All journals are recovered \
+            "{path} has the most complete copy of the default journal, but NOT of every journal. All journals are recovered \
              from the first directory that you name: see docs/run/recovery.md"
         ));
     }
@@ -370,12 +370,13 @@ fn refuse_loss(
     let mut why = unverified_members;
     if is_majority {
         why.push(
-            "no recovery is needed: these nodes are a majority, so restart them and lose no data".to_owned(),
+            "no recovery is needed: these nodes are a majority; just restart them, no data is lost"
+                .to_owned(),
         );
     }
     if (first.last_term, first.last_index) != (further.last_term, further.last_index) {
         why.push(format!(
-            "{} has more acknowledged writes than the first directory: pass it first",
+            "{} has more acknowledged writes than the first directory: list that directory first",
             further.path
         ));
     }
@@ -438,6 +439,6 @@ fn describe_loss(survivor: &Survivor) -> String {
     };
     let since = survivor.captured.map_or("that".to_owned(), timestamp::format);
     format!(
-        "The writes that the lost nodes acknowledged after {since} are lost. Their amount is unknown{rate}"
+        "The writes that the lost nodes acknowledged after {since} are lost. It is unknown how many there were{rate}"
     )
 }

@@ -155,7 +155,7 @@ fn check_confirmed(
         )
     } else {
         format!(
-            "none of the nodes that answer belongs to a cluster: if all are new, start the others, then redoubt bootstrap \
+            "none of the nodes that answer belongs to a cluster: if all are new, start the others, then run redoubt bootstrap \
              --endpoints {endpoints}\n{WIPED_NODE_WARNING}"
         )
     };

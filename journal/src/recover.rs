@@ -131,7 +131,7 @@ pub enum SurvivorError {
     Unreadable(String),
     /// The directory was used after it was inspected.
     #[error(
-        "the directory's node was started during the recovery, and changed the log: stop the node, then try again"
+        "a node was started on this directory during the recovery, and changed the log: stop the node, then try again"
     )]
     Changed,
     /// A write failed. Running the command again repeats all steps.

@@ -89,7 +89,7 @@ async fn assert_the_user_exists() {
 /// The roll-out of the upgrade also ends the overlap of the passwords.
 async fn upgrade_the_server(deployment: &Deployment<'_>, load: &Load) {
     for (keys, reason) in [
-        (NEW_SERVER, "can't be undone, and needs the key upgrade-from"),
+        (NEW_SERVER, "can't be undone, and needs the setting upgrade-from"),
         (
             "version = 'redis 9.9.9'\nupgrade-from = 'redis 7.2.4'",
             "redis 9.9.9 is not installed",

@@ -83,7 +83,7 @@ async fn a_dataset_keeps_its_keys_while_it_grows_fails_over_and_shrinks() {
 
     declare(&lab, "");
     operator
-        .wait_for_log("the key `shards` can't be added to an instance, or removed")
+        .wait_for_log("the setting `shards` can't be added to an instance, or removed")
         .await;
 
     declare(&lab, "shards = 3");

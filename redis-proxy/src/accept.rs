@@ -114,7 +114,7 @@ pub(crate) async fn serve_cell(
                         let arrival = IncomingClient::new(conn, peer, permit);
                         clients.push(env.spawn_on(thread, serve_client(Arc::clone(&threads[thread]), arrival)));
                     } else {
-                        log.warn(format!("a client was refused at the limit: {} are connected (--clients-max)", client_limit.taken()));
+                        log.warn(format!("too many clients, so one was refused: {} are connected (--clients-max)", client_limit.taken()));
                         reject_client(&env, conn, TOO_MANY_CLIENTS).await;
                     }
                 }

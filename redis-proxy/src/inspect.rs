@@ -156,7 +156,7 @@ const LINK: &str =
     "replicas are fed from the journal by redoubt-replay, and `redoubt export` writes an RDB file";
 const SLOTS: &str = "the journals decide which shard owns a slot, use `redoubt shards`";
 const STOP: &str = "stop the server and its proxy through their service manager, such as systemd";
-const SET_REPL: &str = "redis.set_repl keeps effects out of the replication stream, so they could be lost";
+const SET_REPL: &str = "redis.set_repl keeps writes out of the replication stream, so they could be lost";
 /// The reason that the rules for H23 give. On some server versions, a command has a different result if it is replayed later.
 const LATE: &str =
     "this command could give a different result when the journal is replayed, such as after a failover";
@@ -271,7 +271,7 @@ static RULES: &[Rule] = &[
         "script",
         Check::ScriptDebugSync,
         "SCRIPT DEBUG SYNC",
-        "the server would block all other clients until the debugger ends, use SCRIPT DEBUG YES (redis-cli --ldb)",
+        "the server would block all other clients until the debugger ends; use SCRIPT DEBUG YES (redis-cli --ldb)",
     ),
     rule(
         "acl",

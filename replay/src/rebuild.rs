@@ -123,7 +123,7 @@ pub async fn rebuild(
         let state = target.state().await?;
         if !checks::is_detached_at(&state.replication, replid, goal) {
             let why = format!(
-                "after REPLICAOF NO ONE it should be a master at offset {goal}, but it reported {:?}",
+                "after REPLICAOF NO ONE it should be a master at offset {goal}, but INFO replication shows {:?}",
                 state.replication
             );
             return Err(ServerError::Unexpected(why));
@@ -147,7 +147,7 @@ pub async fn rebuild(
     let left = match detached.await {
         Ok(()) => "the server was sent REPLICAOF NO ONE".to_owned(),
         Err(e) => format!(
-            "the server may still be a replica of this rebuild's closed port {}:{}: send it REPLICAOF NO ONE ({e})",
+            "the server may still be a replica of this rebuild, which no longer listens at {}:{}: send it REPLICAOF NO ONE ({e})",
             feed.host, feed.port
         ),
     };

@@ -321,7 +321,7 @@ fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(),
     if rdb.repl_offset != Some(position.at) || rdb.repl_id != Some(replid) {
         let (at, id) = (rdb.repl_offset.map(Offset::get), rdb.repl_id);
         return wrong(format!(
-            "the RDB is at offset {at:?} of replid {id:?}, but the stream ended at offset {} of {replid}",
+            "the RDB's fields are `repl-offset`: {at:?}, `repl-id`: {id:?}, but should be {} and {replid}",
             position.at
         ));
     }
@@ -329,7 +329,7 @@ fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(),
     if rdb.stream_db.unwrap_or_default() != position.db {
         let (db, want) = (rdb.stream_db, position.db.get());
         return wrong(format!(
-            "the stream has database {want} selected, but the RDB records {db:?}"
+            "the stream has database {want} selected, but the RDB does not (its `repl-stream-db` field: {db:?})"
         ));
     }
     Ok(())

@@ -162,7 +162,7 @@ async fn tls_grants_each_role_its_permissions_and_refuses_strangers() {
         .acquire(me, "x", SOON, SOON)
         .await
         .expect_err("it may not write");
-    assert!(why.to_string().contains("the role admin of operator"), "{why}");
+    assert!(why.to_string().contains("the role admin for operator"), "{why}");
     operator.acquire(me, "x", SOON, SOON).await.unwrap();
 
     let compact = ["compact", "--endpoints", &endpoints];

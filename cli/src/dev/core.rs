@@ -292,7 +292,7 @@ impl Core {
             ProcessState::Up { pid } if !dying => Ok(format!("{name} runs already, as pid {pid}")),
             ProcessState::Up { .. } | ProcessState::Spawning => Err(format!("{name} is being started")),
             ProcessState::Ending { pid, .. } => Err(format!(
-                "{name} (pid {pid}) is still ending; ask again once it is gone"
+                "{name} (pid {pid}) is still stopping; try again once it has exited"
             )),
             ProcessState::Down | ProcessState::Waiting { .. } => {
                 member.state = ProcessState::Spawning;

@@ -213,7 +213,7 @@ fn master_health(server: &ServerInfo, journal: &Description) -> Health {
     };
     if session.run_id != server.run_id {
         return Err(format!(
-            "the writer of epoch {epoch} has registered another server process (the run_id differs)"
+            "the serving proxy (epoch {epoch}) uses a different server process: the run_id differs"
         ));
     }
     let (replid, offset) = (server.replication.replid, server.replication.offset);

@@ -105,7 +105,7 @@ fn describe_journal(journal: &ListedJournal) -> bool {
     match writer {
         None => output::note("No proxy is writing to this journal."),
         Some(writer) => output::note(&format!(
-            "warning: the journal's writer {} {} live; the deletion stops its service. For a complete export, stop the journal's proxies first.",
+            "warning: the journal's writer {} {} live; the deletion stops it from serving clients. For a complete export, stop the journal's proxies first.",
             writer.holder_name,
             if writer.lease_remaining.is_some() {
                 "is"

@@ -127,7 +127,7 @@ fn head(view: &View, columns: Option<u16>) -> String {
     if let Some(last) = view.lineage.last() {
         let before = view.lineage.len() - 1;
         let text = format!(
-            "{} from offset {} on, after {before} earlier replids",
+            "{} since offset {} (earlier replids: {before})",
             last.replid, last.from
         );
         table.add_row(["replid", &text]);

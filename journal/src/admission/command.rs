@@ -252,7 +252,7 @@ impl Command {
         let version = r.u8()?;
         if version != VERSION {
             return Err(DecodeError(format!(
-                "an entry of kind {kind} has version {version}, but this release reads only version {VERSION}"
+                "a log entry (type {kind}) has format version {version}, but this release reads only version {VERSION}"
             )));
         }
         let command = match kind {

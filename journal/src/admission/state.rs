@@ -511,7 +511,7 @@ impl Admission {
         };
         if !fits || (whole && last_end != payload.len()) {
             return Err(Refused::Framing(format!(
-                "it must be whole transactions or a part of one, but it ends {transactions} in {} bytes (the last at byte {last_end}) and begins {}",
+                "it must be whole transactions or a part of one, but {transactions} transactions end within its {} bytes (the last at byte {last_end}), and it begins {}",
                 payload.len(),
                 if at_boundary {
                     "between two transactions"

@@ -163,7 +163,7 @@ impl BaseChecker {
         };
         if in_log != in_manifest {
             return Err(BaseCheckError::Lies(format!(
-                "the base does not match the journal: it claims {in_manifest:?} at offset {}, but the log has {in_log:?}",
+                "the base does not match the journal: its metadata says {in_manifest:?} at offset {}, but the log has {in_log:?}",
                 base.at()
             )));
         }

@@ -171,7 +171,7 @@ impl Trimmer {
             raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
             tracing::info!(
                 from = at.get(),
-                "trimming the log: a base covers the old editlogs before the offset `from`"
+                "trimming the log: deleting old editlogs, whose data is in a base"
             );
             return Ok(());
         }

@@ -87,7 +87,7 @@ impl Host {
             Plan::Align(_) => {
                 let note = self.surveys.notes.borrow().get(&number).cloned();
                 Some(note.unwrap_or_else(|| {
-                    "waiting to change this journal's members until other journals have changed their members"
+                    "this journal's change of members waits its turn behind those of other journals"
                         .to_owned()
                 }))
             }

@@ -279,7 +279,7 @@ impl JournalCopy {
         let me = self.identity().node;
         if meant != me {
             return Err(format!(
-                "the request is for node {meant}, but this node's id is {me}"
+                "the request to join is meant for another node: it names node id {meant}, but this node's id is {me}"
             ));
         }
         let current_seed = self.identity().cluster.clone();

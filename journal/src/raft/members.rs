@@ -224,7 +224,7 @@ impl MemberChanges {
         if !has_joint_majority(std::slice::from_ref(&voters), |id| !silent.contains_key(&id)) {
             let (responding_count, voter_count) = (voters.len() - silent.len(), voters.len());
             let text = format!(
-                "only {responding_count} of the {voter_count} nodes that would vote after this change answer, which is not a majority: {}",
+                "after this change, only {responding_count} of {voter_count} voters would be reachable, which is not a majority: {}",
                 why_silent
             );
             // If a voter is being added, wait for the silent nodes to return. If a voter is being removed, refuse, because the cluster

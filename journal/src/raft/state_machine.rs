@@ -447,7 +447,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let current = lock(&self.snapshots).build().ok_or_else(|| {
-            io::Error::other("Raft wants the log's trimmed part, but nothing was trimmed (a bug)")
+            io::Error::other("a bug: Raft asked for a snapshot of the log, but there is none")
         })?;
         Ok(snapshot_of(current))
     }

@@ -109,7 +109,7 @@ impl GapFetch {
             let record = entry_to_disk(&entry);
             if record.id.index != index || self.last().is_some_and(|last| record.id.term < last.term) {
                 return Err(format!(
-                    "the peer's record {:?} can't be used for the repair: it does not follow the previous record {:?}",
+                    "the repair can't use the other node's record, which is out of order (its id: {:?}; the previous record's id: {:?})",
                     record.id,
                     self.last()
                 ));
@@ -147,7 +147,7 @@ impl GapFetch {
         let needed = end.max(self.later_term_at.map_or(0, |index| index + 1));
         if !by_term && response.committed_end < needed {
             return Err(format!(
-                "the repair waits for records to be committed: the peer has committed {} records, and {needed} are needed",
+                "the repair waits for records to be committed: the other node has committed {} records, and {needed} are needed",
                 response.committed_end
             ));
         }
@@ -163,10 +163,10 @@ impl GapFetch {
         let own_last = self.last();
         let Some((term, index)) = peer_id.filter(|_| self.records.is_empty()) else {
             return Err(format!(
-                "the logs differ: the peer has the record {peer_id:?} where this node has {own_last:?}"
+                "the logs differ: the other node's record has the Raft term and index {peer_id:?}, but this node's has the id {own_last:?}"
             ));
         };
-        let ends_too_early = || format!("the peer's log ends with {peer_id:?}, before the missing records");
+        let ends_too_early = || format!("the peer's log ends too early, at (term, index) {peer_id:?}");
         if index + 1 > self.gap.first_wanted() {
             return Err(ends_too_early());
         }

@@ -75,7 +75,10 @@ impl RepairTrigger {
         } else {
             let (count, all) = (responding.len(), responses.len());
             let why: Vec<String> = responses.into_iter().filter_map(Result::err).collect();
-            Err(format!("{count} of {all} other nodes answer {}", why.join(" ")))
+            Err(format!(
+                "only {count} of {all} other nodes answer: {}",
+                why.join(" ")
+            ))
         }
     }
 }

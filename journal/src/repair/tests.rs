@@ -142,7 +142,7 @@ fn a_shorter_log_shows_where_the_logs_diverge() {
     let mut fetch = GapFetch::new(gap, 0);
     let refused = fetch.accept_response(shorter(id(1, 5), 10), log([1; 10]));
     assert!(
-        refused.unwrap_err().contains("ends with"),
+        refused.unwrap_err().contains("ends too early"),
         "it is the same so far"
     );
     let progress = fetch.accept_response(shorter(id(2, 5), 6), log([1; 10]));
@@ -204,7 +204,7 @@ fn only_unproven_records_are_fetched_from_the_next_peer() {
     assert_eq!(fetch.records.len(), 3);
     for bad in [vec![record(1, 10)], vec![record(0, 9)]] {
         let refused = GapFetch::new(gap, 12).accept_response(response((1, 8), bad, 12), EMPTY_LOG);
-        assert!(refused.unwrap_err().contains("does not follow"));
+        assert!(refused.unwrap_err().contains("out of order"));
     }
     let refused = GapFetch::new(gap, 12).accept_response(response((1, 8), vec![], 12), EMPTY_LOG);
     assert!(refused.unwrap_err().contains("lacks record 9 and all later ones"));

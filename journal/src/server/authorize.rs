@@ -165,7 +165,7 @@ impl Access {
         };
         self.require(
             |caller| caller.may_in(needed, journal),
-            format_args!("the request needs the role {needed} of {journal:.64}"),
+            format_args!("the request needs the role {needed} for {journal:.64}"),
         )
     }
 
@@ -174,7 +174,7 @@ impl Access {
         let needed = self.needed;
         self.require(
             |caller| caller.may(needed),
-            format_args!("the request needs the role {needed} of all journals"),
+            format_args!("the request needs the role {needed} for all journals"),
         )
     }
 

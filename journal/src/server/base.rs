@@ -252,10 +252,16 @@ pub(crate) fn offer(open: &OpenCopy, r: v1::OfferFoldRequest) -> Result<bool, v1
     check(copy, &r.cluster_id, &r.journal)?;
     let is_short = |text: &str| text.len() <= TEXT_BYTES_MAX;
     let names = |all: &[String]| all.len() <= DIFFERING_MAX && all.iter().all(|name| is_short(name));
-    if !is_short(&r.replay) || !names(&r.differing) {
+    if !is_short(&r.replay) {
         return Err(invalid_field(
             "replay",
-            "is too long, or the report's list of replicas that differ from the journal is too long",
+            "the name in a replay's report of its compactions is too long",
+        ));
+    }
+    if !names(&r.differing) {
+        return Err(invalid_field(
+            "differing",
+            "a replay's list of the replicas that differ from the journal is too long",
         ));
     }
     let message: String = r.message.chars().take(TEXT_BYTES_MAX).collect();

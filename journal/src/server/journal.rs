@@ -106,7 +106,7 @@ fn check_report(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
     if r.warnings.len() > WARNINGS_MAX || r.warnings.iter().any(|text| text.len() > WARNING_BYTES_MAX) {
         return Err(InvalidField::new(
             "warnings",
-            "has too many texts, or one is too long",
+            "has too many items, or an item that is too long",
         ));
     }
     for address in &r.differing {

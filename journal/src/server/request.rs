@@ -78,7 +78,7 @@ fn wrong_journal_refusal(copy: &JournalCopy, journal: &str) -> v1::Refusal {
         _ if catalog.journals().is_empty() => {
             format!("there is no journal {journal:?}: the only journal is {ours:?}")
         }
-        _ => format!("there is no journal {journal:?}: see redoubt journal list"),
+        _ => format!("there is no journal {journal:?}: see `redoubt journal list`"),
     };
     refusal(Reason::UnknownJournal, why)
 }

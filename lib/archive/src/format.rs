@@ -208,7 +208,7 @@ pub(crate) fn open_piece(object: &Bytes, piece: &Piece) -> Result<Vec<v1::TailEn
     let starts_right = first.is_some_and(|e| e.start == piece.start.get());
     if v1::ArchivedPiece::decode(message)? != convert::piece(piece) || !starts_right {
         return Err(FormatError::Invalid(
-            "it holds another part of the journal than expected".to_owned(),
+            "it holds the wrong part of the journal".to_owned(),
         ));
     }
     Ok(entries)

@@ -279,7 +279,7 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
         let actual = (summary.bytes, summary.keys, digest);
         let claimed = (base.bytes, base.keys, base.digest);
         Ok((actual != claimed).then(|| {
-            format!("its RDB has {actual:?} (bytes, keys, digest), but its manifest says {claimed:?}")
+            format!("its RDB's size, key count and digest are {actual:?}, but should be {claimed:?}")
         }))
     }
 }
@@ -290,7 +290,7 @@ fn compare_bases(bases: &BTreeMap<Offset, Vec<Base>>, damage: &mut Vec<String>, 
         let (name, claimed) = (base.name, Place::at_base(base));
         if claimed != *place {
             let problem = format!(
-                "base {name} records the position {claimed:?}, but the archived stream has {place:?} there"
+                "base {name} does not match the archived stream: the base records {claimed:?}, the stream has {place:?}"
             );
             damage.push(problem);
         }

@@ -118,7 +118,7 @@ impl BaseReader {
                 let (from, at) = (chunk.from, self.at);
                 let end = from.saturating_add(chunk.bytes.len() as u64);
                 if from != at || chunk.bytes.is_empty() || end > self.base.bytes {
-                    let why = format!("bug: the node sent a base's bytes {from}..{end}; byte {at} was due");
+                    let why = format!("bug: the node sent bytes {from}..{end} of a base; expected byte {at}");
                     return Err(NodeError::fault(why));
                 }
                 if payload_crc(&chunk.bytes) != chunk.crc {

@@ -95,7 +95,7 @@ fn plan(found: &[NodeReport], expected: Option<ClusterId>) -> Result<BootstrapPl
         && let Some(other) = seeds.find(|s| *s != seed)
     {
         let message =
-            format!("the nodes were bootstrapped with different memberships: {seed:?} and {other:?}");
+            format!("the nodes were bootstrapped with different member lists: {seed:?} and {other:?}");
         return refuse(Reason::Invalid, message);
     }
     for node in found.iter().map(|f| &f.identity).filter(|i| i.cluster.is_none()) {

@@ -83,7 +83,7 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
             if let Some(file) = file.filter(|_| error.use_stderr()) {
                 let _ = writeln!(
                     io::stderr(),
-                    "If you did not pass a flag named above, look for its key in {}.",
+                    "If you did not pass a flag named above, it may be set in {}.",
                     file.display()
                 );
             }
@@ -235,7 +235,7 @@ fn command<T: Parser>(program: Program) -> Command {
         .value_name("FILE")
         .env(FILE_VARIABLE)
         .value_parser(clap::value_parser!(PathBuf))
-        .help("A configuration file (TOML): every flag is a key of it. Flags and variables win over it");
+        .help("A configuration file (TOML): it can set every flag. Flags and variables override it");
     let flag = |name: &'static str, help: &'static str| {
         Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
     };

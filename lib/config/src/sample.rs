@@ -10,7 +10,7 @@ const WIDTH: usize = 100;
 /// Returns a file that shows the defaults of `program`.
 pub(crate) fn sample(command: &Command, program: Program) -> String {
     let introduction = format!(
-        "Settings of {}. Every key is a flag too (--KEY), and a variable of the environment: a flag wins over a variable, and a variable \
+        "Settings of {}. Every key is a flag too (--KEY), and an environment variable: a flag wins over a variable, and a variable \
          over this file. A line `#KEY = …` shows the default.",
         program.binary()
     );
@@ -19,7 +19,7 @@ pub(crate) fn sample(command: &Command, program: Program) -> String {
         .partition(|arg| arg.get_long().is_some_and(is_shared));
     let mut text = comment(&introduction);
     if !shared.is_empty() {
-        text += "\n# For all programs of a host. Keys in a table apply only to that program.\n";
+        text += "\n# For all programs of a host. Settings under a [program] apply only to it.\n";
         text.extend(shared.into_iter().map(key));
     }
     text += &format!("\n[{}]\n", program.table());

@@ -100,10 +100,10 @@ impl Service {
         }
         let path = path.display();
         if restart_keys.is_empty() {
-            tracing::info!("SIGHUP: {path} was read again; no key needs a restart");
+            tracing::info!("SIGHUP: {path} was read again; no setting needs a restart");
         } else {
             let keys = restart_keys.join(", ");
-            tracing::warn!("SIGHUP: {path} was read again; these keys need a restart: {keys}");
+            tracing::warn!("SIGHUP: {path} was read again; these settings need a restart: {keys}");
         }
     }
 }

@@ -67,7 +67,7 @@ pub async fn greet(conn: &mut impl Conn, method: Method) -> io::Result<()> {
 /// # Errors
 /// As soon as the bytes differ from all these greetings, or when the connection ends before the greeting is complete.
 pub async fn read_greeting(mut input: impl AsyncRead + Unpin, methods: &[Method]) -> io::Result<Method> {
-    let no_greeting = || io::Error::other("the peer sent no known Redoubt greeting: check its address");
+    let no_greeting = || io::Error::other("the peer speaks no known Redoubt protocol: check its address");
     let mut received = Vec::new();
     loop {
         let possible = methods

@@ -65,7 +65,7 @@ impl fmt::Display for Differing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "key {} ", self.key)?;
         f.write_str(match self.how {
-            Difference::Value => "has another value, type or time to live",
+            Difference::Value => "has a different value, type or time to live",
             Difference::Missing => "is missing",
             Difference::Extra => "exists, but should not",
         })

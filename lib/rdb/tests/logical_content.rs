@@ -167,7 +167,7 @@ fn a_replica_matches_its_master_and_a_differing_key_is_named() {
         c.run("APPEND here x");
         let (found, buckets) = differing();
         assert_eq!((found.len(), buckets), (1, 1), "{name}");
-        let expected = "key \"here\" of database 3 has another value, type or time to live";
+        let expected = "key \"here\" of database 3 has a different value, type or time to live";
         assert_eq!(found[0].to_string(), expected, "{name}");
     }
 }

@@ -68,7 +68,7 @@ impl PortRoles {
             caller if caller.may_in(needed, journal) => Ok(()),
             caller => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
-                format!("{caller}; this port serves journal {journal}, and needs the role {needed}"),
+                format!("{caller}; this port of journal {journal} requires the role {needed}"),
             )),
         }
     }

@@ -127,7 +127,7 @@ impl SlotRecord {
             ),
             Change::Take(_) | Change::Abandon => require(
                 self.incoming.is_some(),
-                "no slots are moving to this shard, so no move can end",
+                "there is no move of slots to this shard to finish or cancel",
             ),
             Change::Begin(_) | Change::Standbys(_) | Change::Disown(_) | Change::Loaded => Ok(()),
         }

@@ -90,7 +90,10 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     if fit + unfit < facts.standbys_min {
         let message = match fit {
             0 => "No standby can take over.".to_owned(),
-            _ => format!("Only {fit} of {} standbys can take over.", facts.standbys_min),
+            _ => format!(
+                "Only {fit} of {} required standbys can take over.",
+                facts.standbys_min
+            ),
         };
         let remedy = format!(
             "Start another cell: {}. If you run fewer standbys on purpose, pass `--standbys {}`.",

@@ -238,9 +238,9 @@ fn member_problem(
         ),
         (Follows::Missing, None) if status.is_some() => (
             Kind::MemberMissing,
-            format!("runs, but does not answer the leader at {address}"),
+            format!("runs, but at {address} it does not answer the leader"),
             format!(
-                "Open {address} to node {} in the firewall. If {name} has another address now, \
+                "In the firewall, allow connections to {address} from node {}. If {name} has another address now, \
                  run `redoubt member move {name} HOST:PORT`.",
                 leader.identity.name
             ),

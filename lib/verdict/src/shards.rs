@@ -70,7 +70,7 @@ impl DatasetFacts {
                 Kind::SlotsContested,
                 &self.contested,
                 "two owners",
-                format!("Choose one owner ({}). Only its keys in these slots will be served", holders(&self.contested)),
+                format!("Choose one owner ({}). The other's keys in these slots will not be served", holders(&self.contested)),
             ),
         ];
         let found = faults.into_iter().filter(|(_, slots, ..)| !slots.is_empty());

@@ -245,7 +245,7 @@ fn a_new_leader_blames_only_the_members_that_fail_the_caller_too() {
 
 #[test]
 fn a_node_that_runs_is_not_called_stopped() {
-    assert_finds(&[Kind::MemberMissing], "Open host2:7100 to node n1", |c| {
+    assert_finds(&[Kind::MemberMissing], "to host2:7100 from node n1", |c| {
         c.leader().standings[1].heard = None
     });
     let (free_space, keep_running) = (

@@ -38,7 +38,7 @@ pub(crate) fn check(host: &Host, workload: &ParsedWorkload, others: &[ParsedWork
                 );
             }
             if workload.options().tls_secret.is_some() && host.tls.is_empty() {
-                return Err("tls-secret needs an agent with a certificate, because cells can then reach each other only with TLS".to_owned());
+                return Err("`tls-secret` makes the cells use TLS with each other, which needs an agent with a certificate".to_owned());
             }
             check_server(&cell.server)?;
             check_settings(&cell.proxy, OWNED_PROXY)?;

@@ -105,7 +105,7 @@ impl Record {
             };
             let (verb, name) = action.verb_and_workload();
             return is_allowed.then_some(()).ok_or_else(|| {
-                format!("can't {verb} {name}: the sender needs the lease that makes it the active operator")
+                format!("can't {verb} {name}: this operator is not the active one, and needs the lease first")
             });
         }
         match self.token {

@@ -175,7 +175,7 @@ async fn new_records(context: &Context, records: &[Record], report: &mut Report)
     for (name, instance) in &declaration.instances {
         match recorded.contains(name.as_str()) {
             false if instance.delete => {
-                report.add_note(name, "it is deleted, and can be taken out of the declaration")
+                report.add_note(name, "it is deleted: you can now remove it from the declaration")
             }
             _ if instance.shards.is_some() => match shards::observe(context, instance, records).await {
                 shards::Plan::Take(step) => {

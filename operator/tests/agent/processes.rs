@@ -205,7 +205,7 @@ async fn a_check_names_a_wrong_setting_and_leaves_the_running_server_alone() {
             config("loadmodule /missing.so hunter2"),
             "config line 2 (loadmodule)",
         ),
-        (config("port 1"), "config can't set port"),
+        (config("port 1"), "`config` can't set port"),
         (apply("cache", "plain", locked), "secret: can't read"),
         (cell("proxy", json!({ "lease-ms": "2s" })), "Passed"),
         (cell("proxy", json!({ "lease-ms": "soon" })), "--lease-ms"),

@@ -57,7 +57,7 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
     }
     tracing::debug!(
         arrival.peer,
-        "closing a client: no cell served within --release-deadline-ms"
+        "closing a client: no serving cell was found within --release-deadline-ms"
     );
 }
 
@@ -84,7 +84,7 @@ async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<I
     sent.unwrap_or_else(|_| {
         tracing::debug!(
             peer,
-            "closing a client: no cell served within --release-deadline-ms"
+            "closing a client: no serving cell was found within --release-deadline-ms"
         );
         None
     })

@@ -57,7 +57,7 @@ impl Config {
             return Ok(());
         };
         Err(format!(
-            "--sentinel-tls-listen has no address of this cell to announce to its clients: {advice}"
+            "--sentinel-tls-listen needs an address of this cell that it can give to clients: {advice}"
         ))
     }
 

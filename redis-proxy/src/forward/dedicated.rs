@@ -83,7 +83,7 @@ pub(crate) async fn serve_dedicated_only(
     }
     tracing::debug!(
         moving.arrival.peer,
-        "closing a client: no cell served within --release-deadline-ms"
+        "closing a client: no serving cell was found within --release-deadline-ms"
     );
     None
 }

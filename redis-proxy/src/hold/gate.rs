@@ -305,7 +305,7 @@ impl Gate {
         ];
         assert!(
             ends == [barrier_end; 4] || planted::on("hold_seal_at_answer"),
-            "bug in the proxy's holding of replies: its lists cover {ends:?} batches of commands, but each should cover {barrier_end}"
+            "bug: the proxy's lists of held replies cover {ends:?} batches of commands, but each should cover {barrier_end}"
         );
     }
 }

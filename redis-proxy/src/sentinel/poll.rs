@@ -19,7 +19,7 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(500);
 /// The pause while no client is connected. The first reply to a new client is based on data of at most this age.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
-const NO_LEADER: &str = "no journal node answers as the leader with a majority behind it";
+const NO_LEADER: &str = "no journal leader with a quorum can be reached";
 
 /// Polls for ever.
 pub(super) async fn run(common: Arc<SharedState>, context: Arc<CellContext>) {

@@ -91,7 +91,7 @@ pub(crate) fn warning(topic: Topic, failed: &str, error: &impl HasCause, server:
 pub(crate) fn stall_reason(replay: &str, offset: Offset) -> String {
     with_remedy(
         &format!("the replay {replay} has stopped feeding the server at offset {offset}"),
-        "Restart that `redoubt-replay`, and let its host reach its `--endpoints`. If a client has paused the server, send it \
+        "Restart that `redoubt-replay`, and check that it can reach its `--endpoints`. If a client has paused the server, send it \
          `CLIENT UNPAUSE`.",
     )
 }

@@ -128,7 +128,7 @@ fn refusal(nodes: &Nodes, record: &SlotRecord, map: &SlotMap) -> Option<String> 
         ),
         (
             &nodes.own_slots - &record.slots,
-            "has taken from another shard and given to this server",
+            "has reassigned to this server",
             "if that shard still claims them after a while, copy their keys to it, and send CLUSTER DELSLOTS to this server",
         ),
     ];
@@ -136,6 +136,6 @@ fn refusal(nodes: &Nodes, record: &SlotRecord, map: &SlotMap) -> Option<String> 
     // A journal node refuses a report with a long text.
     let slots = slots.to_string();
     Some(format!(
-        "the old cluster {fault} the slots {slots:.200}: {remedy}"
+        "the adopted cluster {fault} the slots {slots:.200}: {remedy}"
     ))
 }

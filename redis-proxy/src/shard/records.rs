@@ -159,7 +159,8 @@ impl ShardCell {
                 match listed.await {
                     Ok(_) => retry.succeeded(),
                     Err(error) => {
-                        let cause = format!("can't update the standbys that cluster clients see: {error}");
+                        let cause =
+                            format!("can't update the list of standbys for Redis Cluster clients: {error}");
                         retry.failed(self.env.now(), Warning::new(Topic::Nodes, cause, REACH_THE_NODES));
                     }
                 }

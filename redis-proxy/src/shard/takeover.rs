@@ -91,7 +91,7 @@ impl ShardTakeover {
         self.master = state.is_master().then(|| state.clone());
         if self.retired == Some(run_id) {
             let remedy = format!(
-                "If you adopted this server, stop its cell once every shard has had its failover. Otherwise: {START_AGAIN}"
+                "If you adopted this server, stop its cell after `redoubt failover` of every shard. Otherwise: {START_AGAIN}"
             );
             let cause = "the server belongs to a Redis Cluster that Redoubt does not manage, so it can't be a standby";
             return Err(refused(cause, &remedy).into());
@@ -305,7 +305,7 @@ impl ShardTakeover {
             ),
             Some(known) if *known != address => refused(
                 &format!(
-                    "the server's nodes.conf has the proxy at {known}, but --replay and --shard-bus give {address}"
+                    "the server's nodes.conf lists the proxy at {known}, but --replay and --shard-bus give {address}"
                 ),
                 START_AGAIN,
             ),

@@ -171,7 +171,7 @@ impl Health {
         let ready = self.ready()?;
         if self.context.env.now().since(self.started) < after {
             return Err(format!(
-                "this standby has caught up, but its proxy has not run for {after:?} yet"
+                "this standby has caught up, but its proxy started less than {after:?} ago"
             ));
         }
         Ok(format!("has caught up, and {ready}"))

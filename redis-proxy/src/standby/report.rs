@@ -126,7 +126,7 @@ impl Reporter {
             return retry.succeeded();
         }
         let cause = format!(
-            "the proxy takes no new client, because {} are connected",
+            "the proxy takes no new client: {} are connected, which is its limit",
             self.client_limit.taken()
         );
         let remedy = "Close clients, or restart `redoubt-proxy` with a larger `--clients-max NUMBER`.";

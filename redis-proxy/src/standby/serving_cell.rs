@@ -162,7 +162,7 @@ pub(crate) async fn follow_renewals(context: Arc<CellContext>, location: watch::
         let is_gone = location.borrow().may_be_gone(env.now());
         if is_gone && !was_gone {
             tracing::info!(
-                "new clients wait until the writer renews its lease: that proxy runs an older Redoubt, so nothing else shows that it is alive"
+                "new clients wait until the writer renews its lease: it runs an older Redoubt, which gives no other sign that it is alive"
             );
         }
         was_gone = is_gone;

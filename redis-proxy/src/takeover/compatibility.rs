@@ -83,7 +83,7 @@ impl ServerState {
             &format!(
                 "{skipped} commands of the journal failed on the server (unexpected_error_replies), so its data differs"
             ),
-            "the last master's `databases`, modules and command names",
+            "the last master's `databases`, `loadmodule` and `rename-command` lines",
         )
     }
 }

@@ -192,7 +192,7 @@ impl Takeover {
             (Phase::Acquiring(_), Event::LeaseHeld(after, why)) => {
                 // Remove the lease's remaining time from the message. Otherwise the text would change at each attempt.
                 let holder_text = why.split(" for another ").next().unwrap_or_default();
-                let why = format!("another writer has the lease: {holder_text}");
+                let why = format!("can't become the writer yet: {holder_text}");
                 self.wait(after.clamp(INSPECT_EVERY, LEASE_EVERY), why)
             }
             (Phase::Beginning(held), Event::Looked(state)) => {
@@ -439,7 +439,7 @@ impl Takeover {
         match reason {
             EndReason::Fenced(why) => self.wait(RETRY_MIN, format!("fenced: {why}")),
             reason => self.start_over(format!(
-                "the session ended, so this cell does not serve: {reason}"
+                "the session ended in which this cell was the writer, so it does not serve: {reason}"
             )),
         }
     }
@@ -448,7 +448,7 @@ impl Takeover {
 fn foreign_server_reason(state: &ServerState, replay: &str) -> String {
     with_remedy(
         &format!(
-            "the server is {state}; the journal knows neither replid, so its data is not the journal's, and a sync from \
+            "the server is {state}; its replication ids are unknown to the journal, so its data is not the journal's, and a sync from \
              the replay would erase it. It was left as it is"
         ),
         &format!(

@@ -240,7 +240,7 @@ impl ServerState {
         }
         if replication.offset < promotion.at {
             let why = format!(
-                "the server has not reached the journal's tail {} yet",
+                "the server has not reached the journal's tail (offset {}) yet",
                 promotion.at
             );
             return Err(NotPromotable::Feeding(why));

@@ -85,7 +85,9 @@ impl Cell {
         keeper.bind(&session);
         let shard = self.performer.shard.as_mut().map(|shard| shard.start(&session));
         if matches!(shard, Some(None)) {
-            return EndReason::ServerChanged("the takeover did not assign it the shard's slots".to_owned());
+            return EndReason::ServerChanged(
+                "the takeover did not give the server the shard's slots".to_owned(),
+            );
         }
         let _recording = env.spawn(recorder.attach(Arc::clone(&session)));
         let seen = self.signals.server_observation.subscribe();

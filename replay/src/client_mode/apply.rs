@@ -96,7 +96,9 @@ impl Follower {
             write_position(&mut target, &self.config.into, key, &broken).await
         };
         if let Err(error) = marked.await {
-            tracing::error!("can't record in the target that it differs from the journal; empty it: {error}");
+            tracing::error!(
+                "empty the target: it differs from the journal, and can't be marked as such: {error}"
+            );
         }
     }
 }

@@ -166,7 +166,7 @@ pub struct Failure {
 
 const APPLIED: &str =
     "The target differs from the master, where this command succeeded: the target must be emptied";
-const NOT_APPLIED: &str = "Nothing of its transaction was applied, and the target's position is unchanged";
+const NOT_APPLIED: &str = "No command of that transaction was applied, so the target is unchanged";
 
 fn consequence(applied: bool) -> &'static str {
     if applied { APPLIED } else { NOT_APPLIED }

@@ -279,7 +279,7 @@ impl Follower {
         if state.evicts && self.last_read_position.is_none() {
             tracing::warn!(
                 target = self.config.into.address(),
-                "the target evicts keys when its memory is full, and would then differ from the master: set its maxmemory-policy noeviction"
+                "the target evicts keys when its memory is full, and would then differ from the master: set `maxmemory-policy noeviction`"
             );
         }
         if state.is_cluster {
@@ -372,7 +372,8 @@ impl Follower {
                 // loads the new base.
                 Err(TailError::BeforeBeginning { .. }) if place.offset == Offset::ZERO => {
                     return Err(DisconnectReason::Retry(
-                        "the journal was trimmed, so the target must load its base first".to_owned(),
+                        "the journal was trimmed, so the target must first load the journal's base"
+                            .to_owned(),
                     ));
                 }
                 Err(TailError::BeforeBeginning { beginning }) => {

@@ -231,10 +231,10 @@ pub enum Unfollowable {
     )]
     Broken(Offset),
     /// It holds a part of a base.
-    #[error("it holds only a part of the journal's base at {0}: run client mode until the base is loaded")]
+    #[error("it holds only a part of the base at offset {0}: run client mode until the base is loaded")]
     Loading(Offset),
     /// Another program moved the position.
-    #[error("another program moves its position (now at {0}): only one replay may write to a target")]
+    #[error("another program moves its position key (now at offset {0}): only one replay may write to it")]
     Taken(Offset),
     /// It is a replica.
     #[error("it is a replica: pass the address of its master to --into")]

@@ -137,7 +137,7 @@ impl Target {
         match self.reply_to(&probe).await?.as_error() {
             Some(error) if error.contains("Bad data format") => Ok(true),
             Some(error) if error.contains("DUMP payload version") => Ok(false),
-            other => Err(refused("RESTORE", other.unwrap_or("an unreadable reply"))),
+            other => Err(refused("RESTORE", other.unwrap_or("an unexpected reply"))),
         }
     }
 

@@ -19,7 +19,7 @@ pub(crate) const TRANSACTION_BYTES_MAX: usize = 1 << 30;
 pub enum TransactionError {
     /// The journal's history differs from the history that was applied.
     #[error(
-        "the target was fed from another history than this journal's: the chain (the stream's checksum) before {at} is {journal} in the \
+        "the target holds writes that differ from this journal's: the chain (the stream's checksum) before {at} is {journal} in the \
          journal, and {known} in the target"
     )]
     OtherHistory {

@@ -16,7 +16,7 @@ use redoubt_types::{Base, Offset, ReplId};
 /// Why a compaction failed. The old base and all editlogs are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CompactionError {
-    #[error("the journal's tail can't be confirmed: {0}")]
+    #[error("can't get the journal's tail from its nodes: {0}")]
     Journal(#[from] ClientError),
     #[error("the scratch server failed: {0}")]
     Scratch(#[from] ScratchError),
@@ -25,7 +25,7 @@ pub(super) enum CompactionError {
     #[error("can't use TLS to connect to replicas: {0}")]
     Tls(std::io::Error),
     #[error(
-        "no live replica to compare a base with, and no master that this replay can reach: start a replica, or start the \
+        "can't check a new base, because this replay reaches no live replica or master: start a replica, or start the \
          serving cell's replay with --compact on"
     )]
     NoReplica,
@@ -41,7 +41,7 @@ pub(super) enum CompactionError {
     #[error("{0} requires TLS: set the replay's --tls-client-ca")]
     NeedsTls(String),
     #[error(
-        "{server} is at offset {at} of replid {replid}, which is not in the journal's lineage of replids, or not committed, so no base can be checked"
+        "can't compare the new base with {server}: its data (offset {at} of replid {replid}) is not committed in this journal"
     )]
     Lineage {
         server: String,
@@ -50,7 +50,7 @@ pub(super) enum CompactionError {
     },
     #[error("{server} is at offset {at}, which the current base already covers: nothing to compact")]
     NothingNew { server: String, at: Offset },
-    #[error("{server} differs from the journal at {at}: {detail}; {}", outcome(*.is_reloaded))]
+    #[error("{server} differs from the journal at offset {at}: {detail}; {}", outcome(*.is_reloaded))]
     Differs {
         server: String,
         at: Offset,

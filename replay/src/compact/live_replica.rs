@@ -43,7 +43,7 @@ pub(super) enum LiveError {
     Protocol(Error),
     #[error("the server refused the request: {0}")]
     Refused(String),
-    #[error("the server continues the replication stream instead of sending its RDB")]
+    #[error("the server answered with a partial resync instead of sending its RDB")]
     Continues,
     #[error("{0}")]
     Transfer(#[from] TransferError),

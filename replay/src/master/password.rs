@@ -29,7 +29,7 @@ impl PortPassword {
     pub(super) fn read(env: &Env, file: PathBuf, reloads: &Reloads) -> io::Result<Self> {
         let (files, path) = (Arc::clone(env.files()), file.clone());
         let (sender, loaded) = watch::channel(read_password(&*files, &path)?);
-        reloads.add("the password for replicas", move || {
+        reloads.add("the replica password file's contents", move || {
             sender.send_replace(read_password(&*files, &path)?);
             Ok(())
         });

@@ -40,7 +40,7 @@ pub enum ShardedError {
     Merge(#[from] std::io::Error),
     /// A new shard holds other data, or has been served.
     #[error(
-        "journal {0} is in use, or holds the restore of another moment: choose another name for the new dataset, or delete the existing one"
+        "journal {0} already holds other data, or has been used: choose another name for the new dataset, or delete the existing one"
     )]
     InUse(JournalName),
     /// A journal can't be read.

@@ -70,7 +70,7 @@ pub(crate) fn difference(scratch: &RdbContent, live: &RdbContent) -> Option<Stri
     let mut found: Vec<String> = keys.iter().map(ToString::to_string).collect();
     if differing_count > found.len() {
         found.push(match found.len() {
-            0 => format!("at least {differing_count} keys have other values, types or times to live"),
+            0 => format!("at least {differing_count} keys differ in value, type or time to live"),
             named => format!("and at least {} more keys differ", differing_count - named),
         });
     }
@@ -147,7 +147,7 @@ mod tests {
         let other = difference(&ours, &content(&[("a", b"\0\x012"), ("b", b"\0\x011")])).unwrap();
         assert_eq!(
             other,
-            "key \"a\" of database 0 has another value, type or time to live"
+            "key \"a\" of database 0 has a different value, type or time to live"
         );
         let missing = difference(&ours, &content(&[("b", b"\0\x011")])).unwrap();
         assert_eq!(

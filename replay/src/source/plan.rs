@@ -51,7 +51,7 @@ pub(crate) enum PlanError {
     },
     /// A lineage change arrived after bytes that it should have preceded.
     #[error(
-        "replid {replid} begins at offset {from}, but the replica has already received the stream up to {position}"
+        "the replication id changes to {replid} at offset {from}, but the replica is already past that, at offset {position}"
     )]
     LateStep {
         /// The new replid.

@@ -170,7 +170,7 @@ async fn a_bad_key_stops_only_the_program_that_it_belongs_to() {
     assert_eq!(code, 0, "{printed}");
     let file = write_config(&dir, "endpoints = 'a:1'\n[proxy]\ntls-cert = 'a.pem'\n");
     let (code, printed) = run("redoubt-proxy", &["--config", &file], &[]).await;
-    let expected = format!("If you did not pass a flag named above, look for its key in {file}.");
+    let expected = format!("If you did not pass a flag named above, it may be set in {file}.");
     assert!(
         code == 2 && printed.contains("--tls-listen") && printed.contains(&expected),
         "{printed}"

@@ -41,7 +41,7 @@ async fn the_log_level_is_reloaded_and_other_keys_are_named() {
             format!("log-level = 'DEBUG'\n[{table}]\nconnection-rate-max = 1"),
         )
         .unwrap();
-        let logged = send_sighup(&service, "these keys need a restart: connection-rate-max\n").await;
+        let logged = send_sighup(&service, "these settings need a restart: connection-rate-max\n").await;
         assert!(logged.contains("log-level is debug"), "{logged}");
         assert!(logs_at_debug_level(&service).await);
 
@@ -53,7 +53,7 @@ async fn the_log_level_is_reloaded_and_other_keys_are_named() {
         }
 
         fs::write(&file, "log-level = 'error'").unwrap();
-        send_sighup(&service, "no key needs a restart").await;
+        send_sighup(&service, "no setting needs a restart").await;
         assert!(!logs_at_debug_level(&service).await);
     }
 }
@@ -116,7 +116,7 @@ async fn certificates_and_the_token_are_reloaded_unless_they_are_bad() {
 
         install(&new, "");
         fs::write(dir.path().join("key.pem"), "half").unwrap();
-        let logged = send_sighup(&service, "no key needs a restart").await;
+        let logged = send_sighup(&service, "no setting needs a restart").await;
         let failures = logged
             .lines()
             .filter(|line| line.contains("SIGHUP") && line.contains("can't be read"));
@@ -139,7 +139,7 @@ async fn certificates_and_the_token_are_reloaded_unless_they_are_bad() {
         );
 
         install(&new, "\u{feff}new");
-        let logged = send_sighup(&service, "no key needs a restart").await;
+        let logged = send_sighup(&service, "no setting needs a restart").await;
         assert_eq!(logged.matches("were read again").count(), 3, "{logged}");
         wait_for_program_log(&service.program, "the cluster certificates were read again").await;
         assert!(new_client.connect(tls).await.is_ok() && old_client.connect(tls).await.is_err());

@@ -137,7 +137,7 @@ async fn a_target_behind_the_trim_is_refused_and_a_half_loaded_target_is_never_d
     let mut target = feed.server.connect().await;
     let position: String = query(&mut target, ("GET", POSITION_KEY)).await;
     assert_contains(&position, &[" offset=0 ", " stage=loading:"]);
-    feed.assert_fails(&["--let-go"], &["a part of the journal's base"])
+    feed.assert_fails(&["--let-go"], &["only a part of the base"])
         .await;
 
     // A new compaction replaces that base before the replay resumes, so the replay must remove the partly loaded data.

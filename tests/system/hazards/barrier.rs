@@ -162,7 +162,7 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     // The server now holds data that is not from the journal, so the proxy refuses to use the server and leaves it unchanged. After the
     // server restarts, it receives the journal's data again.
     wait_for_log_with_all(
-        &["the journal knows neither replid", "--replicaof"],
+        &["ids are unknown to the journal", "--replicaof"],
         RECOVERY_TIMEOUT,
         || cluster.log("proxy-1"),
     )

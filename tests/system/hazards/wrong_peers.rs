@@ -241,7 +241,7 @@ async fn compaction_does_not_take_a_stranger_at_a_replicas_address_for_the_repli
     let _replica = Server::start(&words_of(&line)).await;
 
     nodes.run(&["compact", "--timeout", "0s"]).await;
-    wait_for_program_log(&compacts, "is not in the journal's lineage").await;
+    wait_for_program_log(&compacts, "is not committed in this journal").await;
     assert_eq!(journal.describe(SOON).await.unwrap().base, None);
 }
 

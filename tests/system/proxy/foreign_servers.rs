@@ -92,7 +92,7 @@ async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server)
     let log = standby.log();
     let replay = cluster.component("replay-1").address.replace(':', " ");
     for words in [
-        "the journal knows neither replid",
+        "ids are unknown to the journal",
         "its data is not the journal's, and a sync from the replay would erase it",
         "It was left as it is",
         &format!("start it empty with `--replicaof {replay}`"),

@@ -154,7 +154,7 @@ async fn find_moment(
         let captured = captured.or(last.map(|last| last.captured));
         let time = timestamp::format_as_suffix(captured);
         let remark = match last {
-            _ if part.is_given => ", where they moved to another shard",
+            _ if part.is_given => ", when these slots moved to another shard",
             Some(_) => ", where the shard's archive ends",
             None => "",
         };
@@ -171,7 +171,7 @@ async fn find_moment(
         if (part.is_given || last.is_some()) && lag > source.lag_max {
             let why = format!(
                 "the archive of the slots {:.200} ends {} before the requested time. Their shard was down or did not archive \
-                 here, or {} belongs to an earlier dataset. Raise --lag-max to accept the older keys",
+                 here, or the archive of {} is from an earlier dataset. Raise --lag-max to accept the older keys",
                 part.slots,
                 duration::format(lag),
                 shards[part.shard].journal()

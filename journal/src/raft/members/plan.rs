@@ -222,7 +222,7 @@ fn add(membership: &MembershipView, new: &SeedMember) -> Result<Step, String> {
     let mut members = membership.members.values();
     if let Some(other) = members.find(|p| p.name == new.name || p.address == new.address) {
         return Err(format!(
-            "{} at {} is a member already, and its id differs from the new node's ({}). If that member is \
+            "{} at {} is a member already, but the new node (id {}) is a different node. If that member is \
                  gone for good, run `redoubt member replace {} HOST:PORT`",
             other.name,
             other.address,

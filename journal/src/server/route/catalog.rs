@@ -131,7 +131,7 @@ impl Router {
             Some(number) => Err(refusal(
                 Reason::Invalid,
                 format!(
-                    "the journal \"{name}\" was not deleted: its number is {number}, but the request is for {}, perhaps an earlier journal",
+                    "the journal \"{name}\" was not deleted: the request is for another journal of that name (internal id {number} now, {} in the request)",
                     r.number
                 ),
             )),
@@ -216,7 +216,7 @@ impl Catalog for Router {
             let (survey, is_settled) = (host.latest_survey(), copy.consensus.settled_voters().is_some());
             for journal in &mut list.journals {
                 let note = match &survey {
-                    _ if !is_settled => Some("the voters of the journal `default` are changing".to_owned()),
+                    _ if !is_settled => Some("the members of the journal `default` are changing".to_owned()),
                     _ if journal.number == DEFAULT_NUMBER => None,
                     Some(survey) => match host.members_note(survey, journal.number) {
                         // The survey (the leader's poll of all voters) found nothing left to change, but some voter did not respond. That

@@ -66,7 +66,7 @@ impl Router {
         };
         let journal = survey.journal_depending_on(leaving.node)?;
         Some(format!(
-            "journal {journal} still needs node {old} as a voter: see redoubt journal list"
+            "journal {journal} still needs node {old} for its majority: see `redoubt journal list`"
         ))
     }
 

@@ -65,7 +65,7 @@ impl Router {
         };
         let content = match feature {
             Feature::Settings => "users and parameters",
-            Feature::SettingsEdits => "single changes of users and parameters",
+            Feature::SettingsEdits => "changes to individual users and parameters",
             Feature::Shards => "slot records",
         };
         let response = self.0.env.timeout(SUPPORT_TIMEOUT, call).await;

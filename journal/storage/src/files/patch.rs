@@ -102,7 +102,7 @@ impl Gap {
     pub fn describe(&self) -> String {
         let records = match self.end {
             Some(end) if end == self.first => {
-                "no record is missing, but discarded, uncommitted records may reappear".to_owned()
+                "no record is missing, but uncommitted records that were discarded may reappear".to_owned()
             }
             Some(end) if end == self.first + 1 => format!("record {} can't be read", self.first),
             Some(end) => format!("records {} to {} can't be read", self.first, end - 1),

@@ -30,7 +30,7 @@ pub enum OpenError {
     },
     /// A newer program wrote the file.
     #[error(
-        "{path} has format version {found}, this program reads version {supported}: start the newer program"
+        "{path} has format version {found}, but this program reads version {supported}: start the newer program"
     )]
     Version {
         /// The file.
@@ -59,7 +59,7 @@ pub enum OpenError {
     },
     /// Both copies of the value in a file, such as the vote, are unreadable.
     #[error(
-        "both copies in {path} are damaged, and the node can't vote safely without that file. Nothing was \
+        "both copies of the data in {path} are damaged, and the node can't vote safely without that file. Nothing was \
              changed. Move the whole data directory away, start the node, and run `redoubt member replace`"
     )]
     Slots {

@@ -105,7 +105,7 @@ pub(crate) fn walk(
                 let id = header.id;
                 if !log.accepts(&before.ids, id) {
                     let description = format!(
-                        "the record at byte {} has the id {id:?}, which does not follow the previous record",
+                        "the record at byte {} has the Raft log id {id:?}, which does not follow the previous record",
                         end.offset
                     );
                     return Err(RecoveryError::Contradiction {
@@ -247,7 +247,7 @@ pub(crate) fn editlog(
         && highest_durable(next, EDITLOG_HEADER_BYTES).is_none();
     if let Some(sealed) = walked.sealed {
         let description = format!(
-            "its closing record names {sealed:?} as the next editlog, but that editlog's header is {:?}",
+            "its closing record does not match the next editlog's header (record: {sealed:?}; header: {:?})",
             next.header
         );
         return Err(RecoveryError::Contradiction {

@@ -230,7 +230,7 @@ impl Scan {
                 return Err(OpenError::Contradiction {
                     path: dir.to_owned(),
                     what: format!(
-                        "the editlogs were trimmed up to record {}, but the next record is missing",
+                        "the first record after the trimmed editlogs is missing (they ended with record {})",
                         beginning.trimmed.index
                     ),
                 });

@@ -101,7 +101,7 @@ impl From<Failure> for MergeError {
     /// A lack of space only postpones the merge, because nothing depends on the new file yet. A failed sync is always fatal.
     fn from(failure: Failure) -> Self {
         match failure.is_out_of_space() {
-            true => MergeError::NotNow("the disk has no space for the merged file".to_owned()),
+            true => MergeError::NotNow("the disk has no space to merge editlogs".to_owned()),
             false => MergeError::Failure(failure),
         }
     }
@@ -362,7 +362,7 @@ impl Merge<'_> {
             match self.remove_or_recycle(old, number, recycled.is_none()) {
                 // On a copy-on-write file system, even a removal needs space. The next start removes the file.
                 Err(failure) if failure.is_out_of_space() => {
-                    tracing::warn!(%failure, "the disk is full, so the next start will remove an editlog that a merge replaced");
+                    tracing::warn!(%failure, "the disk is full, so an obsolete editlog can't be removed until the next start");
                 }
                 disposed => recycled = recycled.or(disposed?),
             }
@@ -459,7 +459,7 @@ fn merge_blocker(core: &WriteQueue) -> Option<String> {
     // `Plenty` would block every merge. So the free space is checked only if the background threads run.
     let has_spares = core.options.execution == Execution::Threads;
     let is_low = has_spares && *core.space.free_space().borrow() != FreeSpace::Plenty;
-    is_low.then(|| "the disk has no space for the merged file".to_owned())
+    is_low.then(|| "the disk has no space to merge editlogs".to_owned())
 }
 
 fn sync(new: &dyn File, path: &Path) -> Result<(), Failure> {

@@ -155,7 +155,7 @@ impl Cursor {
             )));
         }
         if at >= end {
-            let why = format!("the archive lacks the object that continues at offset {at}");
+            let why = format!("the archive lacks the journal's data from offset {at}");
             return Err(missing(why));
         }
         // Prefetch the next piece of this object. If this piece was the last one, prefetch the next object.

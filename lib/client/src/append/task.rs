@@ -148,7 +148,7 @@ impl AppendTask {
             Ok(found) if self.window.is_retry_useless(&found.position) => {
                 let (end, chain) = (found.position.pending_end, found.position.pending_chain);
                 let message = format!(
-                    "{}; retrying is useless: the journal ends at offset {end} (checksum {chain}), and the writer's data does not continue from there",
+                    "{}; a retry can't succeed: the journal ends at offset {end} (checksum {chain}), and the writer's data does not continue from there",
                     refused.message
                 );
                 Some(AppendError::Refused {

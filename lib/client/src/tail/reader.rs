@@ -149,7 +149,7 @@ impl TailTask {
                 node = endpoint,
                 offset,
                 reason = why,
-                "the journal reader can't continue at a node"
+                "can't continue reading the journal from a node"
             );
         }
         self.health.record_failure(node, self.client.inner.env.now());

@@ -240,7 +240,8 @@ impl Verifier {
         let overlap = overlap.filter(|bytes| self.is_first_comparison || *bytes == 0);
         let Some((end, overlap)) = end.filter(|end| *end > self.position).zip(overlap) else {
             let (start, len, next) = (e.start, e.payload.len(), self.position);
-            let why = format!("the node sent {len} bytes from offset {start}, but offset {next} is next");
+            let why =
+                format!("the node sent {len} bytes from offset {start}, but offset {next} was expected");
             return Err(Rejected::Misbehaved(why));
         };
         let trim = overlap as usize;
@@ -258,7 +259,7 @@ impl Verifier {
         }
         if let Some(step) = self.future_steps.front().filter(|step| step.from < end) {
             let why = format!(
-                "the replication id changes in the middle of the entry at offset {}: {step:?}",
+                "the replication id changes in the middle of the entry at offset {} (the change: {step:?})",
                 e.start
             );
             return Err(Rejected::Damaged(why));

@@ -330,12 +330,12 @@ fn record_aux_field(summary: &mut Summary, name: &[u8], value: &[u8]) -> Result<
             summary.stream_db = u32::try_from(db).ok().map(Db::new);
         }
         b"repl-id" => {
-            let id = ReplId::parse(value).map_err(|_| Fault::Broken("the field repl-id is not a replid"))?;
+            let id = ReplId::parse(value).map_err(|_| Fault::Broken("its repl-id field is invalid"))?;
             summary.repl_id = Some(id);
         }
         b"repl-offset" => {
             let offset = number().and_then(|n| u64::try_from(n).ok());
-            let offset = offset.ok_or(Fault::Broken("the field repl-offset is not an offset"))?;
+            let offset = offset.ok_or(Fault::Broken("the field repl-offset is not a valid offset"))?;
             summary.repl_offset = Some(Offset::new(offset));
         }
         b"ctime" => summary.created_s = number(),

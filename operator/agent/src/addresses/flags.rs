@@ -87,7 +87,7 @@ fn parse_virtual_ip(text: &str) -> Result<VirtualIp, String> {
     Ok(VirtualIp {
         instance: name.to_owned(),
         ip,
-        prefix: prefix.ok_or_else(|| format!("the prefix must be from 1 to {bits}"))?,
+        prefix: prefix.ok_or_else(|| format!("the prefix length must be from 1 to {bits}"))?,
         authority: authority(&[], query),
     })
 }

@@ -100,7 +100,7 @@ impl Api {
             Some(Peer {
                 caller: Some(caller), ..
             }) if !caller.may(needed) => Err(Status::permission_denied(format!(
-                "{caller}; the request needs the role {needed} of all journals"
+                "{caller}; the request needs the role {needed} for all journals"
             ))),
             Some(_) if agent != self.name => Err(Status::failed_precondition(format!(
                 "this agent is {:?}, but the request is for agent {agent:?}: check the declared address",

@@ -116,7 +116,7 @@ pub(super) fn explain(config: &[String], output: &str) -> Option<String> {
         (
             "TLS",
             "tls-",
-            "the server can't set up TLS with the tls- directives",
+            "the server can't set up TLS with the `tls-*` directives",
         ),
     ];
     let late_error = late_errors.into_iter().find_map(|(text, prefix, reason)| {
@@ -132,7 +132,7 @@ pub(super) fn explain(config: &[String], output: &str) -> Option<String> {
         let index = dotted().find(|_| output.contains("Module Configuration detected"))?;
         named(
             index,
-            "this setting, or a later setting with a dot in its name, belongs to no loaded module",
+            "no loaded module accepts this setting, or perhaps a later one with a dot in its name",
         )
     })
 }

@@ -60,7 +60,7 @@ impl Capacity {
                 cluster.add_to_hosts(name, instance, *count)?;
             } else if !instance.server.addresses.is_empty() {
                 return Err(format!(
-                    "the key addresses works only on hosts; in the Kubernetes cluster {name}, clients use a Service"
+                    "the setting `addresses` works only on hosts; in the Kubernetes cluster {name}, clients use a Service"
                 ));
             }
         }

@@ -122,8 +122,7 @@ pub(super) fn instance(
     }
     if !(journal || table.proxy.is_empty() && table.replay.is_empty()) {
         return Err(
-            "an instance with journal = false has no proxy or replay: remove the keys proxy and replay"
-                .to_owned(),
+            "an instance with journal = false has no proxy or replay: remove `proxy` and `replay`".to_owned(),
         );
     }
     if let Some(key) = key_that_needs_a_journal(&table).filter(|_| !journal) {
@@ -133,14 +132,14 @@ pub(super) fn instance(
         check_restore(name, source).map_err(|why| format!("restore: {why}"))?;
     }
     // These two keys have no default. Otherwise a truncated file could shrink an instance to the default values.
-    let rule = table.rule.as_ref().ok_or("the key `rule` is missing")?;
-    let count = table.containers.ok_or("the key `containers` is missing")?;
+    let rule = table.rule.as_ref().ok_or("the setting `rule` is missing")?;
+    let count = table.containers.ok_or("the setting `containers` is missing")?;
     let rule = rules
         .get(rule)
-        .ok_or(format!("there is no table [rules.{rule}]"))?;
+        .ok_or(format!("the declaration has no table [rules.{rule}]"))?;
     if !(1..=CONTAINERS_MAX).contains(&count) {
         return Err(format!(
-            "containers must be 1 to {CONTAINERS_MAX}; to remove the instance, set delete = true"
+            "`containers` must be 1 to {CONTAINERS_MAX}; to remove the instance, set `delete = true`"
         ));
     }
     let port = table.port.unwrap_or(6379);
@@ -149,7 +148,7 @@ pub(super) fn instance(
     }
     let addresses = table.addresses.iter().map(|text| {
         address(text).ok_or(format!(
-            "{text:?} is not an address with a prefix, such as 10.0.0.100/24"
+            "{text:?} is not an address with a prefix length, such as 10.0.0.100/24"
         ))
     });
     let server = DeclaredServer {
@@ -252,13 +251,13 @@ fn options(table: &InstanceTable) -> Result<Options, String> {
         value.map_or(Ok(()), |value| options.set(key, &value))?;
     }
     if table.second_secret.is_some() && table.secret.is_none() {
-        return Err("second-secret needs the key `secret`".to_owned());
+        return Err("`second-secret` needs the setting `secret`".to_owned());
     }
     if table.tls_client_certificates && table.tls_secret.is_none() {
-        return Err("tls-client-certificates needs the key `tls-secret`".to_owned());
+        return Err("`tls-client-certificates` needs the setting `tls-secret`".to_owned());
     }
     if table.archive_keep.is_some() && table.archive.is_none() {
-        return Err("archive-keep needs the key `archive`".to_owned());
+        return Err("`archive-keep` needs the setting `archive`".to_owned());
     }
     let defines_default_user = |line: &String| {
         let line = line.to_ascii_lowercase();
@@ -269,7 +268,7 @@ fn options(table: &InstanceTable) -> Result<Options, String> {
     };
     if table.second_secret.is_some() && table.config.iter().any(defines_default_user) {
         return Err(
-            "second-secret defines the default user, so `config` can have neither `user default` nor an aclfile"
+            "`second-secret` defines the default user, so `config` can have neither `user default` nor an aclfile"
                 .to_owned(),
         );
     }
@@ -284,7 +283,7 @@ fn add_flags(
     [proxy, replay]: [&mut Settings; 2],
 ) -> Result<(), String> {
     let twice = |flag: &str, program: &str| {
-        format!("the flag {flag} is already set by a key of the instance: remove it from the table {program}")
+        format!("`{flag}` already follows from an instance setting: remove it from the table {program}")
     };
     for (flag, value) in [("archive", &table.archive), ("archive-keep", &table.archive_keep)] {
         if let Some(value) = value
@@ -334,7 +333,7 @@ fn check_restore(name: &str, source: &RestoreSource) -> Result<(), String> {
     };
     match (&source.base, &source.journal) {
         (Some(_), _) if *source != only_base => {
-            Err("the key `base` can't be combined with other keys".to_owned())
+            Err("`base` can't be combined with other settings".to_owned())
         }
         (Some(_), _) => Ok(()),
         (None, None) => Err("set either `base` (an RDB file) or `journal`".to_owned()),
@@ -342,7 +341,7 @@ fn check_restore(name: &str, source: &RestoreSource) -> Result<(), String> {
             Err("an instance can't be restored from its own journal: declare a new instance".to_owned())
         }
         (None, Some(_)) if source.time.is_some() && source.txid.is_some() => {
-            Err("set either time or txid, but not both".to_owned())
+            Err("set either `time` or `txid`, but not both".to_owned())
         }
         (None, Some(journal)) => JournalName::parse(journal)
             .map(drop)

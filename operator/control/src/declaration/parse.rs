@@ -78,7 +78,7 @@ fn add_cluster(
     table: ClusterTable,
 ) -> Result<(), String> {
     if table.hosts.is_empty() == table.kubernetes.is_none() {
-        return Err("the cluster's table needs either hosts or kubernetes, but not both".to_owned());
+        return Err("the cluster needs either `hosts` or `kubernetes`, but not both".to_owned());
     }
     if let Some(host) = table.drain.iter().find(|host| !table.hosts.contains_key(*host)) {
         return Err(format!(

@@ -8,7 +8,7 @@ use redoubt_workload::check_name;
 use std::collections::BTreeMap;
 
 pub(crate) const SHARDS_KEY_IS_FIXED: &str =
-    "the key `shards` can't be added to an instance, or removed from it";
+    "the setting `shards` can't be added to an instance, or removed from it";
 /// The operator needs one journal itself.
 const SHARDS_MAX: u32 = JOURNALS_MAX as u32 - 1;
 const REFUSED_PROXY_FLAGS: [&str; 5] = [
@@ -79,7 +79,7 @@ pub(super) fn check(instance: &Instance, earlier: &BTreeMap<String, Instance>) -
     };
     if !(1..=SHARDS_MAX).contains(&count) {
         return Err(format!(
-            "shards must be 1 to {SHARDS_MAX}; to remove the instance, set delete = true"
+            "`shards` must be 1 to {SHARDS_MAX}; to remove the instance, set `delete = true`"
         ));
     }
     check_name(&instance.shard(count).name)
@@ -98,14 +98,15 @@ pub(super) fn check(instance: &Instance, earlier: &BTreeMap<String, Instance>) -
 fn conflicting_key(instance: &Instance) -> Option<String> {
     let server = &instance.server;
     if !server.addresses.is_empty() {
-        return Some("addresses, because cluster clients find the masters themselves".to_owned());
+        return Some("`addresses`, because cluster clients find the masters themselves".to_owned());
     }
     if server.options.sentinel_port.is_some() {
         return Some("sentinel-port, because cluster clients find the masters themselves".to_owned());
     }
     if instance.restore.is_some() {
         return Some(
-            "restore: run `redoubt shards restore` first, and then declare the new dataset".to_owned(),
+            "restore settings: run `redoubt shards restore` first, and then declare the new dataset"
+                .to_owned(),
         );
     }
     let is_set = |flag: &&str| instance.proxy.contains_key(*flag);
@@ -121,6 +122,6 @@ fn conflicting_key(instance: &Instance) -> Option<String> {
         .filter_map(|line| line.split_whitespace().next());
     let refused = names.map(str::to_ascii_lowercase).find(is_refused)?;
     Some(format!(
-        "{refused} in config, because the operator sets up cluster mode"
+        "{refused} in `config`, because the operator sets up cluster mode"
     ))
 }

@@ -55,7 +55,7 @@ fn the_error_for_a_mistake_names_its_location() {
     for (right, wrong, message) in [
         (FILE, "", "no cluster is declared"),
         ("port", "prot", "line 5: unknown field `prot`"),
-        ("= 4", "= 0", "set delete = true"),
+        ("= 4", "= 0", "set `delete = true`"),
         ("= 4", "= 7", "orders: it needs 4 hosts in east"),
         (", containers = 4", "", "`containers` is missing"),
         ("'both'", "'bot'", "no table [rules.bot]"),
@@ -68,7 +68,7 @@ fn the_error_for_a_mistake_names_its_location() {
             "carts has the address 10.0.0.9 too",
         ),
         ("/24", "", "not an address with a prefix"),
-        ("'one'", "'both'", "addresses works only on hosts"),
+        ("'one'", "'both'", "`addresses` works only on hosts"),
         ("a2:1", "a1:1", "a2 has the same address as a1"),
         ("a3 =", "west =", "uses the name west too"),
         (
@@ -84,7 +84,7 @@ fn the_error_for_a_mistake_names_its_location() {
             "version: write a product and three numbers",
         ),
         ("= 4", "= 4, upgrade-from = '7'", "upgrade-from: write a product"),
-        ("= 4", "= 4, second-secret = 'old'", "needs the key `secret`"),
+        ("= 4", "= 4, second-secret = 'old'", "needs the setting `secret`"),
         (
             "= 4",
             "= 4, secret = 'a', second-secret = 'b', config = ['aclfile u']",
@@ -117,7 +117,7 @@ fn the_error_for_a_mistake_names_its_location() {
         (
             "= 4",
             "= 4, restore = { base = 'b', txid = 1 }",
-            "`base` can't be combined with other keys",
+            "`base` can't be combined with other settings",
         ),
         (
             "= 4",
@@ -140,11 +140,11 @@ fn shards_that_cannot_work_are_refused() {
         parse(text.as_bytes()).unwrap_err()
     };
     for (keys, message) in [
-        ("0", "shards must be 1 to"),
-        ("4294967295", "shards must be 1 to"),
+        ("0", "`shards` must be 1 to"),
+        ("4294967295", "`shards` must be 1 to"),
         ("'2'", "line 7: "),
         ("2, journal = false", "shards needs a journal"),
-        ("2, addresses = ['10.0.0.8/24']", "can't have addresses"),
+        ("2, addresses = ['10.0.0.8/24']", "can't have `addresses`"),
         ("2, sentinel-port = 26379", "can't have sentinel-port"),
         ("2, restore.journal = 'carts'", "can't have restore"),
         ("2, proxy.stale-reads = ':1'", "can't have proxy.stale-reads"),

@@ -71,7 +71,7 @@ pub(super) fn remove_from_site(
 ) {
     match (&site.state, inputs.record.sites.contains(name)) {
         (SiteState::Silent(error), true) => plan.add_wait_reason(format!(
-            "{name} has containers to remove, and does not answer: {error}"
+            "can't remove the containers on {name}, which does not answer: {error}"
         )),
         _ if inputs.record.strangers.contains(name) => plan.add_wait_reason(format!(
             "the containers on {name} are not removed: they have data of unknown origin, which may be the real dataset"

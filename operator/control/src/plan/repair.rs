@@ -90,7 +90,7 @@ fn deploy(inputs: &PlanInputs<'_>, site: &str, count: u32, plan: &mut Plan) {
             "the site's cluster has fewer containers than the instance's rule asks for",
         ),
         Some(SiteState::Deployed(deployed)) if deployed.removing => {
-            plan.add_wait_reason(format!("{site} is still removing earlier containers"))
+            plan.add_wait_reason(format!("{site} is still removing the old containers"))
         }
         Some(SiteState::Deployed(deployed)) => {
             let wanted = workload(count.max(deployed.workload.containers));

@@ -11,7 +11,7 @@ impl Record {
     pub(crate) fn refusal(&self, declared: &Instance, observed: &ObservedInstance) -> Option<String> {
         let earlier = &self.instance;
         if declared.journal != earlier.journal {
-            return Some("the key `journal` of an existing instance can't change".to_owned());
+            return Some("the setting `journal` of an existing instance can't change".to_owned());
         }
         if declared.server.options.shard != earlier.server.options.shard {
             return Some(SHARDS_KEY_IS_FIXED.to_owned());
@@ -23,7 +23,7 @@ impl Record {
             && declared.server.secret != earlier.server.secret
             && !self.may_swap_secrets(declared, observed)
         {
-            return Some("its secret can't change (without a journal, only a swap with a deployed second-secret is allowed)".to_owned());
+            return Some("its secret can't change directly without a journal: deploy the new one as `second-secret`, then swap the two".to_owned());
         }
         self.version_refusal(declared, observed)
     }
@@ -70,7 +70,7 @@ impl Record {
             Some(format!("{new} can't read the data that {current} has written"))
         } else if declared.upgrade_from.as_ref() != Some(current) {
             Some(format!(
-                "the change from {current} to {new} can't be undone, and needs the key upgrade-from = \"{current}\""
+                "the change from {current} to {new} can't be undone, and needs the setting upgrade-from = \"{current}\""
             ))
         } else {
             None

@@ -103,7 +103,7 @@ fn own_records<'a>(dataset: &str, records: &'a [Record]) -> Result<BTreeMap<u32,
         if let Some((_, number)) = split_name(name).filter(|(other, _)| *other == dataset) {
             if record.instance.as_shard().is_none() {
                 return Err(format!(
-                    "the instance {name} still exists, and has the name of a shard"
+                    "the instance {name} still exists, and its name is reserved for a shard"
                 ));
             }
             own.insert(number, record);
@@ -168,7 +168,7 @@ impl Inputs<'_> {
         let mut staying = self.records.range(..=count);
         if let Some((_, record)) = staying.find(|(_, record)| record.removal.is_some()) {
             return Err(format!(
-                "the retired shard {} must be removed first, and will then be created again",
+                "shard {} is needed again, but its removal must finish before it is created anew",
                 record.instance.name
             ));
         }

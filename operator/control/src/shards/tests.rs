@@ -195,7 +195,7 @@ fn an_instance_without_shards_keeps_its_name() {
         ("d", SHARDS_KEY_IS_FIXED),
         (
             "d-5",
-            "the instance d-5 still exists, and has the name of a shard",
+            "the instance d-5 still exists, and its name is reserved for a shard",
         ),
     ] {
         let mut world = World::default();

@@ -57,7 +57,7 @@ fn timeout(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(3600);
     Some(redoubt_config::duration(text)?)
         .filter(|duration| allowed.contains(duration))
-        .ok_or_else(|| "write a duration from 1ms to 1h".to_owned())
+        .ok_or_else(|| "it must be a duration from 1ms to 1h".to_owned())
 }
 
 #[cfg(test)]

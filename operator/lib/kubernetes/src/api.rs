@@ -172,8 +172,8 @@ async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Er
     // `Config::infer` would use whichever cluster the user's own kubeconfig selects.
     let mut config = match (site.kubeconfig, site.context) {
         (None, None) => Config::incluster()
-            .map_err(|error| format!("outside a Pod, set the key `kubeconfig`: {error}"))?,
-        (None, Some(_)) => return Err("the key `context` needs the key `kubeconfig`".into()),
+            .map_err(|error| format!("outside a Pod, you must set `kubeconfig`: {error}"))?,
+        (None, Some(_)) => return Err("`context` is set, so `kubeconfig` must be too".into()),
         (Some(path), context) => {
             let options = KubeConfigOptions {
                 context,

@@ -158,7 +158,7 @@ async fn follow_watch(site: &Cluster, api: &Api, kind: ObjectKind, relisted: &No
                     watcher::Error::WatchError(status) if status.code == 410 => {
                         info!("{subject} has expired (410), so the operator lists all objects again");
                     }
-                    _ if failures == 0 => warn!("{subject} broke, and will be started again: {error}"),
+                    _ if failures == 0 => warn!("{subject} failed, and will be started again: {error}"),
                     _ => {}
                 }
                 failures += 1;

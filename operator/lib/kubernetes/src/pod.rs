@@ -167,7 +167,7 @@ impl PodBuilder<'_> {
         if self.tls_secret().is_some() && self.config.peer_domain.is_some() {
             flags.push(("peer-listen", format!("{wildcard}:{}", self.port(Port::Peer))));
         } else if self.options.tls_secret.is_some() {
-            let why = "the instance's tls-secret needs the cluster's tls-secret and peer-domain, because cells can then reach each other only with TLS";
+            let why = "the instance sets `tls-secret`, so its cells reach each other only with TLS: set the cluster's `tls-secret` and `peer-domain`";
             return Err(Error::Refused(why.to_owned()));
         }
         if self.server.secret.is_some() {

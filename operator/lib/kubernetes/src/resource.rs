@@ -236,7 +236,7 @@ pub(crate) fn check_token(token: Token, highest: Token) -> Result<(), Error> {
     }
     if token < highest {
         return Err(Error::Refused(format!(
-            "task {} of epoch {} is outdated: this cluster has already had the operator's task {} of epoch {}",
+            "the operator's task {} of epoch {} is outdated: this cluster has seen the newer task {} of epoch {}",
             token.task, token.epoch, highest.task, highest.epoch
         )));
     }

@@ -119,9 +119,9 @@ impl MembersFile {
 
     fn check_tls(&self, service: Service) -> Result<(), &'static str> {
         match &self.tls {
-            Some(_) if service == Service::Journal => Err("[tls] is for etcd: the journal uses --cluster-ca"),
+            Some(_) if service == Service::Journal => Err("[tls] is only for etcd: use --cluster-ca instead"),
             Some(tls) if tls.cert.is_some() != tls.key.is_some() => {
-                Err("[tls] needs both cert and key, or neither")
+                Err("[tls] needs both `cert` and `key`, or neither")
             }
             None if self.members.iter().any(|m| m.client.starts_with("https:")) => {
                 Err("a client URL with https needs [tls]")
@@ -156,7 +156,7 @@ fn parse_member(
     match &raw.host {
         Some(host) => check_name(name).and(check_name(host))?,
         None if !raw.settings.is_empty() => {
-            return Err("settings need a host, because only a host's agent applies them".to_owned());
+            return Err("`settings` needs `host`, because only a host's agent applies settings".to_owned());
         }
         None => {}
     }
@@ -165,7 +165,7 @@ fn parse_member(
         (Service::Journal, Some(_)) => return Err("`client` is only for etcd members".to_owned()),
         (Service::Etcd, Some(client)) => (url(&raw.address)?, url(client)?),
         (Service::Etcd, None) => {
-            return Err("the key `client` is missing: give the URL for etcd's clients".to_owned());
+            return Err("`client` is missing: give the URL for etcd's clients".to_owned());
         }
     };
     if service == Service::Etcd && socket(&address) == socket(&client) {
@@ -208,7 +208,7 @@ fn host_and_port(text: &str) -> Result<String, String> {
     let address = parse_address(text)?;
     match address.parse::<SocketAddr>() {
         Ok(socket) if socket.ip().is_unspecified() => {
-            Err(format!("others can't reach the wildcard {address}"))
+            Err(format!("other hosts can't reach the wildcard address {address}"))
         }
         Ok(socket) => Ok(socket.to_string()),
         Err(_) => Ok(address),

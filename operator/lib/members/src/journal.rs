@@ -144,7 +144,7 @@ impl JournalAdapter {
         let attempt = || async { nodes.bootstrap(DEADLINE).await.map_err(to_failure) };
         let command = command(Weight::High, "bootstrap the journal");
         let cluster = self.executor.run(command, attempt).await?;
-        Ok(format!("the cluster is {cluster}"))
+        Ok(format!("the cluster id is {cluster}"))
     }
 
     /// Requests a change once, and returns the leader's message. Only a later roster shows whether the change took effect.
@@ -206,8 +206,8 @@ impl JournalAdapter {
     ) -> Result<redoubt_client::Member, ClientError> {
         let description = nodes.describe(RPC_DEADLINE).await?;
         let first = description.lineage.steps().next().map(|step| step.replid);
-        let first =
-            first.ok_or_else(|| ClientError::Unavailable("the nodes report no replid yet".to_owned()))?;
+        let why = "a new node needs the journal's first replication id, and the members report none yet";
+        let first = first.ok_or_else(|| ClientError::Unavailable(why.to_owned()))?;
         let newcomer = connect(&self.env, vec![address.to_owned()], None);
         let identity = newcomer.identify(address).await?;
         newcomer.join(address, description.cluster, first, node).await?;

@@ -100,7 +100,9 @@ impl Planner<'_> {
             if let Some(host) = &listed.host
                 && !self.observed.hosts.contains_key(host)
             {
-                return Some(format!("the host {host} of {name} is not in the declaration"));
+                return Some(format!(
+                    "the host {host} of member {name} is not in the declaration"
+                ));
             }
             if let Some(response) = self.observed.response_from(&listed.address)
                 && response.address != listed.address

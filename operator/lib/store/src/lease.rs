@@ -156,7 +156,7 @@ async fn create(nodes: &Client) -> Result<(), StoreError> {
     let why = match nodes.create_journal(&name, Quota::default(), STEP_DEADLINE).await {
         Ok(_existed) => return Ok(()),
         Err(WriterError::Unavailable(why)) => format!(
-            "too few journal nodes may be up (the first named journal can be created only while all nodes run, later ones with a majority): {why}"
+            "some journal nodes may be down (the first named journal can be created only while all nodes run; later ones need a majority): {why}"
         ),
         Err(error) => error.to_string(),
     };

@@ -48,7 +48,7 @@ pub enum StoreError {
     )]
     Foreign(String),
     /// A later version of the operator wrote the store. The field names the format that it used.
-    #[error("journal {JOURNAL} has format {0}, which this version can't read: upgrade this program")]
+    #[error("a newer operator wrote journal {JOURNAL} (in format {0}): upgrade this program")]
     Format(String),
     /// The lease has ended permanently.
     #[error("the operator's lease has ended: {0}")]

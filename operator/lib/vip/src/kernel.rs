@@ -124,7 +124,7 @@ impl Kernel {
             match connections::reset(ip) {
                 Ok(0) => {}
                 Ok(count) => {
-                    tracing::info!(%ip, count, "reset the departing virtual IP's client connections")
+                    tracing::info!(%ip, count, "reset client connections to the virtual IP that this host gives up")
                 }
                 Err(error) => tracing::warn!(
                     %ip, %error,

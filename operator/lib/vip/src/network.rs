@@ -74,7 +74,9 @@ impl Network {
             (None, Some(name)) => Err(format!(
                 "the interface {name} is missing, or has no global address of the same IP version"
             )),
-            (None, None) => Err("no interface of this host has an address in its network".to_owned()),
+            (None, None) => {
+                Err("no interface of this host is in the same subnet as this virtual IP".to_owned())
+            }
         }
     }
 }
@@ -129,7 +131,7 @@ mod tests {
             ("10.2.0.9", 32, None, Ok(2)),
             ("fd00::9", 64, None, Ok(1)),
             ("192.0.2.9", 24, Some("eth2"), Ok(2)),
-            ("192.0.2.9", 24, None, Err("in its network")),
+            ("192.0.2.9", 24, None, Err("in the same subnet")),
             ("10.3.0.9", 24, None, Err("eth3 is down")),
             ("10.2.0.1", 24, Some("eth1"), Err("host's own")),
             ("fd00::9", 64, Some("eth2"), Err("of the same IP version")),

@@ -94,7 +94,7 @@ impl Server {
             }
             if Self::RESERVED.split(' ').any(|reserved| reserved == directive) {
                 return Err(format!(
-                    "config can't set {directive}, because Redoubt controls that directive"
+                    "`config` can't set {directive}, because Redoubt controls that directive"
                 ));
             }
         }

@@ -117,8 +117,8 @@ async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<Ne
     let mut plain = ShareableCommands::from_command_reply(&table);
     if plain.is_empty() {
         tracing::warn!(
-            "the server's reply to COMMAND lists no commands, so every client gets a dedicated connection: allow the proxy's \
-             user COMMAND"
+            "the server's reply to COMMAND lists no commands, so every client gets a dedicated connection: let the proxy's \
+             user run COMMAND"
         );
     }
     let mut errors = replies.iter().take(2).filter_map(Value::as_error);

@@ -57,7 +57,7 @@ impl Applier {
         {
             // Only an adopted server is a master before the journal's first session.
             if !has_rights {
-                let cause = "the proxy may not read the adopted server's users, so a failover would lose them and their passwords";
+                let cause = "the proxy lacks permission to read the adopted server's users, so a failover would lose them and their passwords";
                 let remedy = format!(
                     "Send `ACL SETUSER {} {USER_RIGHTS}` to that server. To accept that loss, run `redoubt settings off`.",
                     self.upstream.own_user()

@@ -54,7 +54,7 @@ impl Mover {
             Question::ListLeftovers => self.discard(&Slots::default()).await,
             Question::Discard(slots) => self.discard(&slots).await,
             _ => Err(Failure::Refused(
-                "the shard's proxy does not know this request: upgrade it".to_owned(),
+                "the shard's proxy is too old for this request: upgrade it".to_owned(),
             )),
         }
     }

@@ -139,7 +139,7 @@ impl Mover {
         {
             // A shard without slots can be removed, with all its keys (S20).
             return Err(self.leftovers(&format!(
-                "the source would give away its last slots, but has leftover keys ({count}) in other shards' slots"
+                "the source shard would give away its last slots, but still has keys ({count}) in other shards' slots"
             )));
         }
         if let Some(answered) = self.shard.unanswered.take(Delay::Module, slots) {

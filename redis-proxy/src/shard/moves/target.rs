@@ -147,7 +147,7 @@ impl Mover {
                 watch.check_not_flushed()?;
                 if memory(&mut server).await?.1 != evicted_before {
                     return Err(Failure::Refused(
-                        "the target's server is full, and evicts keys: raise its maxmemory".to_owned(),
+                        "the target shard's server is evicting keys: raise its maxmemory".to_owned(),
                     ));
                 }
             }
@@ -165,7 +165,7 @@ impl Mover {
                 None if env.now() < until => env.sleep(RETRY_PAUSE).await,
                 None => {
                     return Err(Failure::Interrupted(format!(
-                        "the target's disk quota is nearly used up: run `redoubt compact --journal {journal}`, or raise the quota"
+                        "the target shard's disk quota is nearly used up: run `redoubt compact --journal {journal}`, or raise the quota"
                     )));
                 }
             }
@@ -212,7 +212,7 @@ impl Mover {
                 let bytes = parts.iter().map(Bytes::len).sum::<usize>() as u64;
                 if memory(server).await?.0.is_some_and(|free| free < 3 * bytes) {
                     return Err(Failure::Refused(
-                        "the keys don't fit the target server's memory: raise its maxmemory".to_owned(),
+                        "the keys don't fit in the target server's memory: raise its maxmemory".to_owned(),
                     ));
                 }
                 let commands = restores(parts, slots).ok_or_else(invalid)?;

@@ -139,8 +139,8 @@ impl Takeover {
         }
         let pause = missing.min(WALL_WAIT_MAX);
         let why = format!(
-            "by this host's clock, the previous writer's lease ends only in {missing:?}, so serving begins \
-             up to 30 s later. If this repeats, run NTP on all hosts"
+            "by this host's clock, the previous writer's lease lasts another {missing:?}, so this cell waits \
+             that long (at most 30 s) before it serves. If this repeats, run NTP on all hosts"
         );
         self.wait_in(Phase::AwaitingWallClock(held, state), pause, why)
     }

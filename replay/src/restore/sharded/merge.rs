@@ -141,7 +141,7 @@ impl Merger {
         reader.finish().map_err(io::Error::other)?;
         if has_module_data {
             self.lacks_module_data = true;
-            warn("warning: the merged RDB omits module data outside any key".to_owned());
+            warn("warning: the merged RDB omits module data that belongs to no key".to_owned());
         }
         self.add_libraries(libraries, warn).await
     }

@@ -48,17 +48,17 @@ pub struct Part {
 #[non_exhaustive]
 pub enum OwnerError {
     /// No shard is known to own them.
-    #[error("the slots {0:.200} have no owner among the shards at the moment to restore")]
+    #[error("the slots {0:.200} have no owner among the shards at the restore point")]
     NoOwner(Slots),
     /// Two shards own them in the same generation.
-    #[error("the slots {0:.200} have two owners among the shards at the moment to restore")]
+    #[error("the slots {0:.200} have two owners among the shards at the restore point")]
     TwoOwners(Slots),
     /// They may belong to a shard whose stream or transfers begin later.
     #[error("the owner of the slots {0:.200} is unknown: journal {1} keeps no history of that moment")]
     TooOld(Slots, JournalName),
     /// Two archives of this name don't belong to one history.
     #[error(
-        "journal {0} has the archives of two histories, because it was recovered or its dataset was created again: a restore can't mix them"
+        "the archives of journal {0} are from before and after it was recovered or its dataset was created again: a restore can't mix them"
     )]
     TwoHistories(JournalName),
 }

@@ -69,7 +69,7 @@ async fn a_standby_has_caught_up_only_while_it_could_take_over() {
     let [master, standby] = numbers.map(|n| cluster.component(&format!("proxy-{n}")).metrics.unwrap());
     wait_for_status(&master, "/caught-up?after=1h", 200, "serves epoch").await;
     wait_for_status(&standby, "/caught-up", 200, "has caught up").await;
-    wait_for_status(&standby, "/caught-up?after=1h", 503, "has not run for").await;
+    wait_for_status(&standby, "/caught-up?after=1h", 503, "started less than").await;
     wait_for_status(&standby, "/caught-up?after=soon", 400, "not a duration").await;
 
     let replay = format!("replay-{}", numbers[1]);

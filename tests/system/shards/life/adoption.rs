@@ -227,8 +227,9 @@ async fn s21_a_handover_is_refused_until_a_resharded_slot_is_assigned() {
         dataset.journal(2).hand_over(None, SOON).await
     })
     .await;
-    let refusals = [1, 2]
-        .map(|shard| format!("data-{shard}-cell-1 can't hand over: the old cluster has moved the slots 0"));
+    let refusals = [1, 2].map(|shard| {
+        format!("data-{shard}-cell-1 can't hand over: the adopted cluster has moved the slots 0")
+    });
     eventually("both refusals", Duration::from_secs(3), || async {
         let (_, health, _) = dataset.admin(&["health"]).await;
         ensure(refusals.iter().all(|refusal| health.contains(refusal)), health)

@@ -57,7 +57,7 @@ async fn s16_a_moment_inside_a_move_has_each_key_once() {
     dataset.wait_for_move(opened).await.unwrap();
     wait_until_archived(&dataset, 1, url).await;
     let out = assert_exports(&dataset, &format!("data --archive {url}"), &before).await;
-    assert_contains(&out, &["data-1: 100 slots", "where they moved to another shard"]);
+    assert_contains(&out, &["data-1: 100 slots", "these slots moved to another shard"]);
 
     let after = write(&dataset, &plain, "DEL h|INCR s").await;
     assert_exports(&dataset, &format!("data --to-time {inside}"), &before).await;
@@ -261,7 +261,7 @@ async fn a_new_dataset_gets_the_keys_functions_and_users_from_before_a_removal()
     .await;
     let line = restore(&format!("new --to-time {moment} --archive {url}"));
     run(&dataset, &line).await;
-    assert_refused(&dataset, &restore("new"), "holds the restore of another moment").await;
+    assert_refused(&dataset, &restore("new"), "already holds other data").await;
     run(&dataset, &line).await;
 
     dataset.dataset = "new".to_owned();

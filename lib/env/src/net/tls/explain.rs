@@ -20,7 +20,7 @@ pub(super) fn unsupported_reason(der: &CertificateDer<'_>) -> Option<String> {
     }
     let curve = certificate.public_key().algorithm.parameters.as_ref()?;
     (curve.as_oid().ok()? == OID_NIST_EC_P521).then(|| {
-        format!("the certificate has a P-521 key, which is not supported; sign a certificate for a key from {NEW_KEY}")
+        format!("the certificate has a P-521 key, which is not supported; sign a certificate for a key made with {NEW_KEY}")
     })
 }
 
@@ -88,7 +88,7 @@ fn certificate_fault(fault: &CertificateError) -> Option<String> {
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
-            "its CA signs with an algorithm that is not supported, such as P-521 or SHA-1; use a CA with a key from {NEW_KEY}"
+            "its CA signs with an algorithm that is not supported, such as P-521 or SHA-1; use a CA whose key is made with {NEW_KEY}"
         ),
         CertificateError::Other(other) => match other.to_string() {
             text if text.contains("UnsupportedCertVersion") => VERSION_1.to_owned(),

@@ -49,7 +49,7 @@ fn a_version_that_is_final_or_too_old_changes_nothing() {
         for (keys, reason) in [
             (
                 "version = 'redis 8.2.3'",
-                "needs the key upgrade-from = \"redis 7.2.4\"",
+                "needs the setting upgrade-from = \"redis 7.2.4\"",
             ),
             (
                 "version = 'redis 8.2.3', upgrade-from = 'redis 7.0.15'",

@@ -159,7 +159,7 @@ fn client([ca, cert, key]: &Pems) -> Result<Client, Box<dyn Error>> {
     drop(rustls::crypto::ring::default_provider().install_default());
     let roots = Certificate::from_pem_bundle(ca.as_deref().unwrap_or_default())?;
     if ca.is_some() && roots.is_empty() {
-        return Err("the ca file holds no certificate".into());
+        return Err("the `ca` file holds no certificate".into());
     }
     let mut builder = Client::builder()
         .no_proxy()

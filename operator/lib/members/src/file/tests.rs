@@ -58,7 +58,7 @@ fn a_bad_file_is_refused_with_the_reason() {
         (Journal, "members.a.address = '0.0.0.0:1'", "can't reach"),
         (Journal, "members.A = { host = 'h', address = 'h:1' }", "not a valid name"),
         (Journal, "members.a = { address = 'h:1', client = 'h:2' }", "only for etcd"),
-        (Journal, "members.a = { address = 'h:1', settings.x = 1 }", "settings need a host"),
+        (Journal, "members.a = { address = 'h:1', settings.x = 1 }", "`settings` needs `host`"),
         (Journal, "members.a.address = 'h:1'\nsettings.dir = '/x'", "the operator controls dir"),
         (Journal, "members.a.address = 'h:1'\nsettings.--x = 1", "without the leading dashes"),
         (Journal, "members.a.address = 'h:1'\nhung-after = '0s'", "at least 1s"),
@@ -66,7 +66,7 @@ fn a_bad_file_is_refused_with_the_reason() {
         (Etcd, "members.a.address = 'h:1'", "`client` is missing"),
         (Etcd, "members.a = { address = 'h:1', client = 'http://h:1/' }", "must differ"),
         (Etcd, "members.a = { address = 'h:1', client = 'https://h:2' }", "needs [tls]"),
-        (Etcd, "members.a = { address = 'h:1', client = 'h:2' }\ntls = { ca = 'a', cert = 'c' }", "both cert and key"),
+        (Etcd, "members.a = { address = 'h:1', client = 'h:2' }\ntls = { ca = 'a', cert = 'c' }", "both `cert` and `key`"),
         (Etcd, "members.a = { address = 'h:1', client = 'h:2' }\nsettings.force-new-cluster = true", "the operator controls"),
     ];
     for (service, text, reason) in rows {

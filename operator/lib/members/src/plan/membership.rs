@@ -46,7 +46,7 @@ impl Planner<'_> {
         let dropped: Vec<_> = dropped.iter().map(|voter| voter.peer.to_string()).collect();
         (2 * kept < voter_count && !dropped.is_empty()).then(|| {
             Plan::Refuse(format!(
-                "the file drops or moves {}, and keeps only {kept} of the {voter_count} voters{state}: keep at least half, and change the rest later",
+                "the members file drops or moves {}, and keeps only {kept} of the {voter_count} voters{state}: keep at least half, and change the rest later",
                 dropped.join(", ")
             ))
         })
@@ -171,7 +171,7 @@ impl Planner<'_> {
         }
         if let Some(old) = self.blocking_member(roster, listed) {
             let why = format!(
-                "{}, and {name} can be added only after this member is removed",
+                "{}, and {name} can be added only after that member is removed",
                 unlisted_reason(old)
             );
             return self
@@ -280,5 +280,5 @@ fn change(change: Change, why: impl Into<String>) -> Plan {
 }
 
 fn unlisted_reason(member: &Member) -> String {
-    format!("the members file does not list it at {}", member.peer.address)
+    format!("the members file has no such member at {}", member.peer.address)
 }

@@ -134,7 +134,7 @@ pub(super) fn seal(process: &Process) -> Option<Plan> {
 }
 
 pub(super) fn configure(process: &Process, wanted: Workload) -> Option<Plan> {
-    let why = "its settings differ from the file";
+    let why = "its settings differ from the members file";
     (process.workload != wanted && !process.removing)
         .then(|| host_step(HostAction::Configure, &process.host, wanted, why))
 }

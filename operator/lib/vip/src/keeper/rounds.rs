@@ -74,7 +74,7 @@ impl KeeperLoop {
             is_failing = outcome.is_err();
         }
         if let Err(error) = self.finish().await {
-            tracing::error!(%error, "the stopping agent can't remove its virtual IPs (or make them permanent, if so configured)");
+            tracing::error!(%error, "the agent is stopping, and can't remove its virtual IPs (or keep them, if so configured)");
         }
     }
 
@@ -230,7 +230,7 @@ impl AddressReport {
 
 fn problem(verb: &str, capability: &str, error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::PermissionDenied => format!("can't {verb} it without {capability}: {error}"),
-        _ => format!("can't {verb} it: {error}"),
+        io::ErrorKind::PermissionDenied => format!("can't {verb} the IP without {capability}: {error}"),
+        _ => format!("can't {verb} the IP: {error}"),
     }
 }

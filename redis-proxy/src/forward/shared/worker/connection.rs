@@ -168,7 +168,7 @@ impl SharedConnection {
         for slot in self.pipeline.discard_since_barrier() {
             clients.drop_client(slot);
         }
-        self.lose_link("its replies no longer match its commands", clients);
+        self.lose_link("the replies no longer match the commands", clients);
         // Don't wait for ever for a server that never answers a barrier properly.
         let failed = BarrierResult::Failed(error.to_string());
         let waited = self.barrier_timeout.offset_of(failed, now);
@@ -179,7 +179,7 @@ impl SharedConnection {
     fn lose_link(&mut self, why: &str, clients: &mut ClientTable) {
         tracing::info!(
             why,
-            "lost the connection to the server that clients share: the proxy closes the clients that await a reply on it"
+            "lost a shared connection to the server: the proxy disconnects the clients that await a reply on it"
         );
         self.pipeline.connection_lost();
         self.outbound.clear();

@@ -80,6 +80,8 @@ struct WriterProgress {
     failing: bool,
     /// Whether this writer waits because another replay may be writing the archive.
     standby: bool,
+    /// Whether the store has no conditional writes. Other replays then stand by only while this writer reports itself.
+    needs_single_writer: bool,
 }
 
 /// Archives the journal of `client` until the future is dropped. Logs every failure and retries. The future is boxed so that only this
@@ -220,7 +222,8 @@ impl ArchiveWriter {
                 "the object store ignores conditional writes (If-None-Match), so only one replay archives there at a time, and the others stand \
                  by (docs/guides/archive.md)"
             );
-            self.state.send_modify(|state| state.standby = true);
+            self.state
+                .send_modify(|state| (state.standby, state.needs_single_writer) = (true, true));
             self.stand_by().await;
             self.state.send_modify(|state| state.standby = false);
             PutPolicy::Overwrite

@@ -156,18 +156,39 @@ async fn a_store_without_conditional_writes_has_a_single_writer() {
     let mut client = cluster.connect("proxy-1").await;
     write_all_types(&mut client).await;
     let endpoints = cluster.endpoints().join(",");
-    let (listen, compact_dir) = (free_address(), cluster.dir.to_string_lossy().into_owned());
-    let line = format!(
-        "--listen {listen} --endpoints {endpoints} --fold-dir {compact_dir} --name second --archive {url} --archive-every 1s"
-    );
-    let args = words_of(&line);
-    let log = cluster.dir.with_extension("second.log");
-    let second = Program::start_with_env(&env, "redoubt-replay", &args, &log);
+    let compact_dir = cluster.dir.to_string_lossy().into_owned();
+    let start_replay = |name: &str, url: &str, every: &str| {
+        let listen = free_address();
+        let line = format!(
+            "--listen {listen} --endpoints {endpoints} --fold-dir {compact_dir} --name {name} --archive {url} --archive-every {every}"
+        );
+        let log = cluster.dir.with_extension(format!("{name}.log"));
+        Program::start_with_env(&env, "redoubt-replay", &words_of(&line), &log)
+    };
+    let second = start_replay("second", url, "1s");
+    let empty_url = "s3://archive/redis/empty";
+    let _third = start_replay("third", empty_url, "1h");
     let tail = async || tail_of(&cluster.journal(), SOON).await.get();
     wait_for_archive(&cluster, url, tail().await, 0).await;
     let (_, out, err) = cluster.redoubt(&["status", "--endpoints", &endpoints]).await;
     assert!(out.contains("standby"), "{out}{err}");
     assert!(second.log().contains("If-None-Match"), "{}", second.log());
+
+    // A writer reports itself before its first upload, or a standby would become a second writer.
+    eventually(
+        "the report of a writer that has uploaded nothing",
+        SOON,
+        || async {
+            let (_, out, _) = cluster.redoubt(&["status", "--endpoints", &endpoints]).await;
+            let is_shown = out
+                .lines()
+                .any(|line| line.contains(empty_url) && !line.contains("standby"));
+            if is_shown { Ok(()) } else { Err(out) }
+        },
+    )
+    .await;
+    let (code, out, _) = cluster.redoubt(&["archive", "list", empty_url]).await;
+    assert_ne!(code, 0, "the archive is empty: {out}");
 
     // The second replay takes over.
     cluster.dev("stop", "replay-1").await;

@@ -27,10 +27,11 @@ pub(super) async fn run(job: Job, state: watch::Receiver<WriterProgress>) {
         let progress = state.borrow().clone();
         let warning = deadlines.warning(&progress, now);
         let (failing, standby) = (progress.failing, progress.standby);
+        let must_show = failing || progress.needs_single_writer || warning.is_some();
         let (at, replid, gaps) = match progress.last {
             Some(last) => (last.end.at, last.lineage.last().replid, last.gaps.len()),
-            // The archive is still empty, and the status should show why.
-            None if failing || standby || warning.is_some() => match client.describe(RPC_DEADLINE).await {
+            // The archive is still empty, but the status or another replay needs the report.
+            None if must_show => match client.describe(RPC_DEADLINE).await {
                 Ok(journal) => (Offset::ZERO, journal.lineage.last().replid, 0),
                 Err(_) => continue,
             },

@@ -288,7 +288,7 @@ impl Storage {
         let bytes = encode_identity(&identity).len();
         if bytes > SLOT_PAYLOAD_BYTES_MAX {
             let message = format!(
-                "the file `identity` would have {bytes} bytes; the limit is {SLOT_PAYLOAD_BYTES_MAX}"
+                "the node can't save its members, whose names and addresses need {bytes} bytes: the limit is {SLOT_PAYLOAD_BYTES_MAX}"
             );
             return done(Err(io::Error::new(io::ErrorKind::InvalidInput, message)));
         }

@@ -35,7 +35,7 @@ const STEP_PATIENCE: Duration = Duration::from_secs(30);
 const ARCHIVE_PATIENCE: Duration = Duration::from_secs(180);
 const STOPPED_EARLY: (TaskResult, &str) = (
     TaskResult::Cancelled,
-    "the operator stopped early, and plans the remaining steps again",
+    "the step was interrupted, because the declaration changed or the lease ended: the acting operator plans the rest again",
 );
 
 /// Returns the subject of a dataset's events. No instance can have this name.

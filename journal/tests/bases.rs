@@ -242,7 +242,7 @@ async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
         .unwrap();
     assert_bad_base(
         client.commit_base(&leader_only, None, DEADLINE).await,
-        "it was made from none",
+        "it was made from base none",
     );
 }
 

@@ -125,7 +125,10 @@ mod tests {
             .await
             .unwrap_err()
             .to_string();
-        assert!(refusal.contains(&format!("port {port} of proxy-1")), "{refusal}");
+        assert!(
+            refusal.contains(&format!("port {port}, which proxy-1 needs")),
+            "{refusal}"
+        );
         assert!(
             refusal.contains(&format!("process {} (", std::process::id())),
             "{refusal}"

@@ -364,7 +364,7 @@ fn a_writer_whose_session_has_ended_is_not_well() {
 fn a_missing_report_counts_only_once_the_leader_has_had_time_for_it() {
     assert_finds(
         &[Kind::CellSilent],
-        "a holds the lease, but does not report",
+        "a holds the writer's lease, but does not report",
         |c| {
             c.leader().cells.remove(0);
         },

@@ -145,7 +145,7 @@ const ROWS: &[Row] = &[
     ("all are swapped at once", BOTH, &[File("d4 e5 f6")], "", "keeps only 0 of the 3 voters:"),
     ("the wrong member is dropped", BOTH, &[FaultOn(&[2], CutOff), File("a1 b2 d4")], "", "keeps only 1 of the 3 voters alive"),
     ("hung under a refused file", BOTH, &[File("a1"), FaultOn(&[3], Hang)], "restart c3", "Refuse"),
-    ("an unknown host", BOTH, &[File("a1 b2 c0")], "", "h0 of c is not in the declaration"),
+    ("an unknown host", BOTH, &[File("a1 b2 c0")], "", "h0 of member c is not in the declaration"),
     ("two clusters", BOTH, &[ForeignDisk], "", "different clusters"),
 
     ("a recovery", &[Journal], &[FaultOn(&[1, 2], CutOff), Recovered, File("c3 d4 e5")], "+d4, +e5", SETTLED),

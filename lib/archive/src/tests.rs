@@ -473,6 +473,22 @@ async fn the_bases_at_both_ends_of_a_gap_are_listed() {
 }
 
 #[tokio::test]
+async fn verify_finds_that_the_objects_before_the_newest_base_are_missing() {
+    let objects = objects(&entries(&seed(100)));
+    let (_dir, archive) = empty();
+    put(&archive, Offset::ZERO, objects[0].clone()).await;
+    let (base, rdb) = base_at(&objects[1].0.end);
+    archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
+    let found = verified(&archive).await;
+    assert!(
+        matches!(&found.damage[..], [only] if only.contains("objects are missing")),
+        "{found:?}"
+    );
+    put(&archive, objects[0].0.end.at, objects[1].clone()).await;
+    assert_eq!(verify_intact(&archive).await.bases, 1);
+}
+
+#[tokio::test]
 async fn verify_finds_damaged_missing_and_inconsistent_objects() {
     let seed = seed(50);
     let (dir, archive) = source(&seed).await;

@@ -5,7 +5,7 @@
 //! - the stream continues from object to object without missing a byte, and the recorded offsets and transaction counts are right;
 //! - each base has the same chain (the running checksum of the stream), transaction count and database as the stream has at the base's
 //!   offset;
-//! - each RDB matches its manifest;
+//! - the stream reaches every base, and each RDB matches its manifest;
 //! - a shard's newest object has a slot record that is valid for the whole stream.
 
 use crate::format::StreamChunk;
@@ -161,8 +161,14 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
             );
             self.found.damage.push(problem);
         }
-        // A base past the end of the stream is unusable until the stream reaches it.
-        self.bases.retain(|at, _| *at <= self.found.end);
+        // A writer uploads a base only after the stream has reached it, and the bases were listed before the stream.
+        let end = self.found.end;
+        if let Some((at, _)) = self.bases.split_off(&end.advance(1)).pop_last() {
+            let problem = format!(
+                "objects are missing: the archived stream ends at offset {end}, but it has a base at {at}"
+            );
+            self.found.damage.push(problem);
+        }
         Ok(())
     }
 

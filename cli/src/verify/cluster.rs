@@ -126,7 +126,7 @@ fn print(view: &ClusterCheckView) {
     ));
     for node in &view.nodes {
         let summary = match (&node.chain, node.whole) {
-            (_, true) => "the journal is intact, and its chain (running checksum) matches the majority's",
+            (_, true) => "the journal is whole, and its chain (running checksum) matches the majority's",
             (Some(_), false) => "the journal could be read, but the check reports:",
             (None, false) => "the journal could not be read:",
         };

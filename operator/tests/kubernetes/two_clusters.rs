@@ -156,7 +156,7 @@ impl Test {
             json!({ "metadata": { "annotations": { "team": "data" } }, "spec": { "maxUnavailable": 5 } });
         let path = format!("{BUDGET}?fieldManager=someone");
         self.east.admin.patch(&path, edit).await.unwrap();
-        self.wait_for_log("east: the watch of poddisruptionbudgets broke")
+        self.wait_for_log("east: the watch of poddisruptionbudgets failed")
             .await;
         self.east.open_gate().await;
         let is_repaired = |budget: &Value| budget["spec"]["maxUnavailable"] == 1;

@@ -293,7 +293,7 @@ async fn a_taken_port_is_named_before_anything_is_started() {
         let (code, _, err) = redoubt(&["dev", "up", "--dir", &shown, "--port-base", &base.to_string()]).await;
         assert_eq!(code, 1, "{err}");
         let expected_text = format!(
-            "port {} of {name} is taken by process {}",
+            "port {}, which {name} needs, is taken by process {}",
             base + offset,
             std::process::id()
         );

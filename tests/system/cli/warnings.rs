@@ -17,7 +17,7 @@ async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() 
     let warnings = [
         ("it has no password", r#"unsafe{setting="requirepass"}"#),
         (
-            "`enable-protected-configs local` applies",
+            "`enable-protected-configs local` also admits",
             r#"unsafe{setting="enable-protected-configs"}"#,
         ),
         ("RDBs can't be read", "rdb_unreadable"),

@@ -178,7 +178,7 @@ async fn discard(env: &Env, dataset: &Dataset, shard: &JournalName, consent: Con
     let (count, slots) = (found.leftover_keys, found.leftover_slots);
     if count > 0 {
         output::line(&format!(
-            "Plan:\n  delete from {shard} its {count} leftover keys in the slots {slots}, which it does not own"
+            "Plan:\n  delete the leftover keys ({count}) in the slots {slots} from {shard}, which does not own those slots"
         ));
         if !agrees(env, consent).await? {
             return Ok(());

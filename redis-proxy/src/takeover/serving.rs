@@ -165,7 +165,7 @@ impl Cell {
         let reason = capture.run(append, stop).await;
         self.serving.send_replace(None);
         serving_guard.end(&session);
-        tracing::info!(epoch = %grant.epoch, %reason, "the session ended: this cell stops serving");
+        tracing::info!(epoch = %grant.epoch, %reason, "the session ended, so this cell no longer serves");
         if let Some(adopted) = adopted {
             adopted.finish().await;
             self.signals.hand_over_refusal.send_replace(String::new());

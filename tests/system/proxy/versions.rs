@@ -187,7 +187,9 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
     let reply = try_exec(&mut proxy, &persist).await;
     let is_refused = |reply: &redis::RedisResult<()>| {
         let error = reply.as_ref().err().map(ToString::to_string);
-        error.is_some_and(|text| text.contains("is refused by Redoubt: this command could give a different result"))
+        error.is_some_and(|text| {
+            text.contains("is refused by Redoubt: this command could give a different result")
+        })
     };
     let mut writer = match late {
         LateHpersist::NoSuchCommand => {

@@ -139,7 +139,7 @@ async fn s09_a_target_that_evicts_or_is_too_small_gets_no_slots() {
     ] {
         ask::<()>(held.target, line).await;
     }
-    assert!(held.finish().await.unwrap_err().contains("evicts"));
+    assert!(held.finish().await.unwrap_err().contains("is evicting"));
     held.dataset
         .client()
         .exec(&["SETRANGE", "b", "6000000", "x"])

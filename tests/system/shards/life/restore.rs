@@ -57,7 +57,13 @@ async fn s16_a_moment_inside_a_move_has_each_key_once() {
     dataset.wait_for_move(opened).await.unwrap();
     wait_until_archived(&dataset, 1, url).await;
     let out = assert_exports(&dataset, &format!("data --archive {url}"), &before).await;
-    assert_contains(&out, &["data-1: 100 slots", "these slots moved to another shard"]);
+    assert_contains(
+        &out,
+        &[
+            "data-1: reading the keys of 100 slots",
+            "these slots moved to another shard",
+        ],
+    );
 
     let after = write(&dataset, &plain, "DEL h|INCR s").await;
     assert_exports(&dataset, &format!("data --to-time {inside}"), &before).await;

@@ -12,10 +12,10 @@ use crate::journal::list::Summary;
 use crate::journal_name;
 use crate::output::{self, Output};
 use crate::shards::list::DatasetView;
-use redoubt_client::{Client, ClientError, JournalList, Reason};
+use redoubt_client::{Client, ClientError, JournalList, Reason, Survey};
 use redoubt_env::Env;
-use redoubt_types::ClusterId;
 use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{ClusterId, Unavailable};
 use redoubt_verdict::{Facts, Verdict};
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         return Err(Failure::failed(foreign_nodes));
     }
     note_wiped(&survey.responses);
-    check_confirmed(&survey.responses, &view, wanted, &endpoints)
+    check_confirmed(&survey, &view, wanted, &endpoints)
 }
 
 /// Prints what to do if an empty node has the name of a member. Such a node has lost its data.
@@ -124,19 +124,25 @@ async fn refuse_unknown(client: &Client) -> Result<(), Failure> {
 }
 
 fn check_confirmed(
-    responses: &[NodeResponse],
+    survey: &Survey,
     view: &View,
     wanted: Option<ClusterId>,
     endpoints: &str,
 ) -> Result<(), Failure> {
+    let responses = &survey.responses;
     let answered = responses.iter().filter(|(_, status)| status.is_ok()).count();
     let why = if view.confirmed {
         return Ok(());
     } else if answered == 0 {
-        let errors = responses.iter().filter_map(|(_, status)| status.as_ref().err());
-        let is_about_tls = |why: &String| why.contains("TLS") || why.contains("certificate");
-        match errors.map(failure::cause_of).find(is_about_tls) {
-            Some(why) => format!("no journal node answers: {why}"),
+        let is_about_tls = |at| {
+            matches!(
+                survey.unavailable.get(at),
+                Some(Unavailable::Tls | Unavailable::Forbidden)
+            )
+        };
+        let mut failed = responses.iter().filter(|(at, _)| is_about_tls(at));
+        match failed.find_map(|(_, status)| status.as_ref().err()) {
+            Some(error) => format!("no journal node answers: {}", failure::cause_of(error)),
             None => "no journal node answers: check --endpoints, and that the nodes run".to_owned(),
         }
     } else if view.cluster.is_some() {

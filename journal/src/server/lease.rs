@@ -113,7 +113,7 @@ impl OpenCopy {
             && let Some(remaining) = writer.and_then(|w| self.cells.must_wait_for(requester, w, now))
         {
             return Err(lease_held(
-                "the lease is reserved for another cell during a handover".into(),
+                "the lease is reserved for a different cell during a handover".into(),
                 remaining,
             ));
         }
@@ -130,8 +130,7 @@ impl OpenCopy {
             })),
             LeaseDecision::Held { remaining } => {
                 let name = writer.map(|w| w.called()).unwrap_or_default();
-                let message = format!("{name:?} holds the lease for another {remaining:?}");
-                Err(lease_held(message, remaining))
+                Err(lease_held(format!("{name:?} holds the lease"), remaining))
             }
         }
     }

@@ -41,7 +41,9 @@ pub(crate) fn awaits_cells(survey: &Survey, standbys: usize) -> bool {
     let mut statuses = survey.responses.iter().flat_map(|(_, status)| status);
     statuses.any(|status| {
         let vitals = survey.vitals.get(&status.identity.node);
-        vitals.is_some_and(|vitals| vitals.is_new_leader) && status.cells.len() <= standbys
+        let cells = status.cells.iter();
+        let cells = cells.filter(|(cell, _)| !cell.details(vitals).is_read_replica);
+        vitals.is_some_and(|vitals| vitals.is_new_leader) && cells.count() <= standbys
     })
 }
 

@@ -27,6 +27,10 @@ pub(crate) struct WireDetails {
     gives_way: bool,
     #[prost(uint64, optional, tag = "4")]
     serving_wall_ms: Option<u64>,
+    #[prost(bool, tag = "5")]
+    is_read_replica: bool,
+    #[prost(bool, tag = "6")]
+    is_well_read_replica: bool,
 }
 
 impl From<&CellDetails> for WireDetails {
@@ -37,6 +41,8 @@ impl From<&CellDetails> for WireDetails {
             server: server.unwrap_or_default() as u32,
             gives_way: details.gives_way,
             serving_wall_ms: details.serving_wall.map(WallTime::ms),
+            is_read_replica: details.is_read_replica,
+            is_well_read_replica: details.is_well_read_replica,
         }
     }
 }
@@ -49,6 +55,8 @@ impl From<WireDetails> for CellDetails {
         details.server = CONDITIONS.get(wire.server as usize).copied().unwrap_or_default();
         details.gives_way = wire.gives_way;
         details.serving_wall = wire.serving_wall_ms.map(WallTime::from_ms);
+        details.is_read_replica = wire.is_read_replica;
+        details.is_well_read_replica = wire.is_well_read_replica;
         details
     }
 }
@@ -114,13 +122,14 @@ mod tests {
     fn details_keep_their_encoding_and_a_version_with_control_characters_is_dropped() {
         let (mut received, mut sent) = (MetadataMap::new(), MetadataMap::new());
         assert_eq!(read_details(&received), None);
-        let bytes = [10, 1, b'7', 16, 3, 24, 1, 32, 9];
+        let bytes = [10, 1, b'7', 16, 3, 24, 1, 32, 9, 40, 1, 48, 1];
         received.insert_bin(REQUEST_KEY, MetadataValue::from_bytes(&bytes));
         let mut details = read_details(&received).unwrap();
         assert_eq!(
             (details.server, details.gives_way),
             (ServerCondition::Silent, true)
         );
+        assert!(details.is_read_replica && details.is_well_read_replica);
         write_details(&mut sent, &details);
         assert_eq!(sent.get_bin(REQUEST_KEY), received.get_bin(REQUEST_KEY));
         details.version = Some("\x1b[2J".to_owned());

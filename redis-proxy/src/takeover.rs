@@ -51,6 +51,8 @@ use tokio::sync::watch;
 pub struct Cell {
     pub(crate) context: Arc<CellContext>,
     signals: Signals,
+    /// Whether the cell never asks for the lease.
+    is_read_replica: bool,
     give_way_limit: GiveWayLimit,
     /// Whether a handover has paused the server's writes since the last session began.
     has_paused_writes: AtomicBool,
@@ -86,6 +88,7 @@ impl Cell {
         });
         Cell {
             signals: Signals::new(&context),
+            is_read_replica: false,
             give_way_limit: GiveWayLimit::default(),
             has_paused_writes: AtomicBool::new(false),
             serving,
@@ -100,6 +103,12 @@ impl Cell {
     /// Makes the cell serve a shard.
     pub(crate) fn with_shard(mut self, shard: Option<Arc<ShardCell>>) -> Self {
         self.performer.shard = shard.map(|shard| ShardTakeover::new(shard, self.context.upstream.clone()));
+        self
+    }
+
+    /// Makes the cell a read replica, which never takes over.
+    pub(crate) fn as_read_replica(mut self, is_read_replica: bool) -> Self {
+        self.is_read_replica = is_read_replica;
         self
     }
 
@@ -123,6 +132,7 @@ impl Cell {
     async fn run_takeover(&mut self, mut stopped: watch::Receiver<bool>) {
         self.lease.release_predecessors().await;
         let mut core = Takeover::new(self.context.config.replay.clone());
+        core.is_read_replica = self.is_read_replica;
         let mut event = Event::Started;
         let mut writer_changes = self.signals.writer_location.subscribe();
         let (mut log, mut retry) = (ActionLog::default(), self.context.env.retry());

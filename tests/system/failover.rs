@@ -7,6 +7,7 @@ mod haproxy;
 mod lost_zone;
 mod no_acked_write_lost;
 mod outages;
+mod read_replica;
 mod returning_cell;
 mod sentinel;
 mod stale_reads;

@@ -70,6 +70,9 @@ pub(crate) struct Up {
     /// Cells: servers that can take over, each with a proxy and a replay of its own [default: 1; with shards what DIR was made with].
     #[arg(long, value_name = "N")]
     pub(crate) cells: Option<u16>,
+    /// Read replicas of each master: further cells that serve current reads, and never take over [default: what DIR last ran with, else 0].
+    #[arg(long, value_name = "N")]
+    pub(crate) read_replicas: Option<u16>,
     /// Use TLS for all connections to the journal nodes, with certificates generated in DIR/tls.
     #[arg(long)]
     pub(crate) tls: bool,

@@ -33,6 +33,9 @@ pub(crate) struct Component {
     /// The named journal that it serves. Absent for `default` and for journal nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) journal: Option<String>,
+    /// Whether its cell never takes over. Absent otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_read_replica: bool,
 }
 
 impl Cluster {
@@ -60,6 +63,7 @@ mod tests {
                     metrics: Some("127.0.0.1:7111".into()),
                     cell: None,
                     journal: None,
+                    is_read_replica: false,
                 },
                 Component {
                     name: "master-1".into(),
@@ -70,6 +74,7 @@ mod tests {
                     metrics: None,
                     cell: Some("cell-1".into()),
                     journal: None,
+                    is_read_replica: false,
                 },
             ],
         };

@@ -78,6 +78,9 @@ impl HealthChecker {
         let is_its_replay = |p: &&ComponentSpec| p.kind == ComponentKind::Replay && p.cell == part.cell;
         let replay_port = self.parts.iter().find(is_its_replay).map(|replay| replay.port);
         match part.kind {
+            ComponentKind::Master if part.is_read_replica => {
+                replica_health(&self.server(part).await?, replay_port)
+            }
             ComponentKind::Journal => {
                 let response = env
                     .timeout(QUERY_TIMEOUT, self.client.describe_node(&address, true))
@@ -97,6 +100,11 @@ impl HealthChecker {
             }
             ComponentKind::Replica => replica_health(&self.server(part).await?, replay_port),
             ComponentKind::Proxy if self.is_sharded() => self.shard_proxy_health(part).await,
+            ComponentKind::Proxy if part.is_read_replica => {
+                let reads = part.stale_reads_address();
+                redis::send_command(env, &reads, &["EXISTS", "greeting"], QUERY_TIMEOUT).await?;
+                Ok(format!("answers reads at {reads}"))
+            }
             ComponentKind::Proxy => {
                 let pong = redis::send_command(&self.env, &part.address(), &["PING"], QUERY_TIMEOUT).await?;
                 match pong.as_str() {

@@ -6,6 +6,8 @@
 //! Each further cell has its own master (B+202 …), proxy (B+10 …) and replay (B+302 …). If a cell's proxy has port P, the cell's metrics
 //! are at P+1 and P+2. With several cells, that proxy also answers Sentinel clients on P+3 and serves replica reads on P+4.
 //!
+//! A master's read replicas are its last cells.
+//!
 //! With several masters, cells and replicas are numbered consecutively across all masters. From the tenth cell on, each cell has a block of
 //! ten ports, and the first block starts at B+400. The proxy's port is the first in the block, the master's is the sixth, and the replay's
 //! is the seventh.
@@ -95,6 +97,8 @@ pub(crate) struct ComponentSpec {
     pub(crate) bus_port: Option<u16>,
     /// Its cell, counted from 1, or `None` for journal nodes.
     pub(crate) cell: Option<u16>,
+    /// Whether its cell never takes over.
+    pub(crate) is_read_replica: bool,
     /// The journal that the component serves. A journal node serves all journals, but this field is `default` for it.
     pub(crate) journal: JournalName,
 }
@@ -147,7 +151,10 @@ pub(crate) struct Layout {
     port_base: u16,
     journals: u16,
     replicas: u16,
+    /// The cells of each master that may take over.
     cells: u16,
+    /// The other cells of each master.
+    read_replicas: u16,
     masters: u16,
     /// Whether the masters are the shards of one dataset.
     is_sharded: bool,
@@ -184,9 +191,24 @@ impl Layout {
             journals,
             replicas,
             cells,
+            read_replicas: 0,
             masters: 1,
             is_sharded: false,
         })
+    }
+
+    /// Returns this layout with further cells for each master, which never take over.
+    ///
+    /// # Errors
+    /// When a number is out of range. The error is a sentence for the user.
+    pub(crate) fn with_read_replicas(self, read_replicas: u16) -> Result<Self, String> {
+        if read_replicas > CELLS_MAX - self.cells {
+            return Err(format!(
+                "--cells and --read-replicas together must be {CELLS_MAX} at most, not {} and {read_replicas}",
+                self.cells
+            ));
+        }
+        Layout { read_replicas, ..self }.with_masters(self.masters)
     }
 
     /// Returns this layout with several masters, each with its own journal, cells and replicas.
@@ -203,7 +225,7 @@ impl Layout {
                 "all {noun} together can have {REPLICAS_MAX} replicas at most: lower --replicas"
             ));
         }
-        let [.., span] = cell_ports(masters * self.cells - 1);
+        let [.., span] = cell_ports(masters * self.cells_per_master() - 1);
         if self.port_base.checked_add(span).is_none() {
             return Err(format!(
                 "--port-base must be {} at most for {masters} {noun}",
@@ -244,6 +266,15 @@ impl Layout {
         usize::from(self.cells - 1)
     }
 
+    /// Returns the number of read replicas of each master.
+    pub(crate) fn read_replicas(&self) -> u16 {
+        self.read_replicas
+    }
+
+    fn cells_per_master(&self) -> u16 {
+        self.cells + self.read_replicas
+    }
+
     /// Returns the number of journal nodes.
     pub(crate) fn journals(&self) -> u16 {
         self.journals
@@ -251,6 +282,7 @@ impl Layout {
 
     /// Returns all components in display order.
     pub(crate) fn parts(&self) -> Vec<ComponentSpec> {
+        let cells = self.cells_per_master();
         let part =
             |kind: ComponentKind, i: u16, port: u16, metrics: Option<u16>, cell: Option<u16>| ComponentSpec {
                 name: format!("{}-{}", kind.word(), i + 1),
@@ -259,19 +291,20 @@ impl Layout {
                 metrics_port: metrics.map(|port| self.port_base + port),
                 cell: cell.map(|cell| cell + 1),
                 bus_port: cell.and_then(|cell| self.bus_port(kind, cell)),
-                journal: match cell.map(|cell| cell / self.cells) {
+                is_read_replica: cell.is_some_and(|cell| cell % cells >= self.cells),
+                journal: match cell.map(|cell| cell / cells) {
                     Some(master) if self.is_sharded => shard_journal(master + 1),
                     master => journal_of(master.unwrap_or(0)),
                 },
             };
         let nodes = (0..self.journals).map(|i| part(Journal, i, 101 + i, Some(111 + i), None));
         let mut parts: Vec<_> = nodes.collect();
-        for cell in 0..self.masters * self.cells {
+        for cell in 0..self.masters * cells {
             let [proxy, master, replay] = cell_ports(cell);
             parts.push(part(Master, cell, master, None, Some(cell)));
             // The replay of a master's first cell feeds that master's replicas.
-            if cell.is_multiple_of(self.cells) {
-                let first = cell / self.cells * self.replicas;
+            if cell.is_multiple_of(cells) {
+                let first = cell / cells * self.replicas;
                 let replicas = first..first + self.replicas;
                 parts.extend(replicas.map(|i| part(Replica, i, 211 + i, None, Some(cell))));
             }
@@ -422,6 +455,20 @@ mod tests {
         }
         assert!(layout.with_masters(0).is_err() && layout.with_masters(41).is_err());
         assert!(Layout::new(65_000, 3, 0, 1).unwrap().with_masters(100).is_err());
+    }
+
+    #[test]
+    fn read_replicas_are_the_last_cells_of_each_master() {
+        let layout = Layout::new(7000, 3, 0, 2).unwrap().with_shards(2).unwrap();
+        let with_one = layout.with_read_replicas(1).unwrap();
+        let parts = with_one.parts();
+        let proxies = shard_proxies(&parts).filter(|p| p.is_read_replica);
+        let shown = Vec::from_iter(proxies.map(|p| (p.port, p.journal.clone())));
+        assert_eq!(shown, [(7020, shard_journal(1)), (7050, shard_journal(2))]);
+        assert_eq!(with_one.standbys(), 1);
+        assert!(layout.with_read_replicas(CELLS_MAX - 1).is_err());
+        let highest = Layout::new(u16::MAX - PORT_SPAN, 3, 0, 1).unwrap();
+        assert!(highest.with_read_replicas(1).is_err());
     }
 
     #[test]

@@ -75,6 +75,8 @@ impl DevOutput {
         lines.push(format!(
             "  {program} dev stop journal-1 --dir {dir}        # `dev start` starts it again"
         ));
+        let proxies = self.parts.iter().filter(|p| p.kind == ComponentKind::Proxy);
+        lines.extend(proxies.filter(|p| p.is_read_replica).map(describe_read_replica));
         if let Some(address) = &self.ui_address {
             lines.push(format!("Watch the cluster at http://{address}/"));
         }
@@ -154,6 +156,15 @@ impl DevOutput {
             Output::Table => output::line(event.message),
         }
     }
+}
+
+fn describe_read_replica(proxy: &ComponentSpec) -> String {
+    let address = match proxy.bus_port {
+        Some(_) => format!("{}, after READONLY", proxy.address()),
+        None => proxy.stale_reads_address(),
+    };
+    let (name, journal) = (&proxy.name, &proxy.journal);
+    format!("The read replica {name} of journal {journal} serves reads at {address}")
 }
 
 /// Quotes `word` so that a shell reads it as one word.

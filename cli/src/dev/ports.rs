@@ -119,6 +119,7 @@ mod tests {
             metrics_port: None,
             bus_port: None,
             cell: None,
+            is_read_replica: false,
             journal: redoubt_types::JournalName::default(),
         };
         let refusal = check_free(&env, std::slice::from_ref(&part))

@@ -137,9 +137,25 @@ impl Programs {
             args.extend(["--journal".into(), part.journal.as_str().into()]);
         }
         let extra = self.extra_args.iter().filter(|(kind, _)| *kind == part.kind);
-        args.extend(extra.map(|(_, arg)| arg.clone()));
+        let extra = Vec::from_iter(extra.map(|(_, arg)| arg.clone()));
+        // A program refuses a flag that is given twice.
+        let flag_of = |arg: &OsString| arg.to_string_lossy().split('=').next().map(str::to_owned);
+        let own = read_replica_args(part).iter().map(OsString::from);
+        args.extend(own.filter(|arg| extra.iter().all(|given| flag_of(given) != flag_of(arg))));
+        args.extend(extra);
         let program = program.clone();
         CommandLine { program, args }
+    }
+}
+
+/// Returns the arguments that only the programs of a read replica get.
+fn read_replica_args(part: &ComponentSpec) -> &'static [&'static str] {
+    match part.kind {
+        _ if !part.is_read_replica => &[],
+        ComponentKind::Proxy if part.bus_port.is_some() => &["--takeover=never"],
+        ComponentKind::Proxy => &["--takeover=never", "--stale-reads-max-ms=0"],
+        ComponentKind::Replay => &["--follow-leader"],
+        _ => &[],
     }
 }
 
@@ -224,14 +240,18 @@ mod tests {
     }
 
     fn calls() -> Vec<String> {
+        calls_of(Layout::new(7000, 3, 1, 1).unwrap(), "--verbose")
+    }
+
+    fn calls_of(layout: Layout, proxy_arg: &str) -> Vec<String> {
         let programs = Programs {
             journal: "/b/redoubt-journal".into(),
             proxy: "/b/redoubt-proxy".into(),
             replay: "/b/redoubt-replay".into(),
             server: "/usr/bin/redis-server".into(),
-            extra_args: vec![(ComponentKind::Proxy, "--verbose".into())],
+            extra_args: vec![(ComponentKind::Proxy, proxy_arg.into())],
         };
-        let parts = Layout::new(7000, 3, 1, 1).unwrap().parts();
+        let parts = layout.parts();
         let paths = Paths::new("/d".into());
         parts
             .iter()
@@ -261,6 +281,20 @@ mod tests {
                  --redis-server /usr/bin/redis-server --fold-dir /d/replay-1"
             )
         );
+    }
+
+    #[test]
+    fn a_read_replica_gets_its_flags_unless_the_user_gives_them() {
+        let layout = Layout::new(7000, 1, 0, 1).unwrap().with_read_replicas(1).unwrap();
+        let calls = calls_of(layout, "--verbose");
+        assert!(calls[2].ends_with(":7004 --verbose"), "{calls:?}");
+        let flags = "--stale-reads 127.0.0.1:7014 --takeover=never --stale-reads-max-ms=0 --verbose";
+        assert!(calls[5].ends_with(flags), "{calls:?}");
+        assert!(calls[6].ends_with("--follow-leader"), "{calls:?}");
+        let calls = calls_of(layout, "--stale-reads-max-ms=50");
+        assert!(calls[5].ends_with("=never --stale-reads-max-ms=50"), "{calls:?}");
+        let calls = calls_of(layout.with_shards(1).unwrap(), "--verbose");
+        assert!(calls[5].ends_with("--takeover=never --verbose"), "{calls:?}");
     }
 
     #[test]

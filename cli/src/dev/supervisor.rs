@@ -286,6 +286,7 @@ impl Supervisor {
             metrics: p.metrics_address(),
             cell: p.cell.map(|cell| format!("cell-{cell}")),
             journal: output::name_of(&p.journal),
+            is_read_replica: p.is_read_replica,
         };
         Cluster {
             components: self.setup.parts.iter().enumerate().map(component).collect(),

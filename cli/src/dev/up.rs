@@ -36,6 +36,9 @@ struct StoredLayout {
     /// The number of shards may rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     dataset: Option<Shape>,
+    /// The read replicas of each master. The number may change unless there are shards.
+    #[serde(default)]
+    read_replicas: u16,
 }
 
 /// Runs a cluster until it is asked to stop.
@@ -181,6 +184,7 @@ fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Up) -> Resul
         port_base: layout.port_base(),
         journals: layout.journals(),
         dataset: layout.shape().max(stored.and_then(|stored| stored.dataset)),
+        read_replicas: layout.read_replicas(),
     };
     if stored != Some(current) {
         small_files::replace(files, &path, &serde_json::to_vec(&current).unwrap_or_default())
@@ -202,7 +206,17 @@ fn decide_layout(stored: Option<StoredLayout>, options: &Up, dir: &str) -> Resul
         Some(shape) => layout(0, shape.cells)?.with_shards(shape.shards)?,
         None => layout(1, options.cells.unwrap_or(1))?.with_masters(options.masters)?,
     };
+    let read_replicas = options.read_replicas.or(stored.map(|s| s.read_replicas));
+    let requested = requested.with_read_replicas(read_replicas.unwrap_or(0))?;
     match stored {
+        // Cells are numbered across all shards. So another number would give a server's files to another shard.
+        Some(stored) if stored.dataset.is_some() && stored.read_replicas != requested.read_replicas() => {
+            Err(format!(
+                "the cluster in {dir} was made with --read-replicas {}, which can't be changed with shards: keep that setting, or \
+                 choose another --dir",
+                stored.read_replicas
+            ))
+        }
         Some(StoredLayout {
             port_base, journals, ..
         }) if (requested.port_base(), requested.journals()) != (port_base, journals) => Err(format!(
@@ -232,6 +246,7 @@ mod tests {
                 port_base: 7000,
                 journals: 3,
                 dataset,
+                read_replicas: 0,
             };
             decide_layout(
                 Some(stored),
@@ -269,6 +284,24 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_keeps_its_read_replicas_and_only_shards_fix_their_number() {
+        let decide = |fields: &str, read_replicas| {
+            let stored = serde_json::from_str(&format!(r#"{{"port_base":7000,"journals":3{fields}}}"#));
+            let options = Up {
+                read_replicas,
+                ..options(None, None)
+            };
+            decide_layout(Some(stored.unwrap()), &options, "d").map(|layout| layout.read_replicas())
+        };
+        assert_eq!(decide("", None), Ok(0));
+        assert_eq!(decide(r#","read_replicas":2"#, None), Ok(2));
+        assert_eq!(decide(r#","read_replicas":2"#, Some(0)), Ok(0));
+        let sharded = r#","read_replicas":2,"dataset":{"shards":3,"cells":1}"#;
+        assert_eq!(decide(sharded, None), Ok(2));
+        assert!(decide(sharded, Some(1)).unwrap_err().contains("--read-replicas 2"));
+    }
+
+    #[test]
     fn a_cluster_keeps_the_ports_it_was_made_with() {
         let new = decide_layout(None, &options(None, None), "d").unwrap();
         assert_eq!((new.port_base(), new.journals()), (7000, 3));
@@ -276,6 +309,7 @@ mod tests {
             port_base: 8000,
             journals: 5,
             dataset: None,
+            read_replicas: 0,
         });
         let again = decide_layout(stored, &options(None, None), "d").unwrap();
         assert_eq!((again.port_base(), again.journals()), (8000, 5));

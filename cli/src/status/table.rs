@@ -32,17 +32,17 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
         text.push_str(&crate::shards::list::render(&view.datasets, columns));
     }
     // With only one cell, the writer's row already shows everything.
-    if view.cells.len() > 1 {
+    if view.cells.len() > 1 || view.cells.iter().any(|cell| cell.is_read_replica) {
         text.push_str("\n\n");
         text.push_str(&cells(&view.cells, columns));
         for cell in &view.cells {
-            if let Some(why) = &cell.unfit {
-                let verb = if cell.writes && !cell.server.is_empty() {
-                    "hand"
-                } else {
-                    "take"
+            if let Some(why) = &cell.fault {
+                let job = match cell.writes && !cell.server.is_empty() {
+                    true => "hand over",
+                    false if cell.is_read_replica => "serve reads",
+                    false => "take over",
                 };
-                text.push_str(&format!("\n {} can't {verb} over: {}", cell.name, cause(why)));
+                text.push_str(&format!("\n {} can't {job}: {}", cell.name, cause(why)));
             }
             if !cell.differs.is_empty() {
                 let settings = cell.differs.join(", ");
@@ -270,9 +270,11 @@ fn replicas(replicas: &[ReplicaView], columns: Option<u16>) -> String {
 fn cells(cells: &[CellView], columns: Option<u16>) -> String {
     let mut table = output::headed_table(["CELL", "ADDRESS", "ROLE", "LAG", "SERVER", "SEEN", "VERSION"]);
     for cell in cells {
-        let role = match (cell.writes, &cell.unfit) {
+        let role = match (cell.writes, &cell.fault) {
             _ if cell.is_silent => "silent",
             (true, _) => "writer",
+            (false, None) if cell.is_read_replica => "read replica",
+            (false, Some(_)) if cell.is_read_replica => "read replica, unfit",
             (false, None) => "standby",
             (false, Some(_)) => "standby, unfit",
         };

@@ -122,6 +122,10 @@ pub(crate) struct CellView {
     pub(crate) lag_bytes: Option<u64>,
     /// The reason that it can't take over, or null if it can.
     pub(crate) unfit: Option<String>,
+    /// Whether it never takes over. `unfit` is then never null.
+    pub(crate) is_read_replica: bool,
+    /// Like `unfit`, but null for a read replica that is in order.
+    pub(crate) fault: Option<String>,
     /// Its server's product and version.
     pub(crate) server: String,
     /// Its proxy's version and commit, or null if the proxy or the leader has version 0.1.0.
@@ -334,6 +338,7 @@ fn cells(statuses: &[&NodeStatus], vitals: &VitalsByNode, view: &View) -> Vec<Ce
             .settings
             .iter()
             .filter(|s| writer_settings.is_some_and(|settings| !settings.contains(s)));
+        let details = cell.details(vitals.values().find(|it| it.cells.contains_key(&cell.holder)));
         CellView {
             name: cell.name.clone(),
             address: cell.address.clone(),
@@ -341,10 +346,10 @@ fn cells(statuses: &[&NodeStatus], vitals: &VitalsByNode, view: &View) -> Vec<Ce
             offset: cell.offset.get(),
             lag_bytes: view.tail.map(|tail| tail.saturating_sub(cell.offset.get())),
             unfit: Some(cell.unfit.clone()).filter(|why| !why.is_empty()),
+            is_read_replica: details.is_read_replica,
+            fault: details.fault(&cell.unfit).map(str::to_owned),
             server: cell.server.clone(),
-            version: vitals
-                .values()
-                .find_map(|vitals| cell.details(Some(vitals)).version),
+            version: details.version,
             differs: others.cloned().collect(),
             warnings: cell.warnings.clone(),
             is_silent: redoubt_verdict::is_silent(*age),

@@ -1,7 +1,8 @@
 //! Keeps the cells' latest reports in the leader's memory, and picks the cell that should take over.
 //!
 //! No guarantee depends on this module, because the log decides which cell may write. This module only gives one cell priority: the cell
-//! that an administrator named, or else the cell whose server is nearest to the journal's tail.
+//! that an administrator named, or else the cell whose server is nearest to the journal's tail. A read replica always reports
+//! itself as unfit, so it never gets priority.
 
 use super::writer_clock::WriterClock;
 use crate::admission::WriterState;
@@ -85,6 +86,11 @@ impl CellReports {
             true => last,
             false => now,
         }
+    }
+
+    fn is_read_replica(&self, cell: &v1::Cell) -> bool {
+        let details = HolderId::new(cell.holder).and_then(|holder| self.details.get(&holder));
+        details.is_some_and(|details| details.is_read_replica)
     }
 
     /// Whether a handover away from the writer of `epoch` is planned, or has begun.
@@ -230,6 +236,9 @@ impl Cells {
             let reasons = others
                 .iter()
                 .map(|(cell, at)| match now.since(*at) < REPORT_FRESH_FOR {
+                    _ if reports.is_read_replica(cell) => {
+                        format!("{} is a read replica: its proxy runs with `--takeover never`", cell.name)
+                    }
                     true => format!("{}: {}", cell.name, cell.unfit),
                     false => format!("{} last reported {:.0?} ago", cell.name, now.since(*at)),
                 });
@@ -411,6 +420,21 @@ mod tests {
         assert_eq!(cells.give_way(writer, at(500)).unwrap().holder, 2);
         assert_eq!(cells.give_way(writer, at(1000)), None);
         assert!(cells.must_hand_over(Epoch::FIRST, at(1000)));
+    }
+
+    #[test]
+    fn a_read_replica_gets_no_handover_and_no_head_start() {
+        let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
+        let mut details = CellDetails::default();
+        details.is_read_replica = true;
+        cells.put(cell(3, 80, "any reason"), at(0));
+        cells.put_details(id(3), details);
+        assert_eq!(cells.give_way(writer, at(0)), None);
+        cells.put(cell(2, 50, ""), at(0));
+        let why = cells.plan(writer, Some("cell-3"), at(0)).unwrap_err();
+        assert!(why.contains("cell-3 is a read replica"), "{why}");
+        assert_eq!(wait_of(&cells, 2, 0), None);
+        assert_eq!(cells.plan(writer, None, at(0)).unwrap().holder, 2);
     }
 
     #[test]

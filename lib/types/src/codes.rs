@@ -82,9 +82,19 @@ pub struct CellDetails {
     pub gives_way: bool,
     /// The cell's wall clock, if the cell serves.
     pub serving_wall: Option<WallTime>,
+    /// Whether the cell never takes over. Such a cell always reports a reason in `unfit`, so no program of any release chooses it.
+    pub is_read_replica: bool,
+    /// Whether the cell is a read replica whose server is in order. Its `unfit` then only names its role.
+    pub is_well_read_replica: bool,
 }
 
 impl CellDetails {
+    /// Returns the cell's reason `unfit`, unless that is empty or only says that the cell is a read replica.
+    #[must_use]
+    pub fn fault<'a>(&self, unfit: &'a str) -> Option<&'a str> {
+        (!unfit.is_empty() && !self.is_well_read_replica).then_some(unfit)
+    }
+
     /// Returns the details that the reason `unfit` shows, for a proxy or a leader of version 0.1.0.
     #[must_use]
     pub fn of_older_cell(unfit: &str) -> Self {

@@ -1,4 +1,4 @@
-//! Checks the writer and the standbys.
+//! Checks the writer, the standbys and the read replicas.
 
 use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
@@ -42,22 +42,29 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     let mut problems = Vec::from_iter(writer_problem(facts, writer, serving.is_some()));
     // A writer without a session uses the gRPC API, and has no cell.
     let has_serving_cell = problems.is_empty() && writer.session.is_some();
-    let (mut fit, mut unfit) = (0, 0);
+    let vitals = facts.vitals_of(leader);
+    let (mut fit, mut unfit, mut read_replicas) = (0, 0, Vec::new());
     for (cell, age) in &leader.cells {
+        let details = cell.details(vitals);
         if is_silent(*age) {
             // A cell that has restarted at another address has two reports. `few_standbys` shows the loss of a namesake.
             let is_namesake = |(other, age): &(Cell, Duration)| other.name == cell.name && !is_silent(*age);
             if !is_writer(cell) && leader.cells.iter().any(is_namesake) {
                 continue;
             }
-            unfit += usize::from(!is_writer(cell));
+            unfit += usize::from(!is_writer(cell) && !details.is_read_replica);
             let message = format!("Cell {} has not reported for {} s.", cell.name, age.as_secs());
             problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));
             continue;
         }
+        let has_fault = details.fault(&cell.unfit).is_some();
         if is_writer(cell) {
             problems.extend(refused_handover(facts, cell).or_else(|| unfit_writer(facts, cell)));
-        } else if cell.unfit.is_empty() || hand_over_refusal(cell).is_some() {
+        } else if details.is_read_replica {
+            read_replicas.push(cell.name.as_str());
+            let state = "is a read replica, but can't serve reads";
+            problems.extend(has_fault.then(|| unfit_cell(facts, cell, state)));
+        } else if !has_fault || hand_over_refusal(cell).is_some() {
             fit += 1;
             // An older server is unfit, and has its own problem.
             problems.extend(serving.and_then(|serving| version_problem(facts, cell, serving)));
@@ -71,10 +78,13 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         // A former writer's report may be older than the takeover.
         problems.extend(warnings.filter(|problem| problem.level < Level::Down || is_writer(cell)));
         // An unfit standby has not got the journal's settings yet.
-        let serving = serving.filter(|_| cell.unfit.is_empty());
-        problems.extend(serving.and_then(|serving| differing_settings(facts, cell, serving)));
+        if let Some(serving) = serving.filter(|_| !has_fault) {
+            problems.extend(differing_settings(facts, cell, serving, details.is_read_replica));
+        }
     }
-    let vitals = facts.vitals_of(leader);
+    if let Some(no_writer) = problems.iter_mut().find(|it| it.kind == Kind::NoWriter && fit == 0) {
+        mention_read_replicas(no_writer, &read_replicas);
+    }
     if !has_serving_cell || vitals.is_some_and(|vitals| vitals.is_new_leader) {
         return problems;
     }
@@ -88,21 +98,35 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     }
     // The leader forgets a dead cell after a minute.
     if fit + unfit < facts.standbys_min {
-        let message = match fit {
-            0 => "No standby can take over.".to_owned(),
-            _ => format!(
-                "Only {fit} of {} required standbys can take over.",
-                facts.standbys_min
-            ),
-        };
-        let remedy = format!(
-            "Start another cell: {}. If you run fewer standbys on purpose, pass `--standbys {}`.",
-            cell_programs(facts),
-            fit + unfit
-        );
-        problems.push(Problem::new(Kind::FewStandbys, message, remedy));
+        let mut problem = few_standbys(facts, fit, unfit);
+        mention_read_replicas(&mut problem, &read_replicas);
+        problems.push(problem);
     }
     problems
+}
+
+fn few_standbys(facts: &Facts<'_>, fit: usize, unfit: usize) -> Problem {
+    let message = match fit {
+        0 => "No standby can take over.".to_owned(),
+        _ => format!(
+            "Only {fit} of {} required standbys can take over.",
+            facts.standbys_min
+        ),
+    };
+    let remedy = format!(
+        "Start another cell: {}. If you run fewer standbys on purpose, pass `--standbys {}`.",
+        cell_programs(facts),
+        fit + unfit
+    );
+    Problem::new(Kind::FewStandbys, message, remedy)
+}
+
+/// Explains why the running cells called `names` don't mend a lack of cells.
+fn mention_read_replicas(problem: &mut Problem, names: &[&str]) {
+    if !names.is_empty() {
+        problem.message += &format!(" Read replicas never take over: {}.", names.join(", "));
+        problem.remedy += " To let a read replica take over, restart its `redoubt-proxy` with `--takeover auto`.";
+    }
 }
 
 fn cell_programs(facts: &Facts<'_>) -> String {
@@ -172,10 +196,13 @@ fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<
     })
 }
 
-fn differing_settings(facts: &Facts<'_>, cell: &Cell, serving: &Cell) -> Option<Problem> {
+fn differing_settings(facts: &Facts<'_>, cell: &Cell, serving: &Cell, is_read_replica: bool) -> Option<Problem> {
     // A cell reports no settings until it has read them from its server, and just after a change.
     let differs = |setting: &&String| !serving.settings.is_empty() && !serving.settings.contains(setting);
-    let differing = Vec::from_iter(cell.settings.iter().filter(differs).map(String::as_str));
+    // The other settings take effect only on a master.
+    let matters = |setting: &&String| !is_read_replica || setting.starts_with("users=");
+    let differing = cell.settings.iter().filter(matters).filter(differs);
+    let differing = Vec::from_iter(differing.map(String::as_str));
     let remedy = |setting: &&str| {
         let name = setting.split('=').next().unwrap_or_default();
         let wanted = serving

@@ -76,7 +76,7 @@ pub enum Kind {
     Disk,
     /// A cell has stopped reporting.
     CellSilent,
-    /// A cell can't take over.
+    /// A cell can't take over, or a read replica can't serve reads.
     CellUnfit,
     /// Too few standbys can take over.
     FewStandbys,

@@ -1,3 +1,5 @@
+mod read_replicas;
+
 use super::*;
 use redoubt_client::{
     Cell, CompactionStatus, Description, DiskStatus, Member, MemberStanding, NodeIdentity, Position, Session,

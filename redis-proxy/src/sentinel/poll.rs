@@ -1,7 +1,7 @@
 //! Asks the journal's leader for the cells' reports and the writer's lease.
 //!
 //! A poll is one call to one node. The number of polls does not grow with the number of requests that the Sentinel answers. The poll uses
-//! its own client, which knows only that node. The reason is that [`Client::status`] waits for every node that its client knows, and a
+//! its own client, which knows only that node. The reason is that [`Client::survey`] waits for every node that its client knows, and a
 //! frozen follower must not delay the poll.
 
 use super::SharedState;
@@ -9,8 +9,8 @@ use super::links::Links;
 use super::topology::{DOWN_AFTER, LeaderReport};
 use crate::context::CellContext;
 use redoubt_client::{Client, ClientConfig, NodeStatus};
-use redoubt_types::ClusterId;
 use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{ClusterId, Vitals};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,7 +115,8 @@ impl Poller {
         (endpoint, client): (String, Client),
         cluster: ClusterId,
     ) -> Option<LeaderReport> {
-        let mut responses = client.status().await.into_iter();
+        let mut survey = client.survey(client.journal()).await;
+        let mut responses = survey.responses.into_iter();
         let (responder, status) = responses.find_map(|(responder, status)| {
             Some((responder, status.ok().filter(|status| status.role == "leader")?))
         })?;
@@ -123,7 +124,8 @@ impl Poller {
             true => (endpoint, client),
             false => self.single_node_client(responder),
         };
-        let report = confirmed_report(&leader.1, status, cluster).await?;
+        let vitals = survey.vitals.remove(&status.identity.node);
+        let report = confirmed_report(&leader.1, status, vitals, cluster).await?;
         self.leader = Some(leader);
         Some(report)
     }
@@ -140,7 +142,12 @@ impl Poller {
 
 /// Accepts a status only if it comes from our cluster's leader, and a quorum has confirmed that leader. The cluster is checked because a
 /// node of another cluster would respond to `Status` too.
-async fn confirmed_report(leader: &Client, status: NodeStatus, cluster: ClusterId) -> Option<LeaderReport> {
+async fn confirmed_report(
+    leader: &Client,
+    status: NodeStatus,
+    vitals: Option<Vitals>,
+    cluster: ClusterId,
+) -> Option<LeaderReport> {
     let mut journal = status.description.filter(|journal| journal.cluster == cluster)?;
     let node = journal.node;
     if !journal.confirmed {
@@ -152,5 +159,6 @@ async fn confirmed_report(leader: &Client, status: NodeStatus, cluster: ClusterI
         leader: node,
         writer: journal.writer,
         cells: status.cells,
+        vitals,
     })
 }

@@ -8,7 +8,7 @@
 //!
 //! The address given for a replica is the stale-reads port of a standby's proxy, never the server's own address. A client that connected
 //! directly to the server would get uncommitted replies after the server's promotion (H27). A replica is up only while its standby has
-//! caught up and could take over (H29).
+//! caught up and could take over (H29). A read replica is up while it has caught up and its server is in order.
 
 mod peers;
 #[cfg(test)]
@@ -19,7 +19,7 @@ use crate::service::is_outage;
 use crate::service::standbys::REPORT_AGE_MAX;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
-use redoubt_types::{BootTime, HolderId, NodeId};
+use redoubt_types::{BootTime, HolderId, NodeId, Vitals};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ pub(super) struct LeaderReport {
     pub(super) writer: Writer,
     /// Each cell's last report, and its age.
     pub(super) cells: Vec<(Cell, Duration)>,
+    /// The leader's vitals, which have the cells' details.
+    pub(super) vitals: Option<Vitals>,
 }
 
 #[derive(Debug)]
@@ -163,7 +165,7 @@ impl Topology {
         for ports in PortKind::ALL {
             let kind = ports as usize;
             for cell in &fresh {
-                self.update_replica(ports, cell, &report.writer, now);
+                self.update_replica(ports, cell, report, now);
                 let id = sentinel_address(cell);
                 if id != self.own_address
                     && let Some(peer) = self.sentinels[kind].record(ports.sentinel(cell), id, cell, now)
@@ -199,12 +201,13 @@ impl Topology {
         }
     }
 
-    fn update_replica(&mut self, ports: PortKind, cell: &Cell, writer: &Writer, now: BootTime) {
+    fn update_replica(&mut self, ports: PortKind, cell: &Cell, report: &LeaderReport, now: BootTime) {
+        let (writer, details) = (&report.writer, cell.details(report.vitals.as_ref()));
         let is_master = matches!(&self.master, Some(master) if master.cell == cell.address);
         // A former master's last report still says that its cell could take over. Such a report must not mark the cell's replica as up.
         let was_master = cell.upstream.as_ref().is_some_and(|server| server.is_master);
         let takes_over = writer.holder == Some(cell.holder) && !writer.released && !is_master;
-        let is_up = cell.unfit.is_empty() && !is_master && !was_master;
+        let is_up = details.fault(&cell.unfit).is_none() && !is_master && !was_master;
         // A standby is not listed until it is up for the first time. While a standby takes over, its entry stays unchanged until the
         // standby becomes the master.
         let may_be_new = is_master || (is_up && !takes_over);
@@ -214,6 +217,7 @@ impl Topology {
             && !takes_over
         {
             peer.instance.offset = cell.offset.get();
+            peer.instance.is_read_replica = details.is_read_replica;
             match is_up {
                 true => (peer.instance.last_up, peer.instance.down_since) = (now, None),
                 false => peer.instance.mark_down(now),

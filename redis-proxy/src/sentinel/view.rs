@@ -71,6 +71,8 @@ pub(super) struct Instance {
     pub(super) run_id: String,
     /// A replica's offset. Zero for the others.
     pub(super) offset: u64,
+    /// Whether the instance is a replica that never becomes the master.
+    pub(super) is_read_replica: bool,
     /// When the instance was last known to work.
     pub(super) last_up: BootTime,
     /// The time at which the instance got the flag `s_down`, if it has that flag.
@@ -84,6 +86,7 @@ impl Instance {
             address,
             run_id,
             offset: 0,
+            is_read_replica: false,
             last_up: now,
             down_since: None,
         }

@@ -1,5 +1,7 @@
 //! Serves the health checks for load balancers and probes: `GET /primary`, `/replica?lag=1MB`, `/live`, `/ready` and
 //! `/caught-up?after=30s`. The response is 200 or 503, with the reason.
+//!
+//! A read replica answers reads without a master. So it is ready while its own server is in order, whether or not a cell serves.
 
 use super::CellStatus;
 use super::observe::ServerObservation;
@@ -51,10 +53,10 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     pairs.find_map(|(key, value)| (key == name).then_some(value))
 }
 
-/// Checks that a standby's server could take over without a wait.
-fn check_standby(seen: &ServerObservation) -> Result<(), String> {
+/// Checks that a replica could do its `job` without a wait.
+fn check_replica(seen: &ServerObservation, job: &str) -> Result<(), String> {
     if let Some(why) = seen.why_unfit() {
-        return Err(format!("it can't take over: {why}"));
+        return Err(format!("it can't {job}: {why}"));
     }
     match seen.has_caught_up {
         true => Ok(()),
@@ -103,9 +105,14 @@ impl Health {
             Ok(reason) => (200, reason),
             Err(reason) => (503, reason),
         };
+        let role = match self.serving_session() {
+            Some(_) => "primary",
+            None if self.cell_status.is_read_replica => "read-replica",
+            None => "standby",
+        };
         let body = json!({
             "cell": self.context.config.name,
-            "role": if self.serving_session().is_some() { "primary" } else { "standby" },
+            "role": role,
             "reason": reason,
             "primary": primary.as_ref().map(|w| json!({
                 "cell": w.holder_name,
@@ -146,6 +153,9 @@ impl Health {
         if self.serving_session().is_some() {
             return self.primary();
         }
+        if self.cell_status.is_read_replica {
+            return self.serves_reads();
+        }
         if let Some(outage) = &self.cell_status.leader.borrow().outage {
             return Err(format!("the serving cell reports that {outage}"));
         }
@@ -158,8 +168,17 @@ impl Health {
         }
     }
 
+    /// Whether a read replica can answer reads from its server.
+    fn serves_reads(&self) -> Result<String, String> {
+        check_replica(&self.recent_observation()?, "serve reads")?;
+        match self.cell_status.leader.borrow().tail {
+            Some(_) => Ok("serves reads".to_owned()),
+            None => Err("it can't serve reads: the journal's leader has not sent it the tail".to_owned()),
+        }
+    }
+
     /// Whether it is safe to stop another cell, as in a rolling restart. It is safe if this cell serves. It is also safe if this cell
-    /// forwards clients and could take over at once.
+    /// forwards clients and could take over at once. A read replica's answer only says that it is safe to stop another read replica.
     ///
     /// A standby must also have run for at least the duration `after`. Until then, DNS caches may still give other cells the address of the
     /// process that this standby has replaced.
@@ -167,7 +186,9 @@ impl Health {
         if self.serving_session().is_some() {
             return self.primary();
         }
-        check_standby(&self.recent_observation()?)?;
+        if !self.cell_status.is_read_replica {
+            check_replica(&self.recent_observation()?, "take over")?;
+        }
         let ready = self.ready()?;
         if self.context.env.now().since(self.started) < after {
             return Err(format!(
@@ -225,7 +246,7 @@ mod tests {
                 has_caught_up,
                 ..ServerObservation::default()
             };
-            assert_eq!(check_standby(&seen).is_ok(), passes, "{seen:?}");
+            assert_eq!(check_replica(&seen, "take over").is_ok(), passes, "{seen:?}");
         }
     }
 

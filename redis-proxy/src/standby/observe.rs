@@ -48,7 +48,8 @@ pub(crate) struct ServerObservation {
     pub(crate) offset: Offset,
     /// Why the server's data can't be used, neither for a takeover nor for stale reads. Empty if it can.
     pub(crate) unfit: String,
-    /// Why a takeover would fail although the data can be used. Empty if it would succeed.
+    /// Why a takeover would fail although the data can be used. Empty if it would succeed. For a read replica, this is only why its
+    /// server gets no new data.
     pub(crate) would_fail: String,
     /// The cell's warnings.
     pub(crate) warnings: Warnings,
@@ -285,6 +286,9 @@ impl Observer {
         if has_stalled && !planted::on("stalled_standby_is_fit") {
             let replay = &self.context.config.replay;
             return Some(remedy::stall_reason(replay, state.replication.offset));
+        }
+        if self.status.is_read_replica {
+            return None;
         }
         let (env, upstream) = (&self.context.env, &self.context.upstream);
         let current = Some((state.server.run_id, checks.settings.clone()));

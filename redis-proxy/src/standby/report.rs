@@ -58,7 +58,10 @@ impl Reporter {
             let service = self.status.service.borrow_and_update().clone();
             let mut cell = self.describe(&service);
             cell.warnings.extend(clock_warning.take());
-            let details = self.details(&service);
+            let mut details = self.details(&service);
+            if self.status.is_read_replica {
+                mark_as_read_replica(&mut cell.unfit, &mut details);
+            }
             let reported = self
                 .client
                 .report_service(&cell, Some(&details), RPC_DEADLINE)
@@ -136,7 +139,7 @@ impl Reporter {
     /// Returns a warning if this standby's takeover would wait long for its clock to pass `writer_wall`.
     fn check_clock(&self, writer_wall: WallTime) -> Option<String> {
         let behind = Duration::from_millis(writer_wall.ms().saturating_sub(self.env.wall().ms()));
-        (behind > CLOCK_BEHIND_MAX && !self.is_writer()).then(|| {
+        (behind > CLOCK_BEHIND_MAX && !self.is_writer() && !self.status.is_read_replica).then(|| {
             let cause = format!(
                 "its clock is {} behind the serving cell's, so its takeover would wait for up to 30 s",
                 rough_duration(behind)
@@ -206,6 +209,33 @@ impl Reporter {
             server: seen.description,
             settings: seen.settings,
             ..self.cell.clone()
+        }
+    }
+}
+
+/// Makes a report that of a read replica. An earlier release ignores the details, and may choose any cell whose `unfit` is empty.
+fn mark_as_read_replica(unfit: &mut String, details: &mut CellDetails) {
+    (details.is_read_replica, details.is_well_read_replica) = (true, unfit.is_empty());
+    if unfit.is_empty() {
+        *unfit = with_remedy(
+            "it is a read replica",
+            "If it should take over, restart its `redoubt-proxy` with `--takeover auto`. Otherwise upgrade the journal nodes and \
+             `redoubt`: an earlier release takes a read replica for an unfit standby.",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_replica_is_always_unfit_and_only_its_details_show_a_fault() {
+        for (found, fault) in [("", None), (Cell::LOADING, Some(Cell::LOADING))] {
+            let (mut unfit, mut details) = (found.to_owned(), CellDetails::default());
+            mark_as_read_replica(&mut unfit, &mut details);
+            assert!(details.is_read_replica && !unfit.is_empty());
+            assert_eq!(details.fault(&unfit), fault);
         }
     }
 }

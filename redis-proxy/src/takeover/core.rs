@@ -16,6 +16,9 @@
 //! Exactly one action is pending at a time, and every event is the result of that action. The exception is [`Event::Fenced`], which may
 //! come at any time while an epoch is held. This module does no I/O and reads no clock. It follows the rules in docs/internals/protocol.md.
 //!
+//! A *read replica* stops before step 1, so it only inspects, demotes or refuses its server. It leaves the last session's master alone
+//! until another cell has taken over, because another proxy may still serve clients from that server.
+//!
 //! This file chooses the path. `feeding` has step 2, and `promotion` has steps 3 to 7.
 //!
 //! No two steps may be swapped:
@@ -51,6 +54,8 @@ const NO_REPLY_PAUSE: Duration = Duration::from_millis(200);
 /// The longest pause between a standby's requests for the lease. The standby polls because the notice that the lease is free may come late,
 /// for example when the node that should send it has died.
 const LEASE_EVERY: Duration = Duration::from_millis(100);
+/// How often a read replica inspects its server. No takeover waits for this.
+const READ_REPLICA_EVERY: Duration = Duration::from_millis(500);
 const WRONG_JOURNAL: &str = "Restart `redoubt-proxy` with the right `--journal` and `--cluster`, and with `--shard-bus` only for a shard. `redoubt journal list` shows the journals.";
 /// How often to inspect a refused server. An administrator has to act first.
 const REFUSED_EVERY: Duration = Duration::from_secs(3);
@@ -72,6 +77,8 @@ pub(crate) const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
 pub struct Takeover {
     /// `host:port` of the cell's replay.
     replay: String,
+    /// Whether the cell never asks for an epoch.
+    pub(super) is_read_replica: bool,
     phase: Phase,
     /// The last epoch that was granted to this process.
     last_epoch: Option<Epoch>,
@@ -108,6 +115,7 @@ impl Takeover {
     pub fn new(replay: String) -> Self {
         Takeover {
             replay,
+            is_read_replica: false,
             phase: Phase::Idle,
             last_epoch: None,
             other_writer_may_have_served: true,
@@ -333,6 +341,10 @@ impl Takeover {
         if let Some(why) = self.settings_refusal.clone() {
             // The cell's report already names this reason as long as it lasts.
             return self.wait(NO_REPLY_PAUSE, why);
+        }
+        if self.is_read_replica {
+            let why = "this cell is a read replica, which never takes over";
+            return self.wait(READ_REPLICA_EVERY, why.to_owned());
         }
         self.phase = Phase::Acquiring(before_grant);
         Action::Acquire

@@ -2,8 +2,8 @@
 //! Other tools can rely on cluster.json and on the error messages.
 
 use redoubt_tests::{
-    DevCluster, Options, Server, TokenWriters, assert_catches, assert_contains, ensure, eventually, exec,
-    free_base, query, redoubt, run_commands, wait_equal, wait_for_link, write_all_types,
+    DevCluster, Options, Program, Server, TokenWriters, assert_catches, assert_contains, connect, ensure,
+    eventually, exec, free_base, query, redoubt, run_commands, wait_equal, wait_for_link, write_all_types,
 };
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -231,6 +231,32 @@ async fn cluster_json_lists_the_running_components() {
     run_commands(&mut proxy, "SET k v").await;
     let mut master = cluster.connect("master-1").await;
     wait_equal(&mut master, &mut cluster.connect("replica-1").await).await;
+    cluster.down().await;
+}
+
+#[tokio::test]
+async fn a_read_replica_can_be_added_and_is_kept_across_a_restart() {
+    let mut cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let reads = cluster.port("proxy-1") + 14;
+    cluster.down().await;
+    let dir = cluster.dir.to_string_lossy().into_owned();
+    let args = ["dev", "up", "--dir", &dir, "--replicas=0", "--read-replicas=1"];
+    let supervisor = Program::start("redoubt", &args, &cluster.dir.with_extension("log"));
+    let line = format!("The read replica proxy-2 of journal default serves reads at 127.0.0.1:{reads}");
+    eventually("the read replica's address", SOON, || {
+        let log = supervisor.log();
+        std::future::ready(ensure(log.contains(&line), log))
+    })
+    .await;
+    assert!(supervisor.stop().await.success());
+
+    cluster.up().await;
+    let (mut writer, mut reader) = (cluster.connect("proxy-1").await, connect(reads).await);
+    for _ in 0..20 {
+        let written: i64 = query(&mut writer, ("INCR", "n")).await;
+        let read: i64 = query(&mut reader, ("GET", "n")).await;
+        assert_eq!(read, written);
+    }
     cluster.down().await;
 }
 

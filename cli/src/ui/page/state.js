@@ -82,7 +82,8 @@ function cell(member, { writer, verdict }) {
   }
   if (member.age_ms > REPORT_LATE_MS) return as("late", "degraded", lastReport(member));
   // The verdict shows the remedy.
-  if (member.unfit) return as("unfit", "degraded", member.unfit.split(". To mend it: ")[0]);
+  if (member.fault) return as(member.is_read_replica ? "read replica, unfit" : "unfit", "degraded", member.fault.split(". To mend it: ")[0]);
+  if (member.is_read_replica) return as("read replica", "well", lag(member.lag_bytes));
   return member.writes ? as(`lease ${writer.lease}`, "degraded", "") : as("standby", "well", lag(member.lag_bytes));
 }
 

@@ -55,6 +55,15 @@ impl Dialogue {
 }
 
 #[test]
+fn a_read_replica_has_priority_zero() {
+    let mut dialogue = Dialogue::new();
+    dialogue.expect_parts(&[("SENTINEL replicas m", "slave-priority $3 100 ")]);
+    dialogue.history.report_read_replica(true);
+    dialogue.history.poll(1);
+    dialogue.expect_parts(&[("SENTINEL replicas m", "slave-priority $1 0 ")]);
+}
+
+#[test]
 fn a_client_learns_where_its_master_is() {
     let mut dialogue = Dialogue::new();
     dialogue.expect(&[

@@ -6,7 +6,7 @@ use super::super::events::between;
 use super::*;
 use crate::reply::id_of;
 use redoubt_client::{Session, Upstream};
-use redoubt_types::{Epoch, HolderId, Offset, WallTime};
+use redoubt_types::{CellDetails, Epoch, HolderId, Offset, WallTime};
 
 fn cell(host: char) -> Cell {
     Cell {
@@ -63,6 +63,7 @@ impl History {
                 leader: NodeId::new(1).unwrap(),
                 writer: writer(1, 'a'),
                 cells: vec![(cell('a'), Duration::ZERO), (cell('b'), Duration::ZERO)],
+                vitals: None,
             },
             now: BootTime::default(),
             ports: PortKind::Plain,
@@ -74,6 +75,15 @@ impl History {
         assert_eq!(history.poll(0), first);
         assert_eq!(history.poll(10), NOTHING);
         history
+    }
+
+    /// Makes cell `b` report as a read replica.
+    pub(in crate::sentinel) fn report_read_replica(&mut self, is_well: bool) {
+        let mut details = CellDetails::default();
+        (details.is_read_replica, details.is_well_read_replica) = (true, is_well);
+        let vitals = self.report.vitals.get_or_insert_default();
+        vitals.cells.insert(cell('b').holder, details);
+        self.report.cells[1].0.unfit = "any reason".to_owned();
     }
 
     fn events_after(
@@ -192,6 +202,15 @@ fn a_standby_is_up_only_while_it_is_fit_and_offers_its_port() {
         history.report.cells[1].0 = cell('b');
         assert_eq!(history.poll(1), ["-sdown slave b:2 b 2 @ m a 1"]);
     }
+}
+
+#[test]
+fn a_read_replica_is_up_while_its_server_is_in_order() {
+    let mut history = History::new();
+    history.report_read_replica(true);
+    assert_eq!(history.poll(1), NOTHING);
+    history.report_read_replica(false);
+    assert_eq!(history.poll(1), ["+sdown slave b:2 b 2 @ m a 1"]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod diverged_bytes;
 mod hazards;
+mod read_replica;
 
 use super::*;
 use crate::takeover::compatibility::Settings;

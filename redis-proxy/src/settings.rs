@@ -8,12 +8,13 @@
 //! 4. [`apply`] gives the rules to each standby, and to every server before it serves.
 //!
 //! [`server`] reads and writes the values, and [`rules`] turns a user's listing into a definition. [`adopt`] reads the settings of an
-//! adopted server.
+//! adopted server. [`passwords`] lets a shard's clients repeat the removal of a password.
 
 mod adopt;
 pub(crate) mod apply;
 pub(crate) mod changes;
 pub(crate) mod names;
+pub(crate) mod passwords;
 pub(crate) mod record;
 mod rules;
 pub(crate) mod server;

@@ -7,6 +7,7 @@ mod hazards;
 mod life;
 mod limits;
 mod nodes;
+mod repeats;
 mod security;
 mod servers;
 

@@ -77,7 +77,7 @@ impl Redacted {
     }
 
     /// Returns the redacted `frame`, or `None` if it stays unchanged.
-    fn show(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+    pub(crate) fn show(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
         match self {
             Redacted::Role => redact_role(frame, &peers.own()),
             Redacted::Info => {

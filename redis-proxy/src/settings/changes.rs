@@ -12,6 +12,7 @@
 //! A refused command changes no value. At most, it makes the proxy record a change that an admin has made directly on the server.
 
 use super::names::{Change, EVENTS, unlisted_events};
+use super::passwords::LostPasswords;
 use super::server::Values;
 use redoubt_types::{BootTime, Setting, SettingName, SettingsEdit, SettingsTable};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -58,6 +59,7 @@ fn bytes_of(change: &Change) -> usize {
     let (Change::Value(SettingName::User(bytes) | SettingName::Parameter(bytes))
     | Change::Closes(bytes)
     | Change::ResetsChannels(bytes, _)
+    | Change::DropsPasswords(bytes)
     | Change::UnlistedEvents(bytes)) = change;
     NAME_OVERHEAD + bytes.len()
 }
@@ -84,6 +86,9 @@ pub(crate) struct Changes {
     executed: u64,
     /// The classes of events that the server has, but may not list.
     unlisted_events: Vec<u8>,
+    lost_passwords: LostPasswords,
+    /// The users that may have `nopass`, or be deleted, although `known` does not show it yet.
+    dropping_passwords: BTreeSet<SettingName>,
 }
 
 impl Changes {
@@ -116,6 +121,24 @@ impl Changes {
             || self.in_flight.contains_key(name)
             || self.accepted.contains(name)
             || self.checking.contains_key(name)
+    }
+
+    /// Returns the hashes of the passwords that a user has, or has just lost. Returns none for a user that may have `nopass` or be deleted.
+    pub(super) fn removable_passwords(&self, user: &[u8], now: BootTime) -> BTreeSet<Vec<u8>> {
+        let name = SettingName::User(user.into());
+        match self.known.get(&name) {
+            Some(listing) if !self.dropping_passwords.contains(&name) => self.lost_passwords.removable(user, listing, now),
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// Notes the passwords that a committed `edit` removes. Call it before [`Changes::end_check`].
+    pub(super) fn note_lost_passwords(&mut self, edit: &SettingsEdit, now: BootTime) {
+        for entry in edit.entries.iter().filter(|entry| entry.name.is_user()) {
+            if let Some(before) = self.known.get(&entry.name) {
+                self.lost_passwords.on_change(entry.name.as_bytes(), before, entry.value.as_deref(), now);
+            }
+        }
     }
 
     /// Returns about how many names wait for their commit.
@@ -174,7 +197,7 @@ impl Changes {
             match change.clone() {
                 Change::Value(name) => drop(self.accepted.insert(name)),
                 Change::Closes(user) => drop(self.closed.insert(user)),
-                Change::ResetsChannels(..) => {}
+                Change::ResetsChannels(..) | Change::DropsPasswords(_) => {}
                 Change::UnlistedEvents(classes) => self.unlisted_events = classes,
             }
         }
@@ -225,6 +248,9 @@ impl Changes {
     pub(super) fn end_check(&mut self, edit: SettingsEdit) {
         self.checking.clear();
         self.checking_closed.clear();
+        self.dropping_passwords.retain(|name| {
+            self.in_flight.contains_key(name) || self.lingering.contains_key(name) || self.accepted.contains(name)
+        });
         for entry in edit.entries {
             match entry.value {
                 Some(value) => self.known.insert(entry.name, value),
@@ -290,6 +316,9 @@ impl ConnectionChanges {
         };
         let all = Vec::from_iter(all.into_iter().filter_map(|change| changes.resolve(change)));
         for change in &all {
+            if let Change::DropsPasswords(user) = change {
+                changes.dropping_passwords.insert(SettingName::User(user.clone()));
+            }
             let name = names_in(std::slice::from_ref(change)).next();
             if command.number.is_some() || name.is_some_and(|name| self.uncounted.insert(name.clone())) {
                 self.bytes += bytes_of(change);

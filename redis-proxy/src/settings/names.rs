@@ -1,5 +1,6 @@
 //! Finds the users and parameters that a command changes, and decides which parameters stay local. This module is pure.
 
+use super::passwords::is_rule;
 use crate::upstream::DEFAULT_USER;
 use bytes::Bytes;
 use redoubt_resp::request::RequestHead;
@@ -28,6 +29,8 @@ pub(crate) enum Change {
     Closes(Vec<u8>),
     /// The user keeps only these channels, as rules such as `&news`. The server closes its subscribers of the others.
     ResetsChannels(Vec<u8>, Vec<Vec<u8>>),
+    /// The user may get `nopass`, or is deleted.
+    DropsPasswords(Vec<u8>),
     /// The new value of [`EVENTS`] has these unlisted classes.
     UnlistedEvents(Vec<u8>),
 }
@@ -48,10 +51,13 @@ pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<Requ
     let whole = whole();
     let args = whole.as_ref().unwrap_or(head).args.get(2..).unwrap_or_default();
     let user = |name: &Bytes| Change::Value(SettingName::User(name.to_vec()));
+    let drops_passwords = |name: &Bytes| Change::DropsPasswords(name.to_vec());
     let set = |pair: &[Bytes]| {
         let events = pair.get(1).filter(|_| pair[0].eq_ignore_ascii_case(EVENTS));
         let events = events.map(|value| Change::UnlistedEvents(unlisted_events(value)));
-        parameter(&pair[0]).map(Change::Value).into_iter().chain(events)
+        let is_password = pair[0].eq_ignore_ascii_case(b"requirepass");
+        let dropped = is_password.then(|| Change::DropsPasswords(DEFAULT_USER.into()));
+        parameter(&pair[0]).map(Change::Value).into_iter().chain(events).chain(dropped)
     };
     let filter = |name: &str| {
         args.chunks_exact(2)
@@ -69,11 +75,14 @@ pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<Requ
         }
         () if head.is(1, "setuser") => {
             let changed = args.first().map(user);
-            changed.into_iter().chain(reset_channels(args)).collect()
+            let has_unseen_rules = args.len() + 2 < head.arg_count;
+            let may_drop = has_unseen_rules || args.iter().skip(1).any(|rule| is_rule(rule, "nopass"));
+            let dropped = args.first().filter(|_| may_drop).map(drops_passwords);
+            changed.into_iter().chain(reset_channels(args)).chain(dropped).collect()
         }
         () if head.is(1, "deluser") => args
             .iter()
-            .flat_map(|name| [user(name), Change::Closes(name.to_vec())])
+            .flat_map(|name| [user(name), Change::Closes(name.to_vec()), drops_passwords(name)])
             .collect(),
         () if head.is(1, "set") => args.chunks(2).flat_map(set).collect(),
         () => Vec::new(),
@@ -96,7 +105,7 @@ fn reset_channels(args: &[Bytes]) -> Option<Change> {
 }
 
 /// Returns the name under which the journal keeps a parameter, or `None` if the parameter stays local.
-pub(super) fn parameter(name: &[u8]) -> Option<SettingName> {
+pub(crate) fn parameter(name: &[u8]) -> Option<SettingName> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
     if name == "requirepass" {
         return Some(SettingName::User(DEFAULT_USER.into()));
@@ -126,6 +135,7 @@ mod tests {
             Change::Value(name) => name.to_string(),
             Change::Closes(user) => format!("closes {}", user.escape_ascii()),
             Change::ResetsChannels(_, kept) => format!("keeps {}", kept.concat().escape_ascii()),
+            Change::DropsPasswords(user) => format!("drops {}", user.escape_ascii()),
             Change::UnlistedEvents(classes) => format!("events {}", classes.escape_ascii()),
         };
         Vec::from_iter(changed_by(&head, || None).iter().map(describe)).join(", ")
@@ -134,7 +144,8 @@ mod tests {
     #[test]
     fn a_command_names_its_users_and_parameters() {
         assert_eq!(changed("acl SETUSER Ann on >secret"), "user Ann");
-        assert_eq!(changed("ACL DELUSER a b"), "user a, closes a, user b, closes b");
+        assert_eq!(changed("ACL DELUSER a b"), "user a, closes a, drops a, user b, closes b, drops b");
+        assert_eq!(changed("ACL SETUSER a on NOPASS"), "user a, drops a");
         assert_eq!(changed("ACL SETUSER a &x reset &y (&z)"), "user a, keeps &y&z");
         assert_eq!(changed("CLIENT KILL TYPE pubsub"), "closes all subscribers");
         assert_eq!(changed("CLIENT KILL TYPE pubsub USER a"), "closes a");
@@ -146,7 +157,7 @@ mod tests {
             changed("CONFIG SET MaxMemory 1 port 2 hz 3"),
             "parameter maxmemory, parameter hz"
         );
-        assert_eq!(changed("CONFIG SET requirepass secret"), "user default");
+        assert_eq!(changed("CONFIG SET requirepass secret"), "user default, drops default");
         for other in [
             "CONFIG GET hz",
             "ACL GETUSER a",

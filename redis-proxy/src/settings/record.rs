@@ -16,6 +16,7 @@ use redoubt_env::{Env, planted};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{Epoch, Setting, SettingName, Settings, SettingsEdit, SettingsTable};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -63,6 +64,10 @@ impl UserSpace for Recorder {
 
     fn has_user(&self, name: &[u8]) -> bool {
         self.changes().has_user(&SettingName::User(name.into()))
+    }
+
+    fn removable_passwords(&self, name: &[u8]) -> BTreeSet<Vec<u8>> {
+        self.changes().removable_passwords(name, self.env.now())
     }
 }
 
@@ -164,6 +169,7 @@ impl Recorder {
                 .await
                 .map_err(CommitError::Unkeepable)?;
             self.has_changed.store(true, Ordering::Relaxed);
+            self.changes().note_lost_passwords(&edit, self.env.now());
             self.changes().end_check(edit);
             // These commands must not confirm a later command of another client.
             return Ok(self.count_executed(control).await?);

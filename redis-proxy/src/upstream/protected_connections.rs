@@ -59,6 +59,10 @@ pub(crate) trait UserSpace: std::fmt::Debug + Send + Sync {
     fn limit(&self) -> Option<UserLimit>;
     /// Whether the server has the user `name`.
     fn has_user(&self, name: &[u8]) -> bool;
+    /// Returns the hashes of the passwords whose removal from the user `name` must succeed, even if it is repeated.
+    fn removable_passwords(&self, _name: &[u8]) -> BTreeSet<Vec<u8>> {
+        BTreeSet::new()
+    }
 }
 
 /// The proxy's own connections to one server process; cheap to clone.
@@ -155,6 +159,11 @@ impl Peers {
     pub(crate) fn has_user(&self, name: &[u8]) -> bool {
         let space = lock(&self.shared).user_space.clone();
         space.is_some_and(|space| space.has_user(name))
+    }
+
+    pub(crate) fn removable_passwords(&self, name: &[u8]) -> BTreeSet<Vec<u8>> {
+        let space = lock(&self.shared).user_space.clone();
+        space.map(|space| space.removable_passwords(name)).unwrap_or_default()
     }
 
     pub(crate) fn set_shard(&self, shard: ClusterView) {

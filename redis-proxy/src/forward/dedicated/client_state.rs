@@ -5,6 +5,7 @@
 
 use super::requests::command_kind::{debugs_scripts, is_any, may_block};
 use crate::forward::identity::{Identity, IdentityTracker, may_change_identity};
+use crate::rewrite::cursors::cursor_position;
 use redoubt_resp::request::RequestHead;
 
 /// A client must send this many plain commands in a row before it returns to a shared connection. Without this rule, a client that often
@@ -117,6 +118,8 @@ impl ClientState {
             () if is("hello") => self.sent_hello = true,
             () if may_change_identity(head) => {}
             () if may_block(head) || is_any(head, 0, STATELESS_COMMANDS) => {}
+            // A shard's scans are not plain.
+            () if cursor_position(head).is_some() => {}
             () => self.has_untracked_state = true,
         }
     }
@@ -189,6 +192,7 @@ mod tests {
             &["WATCH k", "MULTI", "EXEC x"],
             &["WATCH k", "UNWATCH"],
             &["config get x"],
+            &["SCAN 0", "HSCAN k 0"],
             &["HELLO"],
             &["AUTH u p", "SELECT 1"],
             &["HELLO 3 AUTH u p"],

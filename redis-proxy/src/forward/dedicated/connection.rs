@@ -20,6 +20,7 @@ use crate::forward::send_permit::SendPermit;
 use crate::forward::shared::{ClientNames, GroupSearch, Reservation};
 use crate::hold::{Cache, Outbox, Round};
 use crate::inspect::pause;
+use crate::rewrite::cursors::CursorTag;
 use crate::session::{Lapse, Session};
 use crate::settings::record::ChangeWatch;
 use crate::watched::Watched;
@@ -169,6 +170,7 @@ impl Connection {
     ) -> Self {
         let env = common.env.clone();
         requests.unanswered = session.services.shard.get().map(|shard| shard.track_connection());
+        requests.cursor_tag = session.services.shard.get().map(|_| CursorTag::of(session.epoch));
         Connection {
             send_permit: SendPermit::new(Arc::clone(session)),
             pauses: Pauses::new(Arc::clone(session), env.clone()),

@@ -7,6 +7,7 @@
 use crate::hold::{ExpectedReplies, Invalidates, Outbox, ReplyClass, ReplyKind, RequestKind, Round, Waiter};
 use crate::inspect::RefusalCode;
 use crate::inspect::pause::PauseRequest;
+use crate::rewrite::cursors::{CursorTag, CursorTagger, ScanReply};
 use crate::rewrite::monitor::Monitor;
 use crate::rewrite::server_info::{Redacted, Redactor};
 use crate::upstream::protected_connections::Peers;
@@ -35,6 +36,8 @@ pub struct Replies {
     monitor: Option<Monitor>,
     /// Set once the client has sent a command whose reply is redacted.
     redactor: Option<(Redactor, Peers)>,
+    /// Set once the client of a shard has sent a scan.
+    tagger: Option<Box<CursorTagger>>,
     /// The size so far of the incoming reply.
     partial_len: usize,
     /// The number of replies up to and including the last large one.
@@ -61,6 +64,7 @@ impl Replies {
             pause_requests: Vec::new(),
             monitor: None,
             redactor: None,
+            tagger: None,
             partial_len: 0,
             last_large_reply: 0,
             expected: ExpectedReplies::default(),
@@ -146,6 +150,12 @@ impl Replies {
         }
     }
 
+    /// Marks the replies whose cursors get `tag`.
+    pub(super) fn expect_scans(&mut self, tag: CursorTag, replies: Vec<ScanReply>) {
+        let new_tagger = || Box::new(CursorTagger::new(tag));
+        self.tagger.get_or_insert_with(new_tagger).expect(replies);
+    }
+
     /// Whether the outbox has space for more replies, so that the proxy may read from the server connection.
     pub fn has_space(&self) -> bool {
         self.outbox.len() < CLIENT_HELD_BYTES_MAX && self.outbox.pieces() < CLIENT_HELD_PIECES_MAX
@@ -165,7 +175,7 @@ impl Replies {
         let (reply_count, last_large_reply) = (&mut self.reply_count, &mut self.last_large_reply);
         let (mut begun, mut counted, mut frames) = (self.partial_len, 0, std::mem::take(&mut self.frames));
         frames.clear();
-        let replies_before = *reply_count;
+        let (replies_before, at_boundary) = (*reply_count, self.rewriter.at_boundary());
         let mut count = |frame: FrameEnd| {
             *reply_count += u64::from(!frame.is_push());
             if begun + frame.end - counted > SHARED_CLIENT_REPLY_BYTES_MAX {
@@ -194,6 +204,13 @@ impl Replies {
             })?;
         }
         self.partial_len = begun + self.outbox.incoming().len() - start - counted;
+        if let Some(tagger) = &mut self.tagger
+            && tagger.is_waiting()
+        {
+            self.outbox.rewrite(start, |all, out| {
+                tagger.tag(all, &mut frames, replies_before, at_boundary, out)
+            });
+        }
         if let Some(monitor) = &mut self.monitor {
             self.outbox
                 .rewrite(start, |all, out| monitor.filter(all, &frames, out));

@@ -5,13 +5,15 @@
 //! OFF. The reply path then replaces the error's text ([`super::replies`]).
 //!
 //! The proxy replaces two more commands, so that the server also produces their replies. A WAIT becomes a script that returns the reply to
-//! the WAIT. A CLIENT PAUSE becomes a command that needs the same permissions as CLIENT PAUSE.
+//! the WAIT. A CLIENT PAUSE becomes a command that needs the same permissions as CLIENT PAUSE. In a shard, `in_shard` changes the
+//! arguments of a few commands.
 //!
 //! No byte of a command is forwarded before the proxy has inspected the command's *head* (its name and first arguments). This module must
 //! do no I/O.
 
 pub(super) mod command_kind;
 mod error_trigger;
+mod in_shard;
 mod setting_changes;
 mod transaction;
 
@@ -24,6 +26,7 @@ use crate::hold::{BusyState, RequestKind, ServerCommands};
 use crate::inspect::pause::WriteCommands;
 use crate::inspect::wait::Wait;
 use crate::inspect::{CommandAction, RefusalCode, inspect, names_set_repl};
+use crate::rewrite::cursors::{CursorTag, ScanReply};
 use crate::rewrite::server_info::Redacted;
 use crate::settings::changes::Forwarded;
 use crate::shard::UnansweredCommands;
@@ -140,6 +143,10 @@ pub struct Requests {
     counts: CommandCounts,
     /// Set for a shard, while replies can be matched to commands.
     pub(super) unanswered: Option<UnansweredCommands>,
+    /// Set for a shard.
+    pub(super) cursor_tag: Option<CursorTag>,
+    /// The replies with cursors that were requested since the last `take_scans`.
+    scans: Vec<ScanReply>,
     /// A WAIT that is answered once its pause is over.
     paused: Option<Wait>,
     transaction: Transaction,
@@ -179,6 +186,8 @@ impl Requests {
             names: ClientNames::default(),
             counts: CommandCounts::default(),
             unanswered: None,
+            cursor_tag: None,
+            scans: Vec::new(),
             paused: None,
             transaction: Transaction::default(),
             write_pause: WritePause::default(),
@@ -481,7 +490,13 @@ impl Requests {
                     .settings
                     .track(head, &self.scanner, number, self.transaction.is_open())
                 {
-                    Ok(()) => self.redact(head, output, passed),
+                    Ok(()) => match self.replacement_in_shard(head, number) {
+                        Some(args) => {
+                            encode_command(&Vec::from_iter(args.iter().map(|arg| &arg[..])), output);
+                            Route::Drop
+                        }
+                        None => self.redact(head, output, passed),
+                    },
                     Err(code) => self.refuse(code, output, passed),
                 }
             }

@@ -115,6 +115,9 @@ async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<Ne
     ];
     let replies = control.call_all(setup_commands, PROVE_DEADLINE).await?;
     let mut plain = ShareableCommands::from_command_reply(&table);
+    if session.services.shard.get().is_some() {
+        plain = plain.for_shard();
+    }
     if plain.is_empty() {
         tracing::warn!(
             "the server's reply to COMMAND lists no commands, so every client gets a dedicated connection: let the proxy's \

@@ -5,6 +5,7 @@
 //! commands may share a connection. An unknown command is not plain. This module does no I/O.
 
 use crate::forward::resp_version::is_plain_name;
+use crate::rewrite::cursors::cursor_position;
 use crate::upstream::command_table::{Command, CommandMap};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
@@ -47,6 +48,8 @@ pub struct ShareableCommands {
     /// A command that has subcommands has no entry of its own. Each of its subcommands has one.
     commands: CommandMap<ConnectionNeed>,
     users: Users,
+    /// Whether scans need a dedicated connection, which tags their cursors.
+    tags_cursors: bool,
 }
 
 /// The clients of the connection that a table applies to.
@@ -68,6 +71,15 @@ impl ShareableCommands {
         ShareableCommands {
             commands: CommandMap::from_reply(reply, need),
             users: Users::Anonymous,
+            tags_cursors: false,
+        }
+    }
+
+    /// Returns the table for a shard's server.
+    pub(super) fn for_shard(self) -> Self {
+        ShareableCommands {
+            tags_cursors: true,
+            ..self
         }
     }
 
@@ -83,7 +95,7 @@ impl ShareableCommands {
     pub(super) fn for_group(&self) -> Self {
         ShareableCommands {
             users: Users::Group,
-            commands: self.commands.clone(),
+            ..self.clone()
         }
     }
 
@@ -116,6 +128,7 @@ impl ShareableCommands {
             ConnectionNeed::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => {
                 ConnectionNeed::Plain
             }
+            ConnectionNeed::Plain if self.tags_cursors && cursor_position(head).is_some() => ConnectionNeed::Needs,
             ConnectionNeed::Quits if head.arg_count != 1 => ConnectionNeed::Needs,
             need => need,
         }

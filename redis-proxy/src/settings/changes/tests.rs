@@ -187,3 +187,21 @@ fn a_queued_name_is_not_read_at_every_barrier() {
     commits(&mut changes, 0, "10");
     assert_eq!(changes.begin_check(BootTime::default()), []);
 }
+
+#[test]
+fn no_password_is_removable_until_a_nopass_is_checked() {
+    let (name, now) = (SettingName::User("ann".into()), BootTime::default());
+    let known = Values::from([(name.clone(), b"on #aa".to_vec())]);
+    let mut changes = Changes::new(known, &SettingsTable::default(), 0);
+    let mut connection = ConnectionChanges::default();
+    let step = Step::Changes(vec![Change::Value(name), Change::DropsPasswords("ann".into())]);
+    connection.on_forward(&mut changes, Forwarded { number: Some(1), step });
+    let removable_after_check = |changes: &mut Changes| {
+        changes.begin_check(now);
+        changes.end_check(SettingsEdit::default());
+        changes.removable_passwords(b"ann", now).len()
+    };
+    assert_eq!(removable_after_check(&mut changes), 0);
+    connection.on_reply(&mut changes, 1, true);
+    assert_eq!(removable_after_check(&mut changes), 1);
+}

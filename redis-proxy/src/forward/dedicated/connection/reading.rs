@@ -237,6 +237,9 @@ impl Connection {
         }
         self.replies
             .expect_redacted(passed.redacted, passed.redacts_any, &self.session.peers);
+        if let Some((tag, replies)) = self.requests.take_scans() {
+            self.replies.expect_scans(tag, replies);
+        }
         if passed.asked {
             self.pauses.delay = Some(self.env.timer(PAUSE_REPLY_WAIT_MAX));
             return true;

@@ -2,7 +2,7 @@
 
 use crate::inspect::RefusalCode;
 use crate::settings::changes::{Forwarded, Step};
-use crate::settings::names::changed_by;
+use crate::settings::names::{Change, changed_by};
 use redoubt_resp::request::{RequestHead, RequestScanner};
 
 /// The most changes of users or parameters that one client sends between two barriers.
@@ -29,6 +29,15 @@ impl SettingChanges {
 
     pub(super) fn on_committed(&mut self) {
         self.uncommitted = 0;
+    }
+
+    /// Whether a command that the recorder does not know yet may give a user `nopass`, or delete a user.
+    pub(super) fn may_drop_passwords(&self) -> bool {
+        self.unreported.iter().any(|command| match &command.step {
+            Step::Changes(all) => all.iter().any(|change| matches!(change, Change::DropsPasswords(_))),
+            Step::Queues(_) => false,
+            Step::EndsTransaction { executes } => *executes,
+        })
     }
 
     /// Notes a command that is about to be forwarded. `number` is its number on the connection, if replies can be matched to commands.

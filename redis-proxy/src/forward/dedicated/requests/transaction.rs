@@ -13,6 +13,8 @@ pub(super) struct Transaction {
     queued: usize,
     /// The queued commands whose replies must be redacted, with their positions.
     redacted: Vec<(usize, Redacted)>,
+    /// The positions of the queued scans whose cursors must be tagged.
+    scans: Vec<usize>,
 }
 
 impl Transaction {
@@ -46,6 +48,15 @@ impl Transaction {
     /// Records that the reply to the last queued command must be redacted.
     pub(super) fn redact_last(&mut self, redacted: Redacted) {
         self.redacted.push((self.queued - 1, redacted));
+    }
+
+    /// Records that the cursor in the reply to the last queued command must be tagged.
+    pub(super) fn last_is_scan(&mut self) {
+        self.scans.push(self.queued - 1);
+    }
+
+    pub(super) fn take_scans(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.scans)
     }
 
     /// Takes the redaction for the reply to `head`, if `head` is an EXEC that needs one.

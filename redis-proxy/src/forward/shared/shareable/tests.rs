@@ -80,3 +80,13 @@ fn name_is_remembered_only_if_every_server_accepts_it() {
         assert_eq!(need(words), ConnectionNeed::Needs, "{words}");
     }
 }
+
+#[test]
+fn only_a_shards_scans_need_a_dedicated_connection() {
+    let reply = Value::Array(vec![crate::test_support::entry("hscan", "readonly", 1, &[])]);
+    let need = |table: &ShareableCommands| table.connection_need(&crate::test_support::head("HSCAN k 0"));
+    let unsharded = ShareableCommands::from_command_reply(&reply);
+    assert_eq!(need(&unsharded), ConnectionNeed::Plain);
+    let sharded = unsharded.for_shard();
+    assert_eq!([need(&sharded), need(&sharded.for_group())], [ConnectionNeed::Needs; 2]);
+}

@@ -9,6 +9,7 @@
 pub(crate) mod checkpoint;
 mod completion;
 pub(crate) mod config;
+mod confirm_tail;
 pub(crate) mod consensus;
 mod copy;
 pub(crate) mod election;

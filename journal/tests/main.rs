@@ -11,5 +11,6 @@ mod cluster;
 mod failed_disk;
 mod power_cut;
 mod quorum;
+mod reads;
 mod replication;
 mod standard;

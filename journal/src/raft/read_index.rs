@@ -130,7 +130,7 @@ impl QuorumReads {
     }
 
     /// Waits for the log id that `read` returns, and until this node has applied that entry. Both together get [`RPC_DEADLINE`].
-    async fn catch_up(
+    pub(super) async fn catch_up(
         &self,
         read: impl Future<Output = Result<LogId, ProposeError>>,
     ) -> Result<(), ProposeError> {

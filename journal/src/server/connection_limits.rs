@@ -102,7 +102,7 @@ impl Peer {
                 if certificate_role.is_none()
                     && matches!(
                         method,
-                        "Identify" | "Describe" | "Status" | "WatchWriter" | "ListJournals"
+                        "Identify" | "Describe" | "Status" | "WatchWriter" | "ListJournals" | "ConfirmTail"
                     ) => {}
             Err(refusal) => return Err((role, refusal)),
         }

@@ -17,6 +17,7 @@ use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::groups_server::GroupsServer;
 use redoubt_proto::v1::journal_server::JournalServer;
 use redoubt_proto::v1::raft_server::RaftServer;
+use redoubt_proto::v1::reads_server::ReadsServer;
 use redoubt_proto::v1::settings_edits_server::SettingsEditsServer;
 use redoubt_proto::v1::settings_server::SettingsServer;
 use redoubt_proto::v1::shard_masters_server::ShardMastersServer;
@@ -176,6 +177,7 @@ pub(crate) async fn serve(
         )
         .add_service(ShardsServer::new(router.clone()))
         .add_service(ShardMastersServer::new(router.clone()))
+        .add_service(ReadsServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))
         .serve_with_incoming(incoming(&host.env, listener, port_open, to_frames));

@@ -10,6 +10,7 @@ mod journal;
 mod members;
 mod raft;
 mod raft_groups;
+mod reads;
 mod settings;
 mod shard_masters;
 mod shards;

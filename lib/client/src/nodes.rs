@@ -11,6 +11,7 @@ use redoubt_proto::v1::audit_client::AuditClient;
 use redoubt_proto::v1::catalog_client::CatalogClient;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
+use redoubt_proto::v1::reads_client::ReadsClient;
 use redoubt_proto::v1::settings_client::SettingsClient;
 use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
 use redoubt_proto::v1::shard_masters_client::ShardMastersClient;
@@ -183,6 +184,11 @@ impl Nodes {
     /// Returns a client of the node's ShardMasters service.
     pub(crate) fn shard_masters(&self, node: usize) -> Result<ShardMastersClient<Channel>, NodeFault> {
         Ok(ShardMastersClient::new(self.channel(node)?))
+    }
+
+    /// Returns a client of the node's Reads service.
+    pub(crate) fn reads(&self, node: usize) -> Result<ReadsClient<Channel>, NodeFault> {
+        Ok(ReadsClient::new(self.channel(node)?))
     }
 
     /// Returns a client of the node's Settings service.

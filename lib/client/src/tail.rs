@@ -3,6 +3,7 @@
 //! [`verify`] decides what may be delivered. [`stall_check`] decides when to leave a node that seems healthy. The task in [`reader`] does the
 //! I/O.
 
+mod leader_watch;
 mod problems;
 mod reader;
 mod stall_check;
@@ -15,6 +16,7 @@ pub use verify::{TailEvent, TailedEntry};
 use crate::client::Client;
 use crate::error::TailError;
 use crate::read_ahead::ReadAhead;
+use leader_watch::LeaderWatch;
 use reader::{TailItem, TailTask};
 use redoubt_env::Task;
 use redoubt_types::{Lineage, Offset};
@@ -50,14 +52,14 @@ pub struct Tailer {
 }
 
 impl Tailer {
-    /// Starts a tail that asks the node `first` before the others.
-    pub(crate) fn new(client: Client, first: usize, from: Offset, follow: bool) -> Self {
+    /// Starts a tail that asks the node `first` before the others. With `leader`, the tail moves to each new leader.
+    fn new(client: Client, first: usize, from: Offset, follow: bool, leader: Option<LeaderWatch>) -> Self {
         let (sender, items) = mpsc::channel(EVENTS_AHEAD_MAX);
         let read_ahead = client.read_ahead;
         let prefetch_space = Arc::new(Semaphore::new(read_ahead.prefetch_bytes));
         let env = client.inner.env.clone();
-        let task =
-            env.spawn(TailTask::new(client, first, from, follow, sender, Arc::clone(&prefetch_space)).run());
+        let task = TailTask::new(client, first, from, follow, sender, Arc::clone(&prefetch_space));
+        let task = env.spawn(task.run(leader));
         Tailer {
             items,
             prefetch_space,
@@ -112,14 +114,25 @@ impl Client {
     /// Opens a stream that reads and verifies the journal from offset `from`. With `follow`, the stream never ends. Otherwise it ends at
     /// the journal's tail, as confirmed by a quorum. Dropping the tailer ends its task.
     pub fn tail(&self, from: Offset, follow: bool) -> Tailer {
-        Tailer::new(self.clone(), self.inner.node_for_tail(), from, follow)
+        Tailer::new(self.clone(), self.inner.node_for_tail(), from, follow, None)
     }
 
     /// Opens a tail like [`Client::tail`] without `follow`, but asks the leader first. Use it for short reads that must be quick, because a
     /// follower that has just rejoined responds only after it has caught up.
     pub fn tail_at_leader(&self, from: Offset) -> Tailer {
+        Tailer::new(self.clone(), self.leader_for_tail(), from, false, None)
+    }
+
+    /// Opens a tail like [`Client::tail`] with `follow`, but reads from the leader and moves with it. The leader delivers each commit some
+    /// milliseconds before a follower does. The tail reads from a follower while the leader can't serve it, or is not among the endpoints.
+    pub fn tail_following_leader(&self, from: Offset) -> Tailer {
+        let leader = Some(LeaderWatch::new(self));
+        Tailer::new(self.clone(), self.leader_for_tail(), from, true, leader)
+    }
+
+    /// Returns the presumed leader, or any node if no leader is known.
+    fn leader_for_tail(&self) -> usize {
         let leader = self.inner.nodes.configured_leader();
-        let first = leader.unwrap_or_else(|| self.inner.node_for_tail());
-        Tailer::new(self.clone(), first, from, false)
+        leader.unwrap_or_else(|| self.inner.node_for_tail())
     }
 }

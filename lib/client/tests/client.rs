@@ -268,3 +268,17 @@ async fn a_node_of_an_earlier_release_is_reported_as_lacking_admin_actions() {
         assert!(why.to_string().contains("does not record admin actions"), "{why}");
     }
 }
+
+/// The fake nodes lack the service `Reads`. The deadline is longer than any test may run.
+#[tokio::test]
+async fn nodes_of_an_earlier_release_refuse_to_confirm_a_tail_before_the_deadline() {
+    let mut fake = FakeCluster::cluster(3).await;
+    fake.nodes[0].kill().await;
+    let mut confirmer = fake.client().tail_confirmer();
+    let outcome = confirmer.confirm(Duration::from_secs(3600));
+    let outcome = tokio::time::timeout(Duration::from_secs(30), outcome).await;
+    assert!(
+        matches!(outcome, Ok(Err(WriterError::Refused { .. }))),
+        "{outcome:?}"
+    );
+}

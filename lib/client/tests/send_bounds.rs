@@ -19,6 +19,7 @@ fn every_call_is_a_future_that_any_task_may_run() {
         drop(sendable(client.release(epoch, holder, d)));
         drop(sendable(client.bootstrap(d)));
         drop(sendable(client.status()));
+        drop(sendable(client.tail_confirmer().confirm(d)));
         drop(sendable(client.report_replicas("", &[], &[])));
         drop(sendable(appender.next()));
         drop(sendable(tailer.next()));

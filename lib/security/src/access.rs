@@ -39,6 +39,7 @@ pub fn needed(path: &str) -> Role {
         ("redoubt.v1.Shards", "ChangeShard") => Role::Writer,
         ("redoubt.v1.ShardMasters", "ListCopies" | "GetSpace") => Role::Reader,
         ("redoubt.v1.ShardMasters", "NextQuestion") => Role::Writer,
+        ("redoubt.v1.Reads", "ConfirmTail") => Role::Reader,
         _ => Role::Admin,
     }
 }
@@ -81,6 +82,7 @@ mod tests {
         assert_eq!(needed("/redoubt.v1.Catalog/ListJournals"), Role::Reader);
         assert_eq!(needed("/redoubt.v1.Groups/Beat"), Role::Node);
         assert_eq!(needed("/redoubt.v1.ShardMasters/AskMaster"), Role::Admin);
+        assert_eq!(needed("/redoubt.v1.Reads/ConfirmTail"), Role::Reader);
         assert_eq!(needed(""), Role::Admin);
         assert_eq!(needed("/redoubt.v1.Journal/Other"), Role::Admin);
     }

@@ -1,6 +1,7 @@
 //! Runs a tail: opens a stream to a node and verifies every message. The tail switches to another node when the current node can't be
 //! trusted or does not respond.
 
+use super::leader_watch::LeaderWatch;
 use super::problems::{NodeProblem, Problems};
 use super::stall_check::{StallAction, StallCheck};
 use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
@@ -34,6 +35,8 @@ enum StreamEnd {
     Rejected(Rejected),
     /// The tail was opened without `follow`, and has reached the journal's confirmed end.
     Done,
+    /// The tail follows the leader, and this other node leads.
+    LeaderMoved(usize),
     /// The consumer is gone.
     Dropped,
 }
@@ -98,7 +101,7 @@ impl TailTask {
         }
     }
 
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, mut leader_watch: Option<LeaderWatch>) {
         loop {
             let node = match self.search.next(&self.health, self.client.inner.env.now()) {
                 SearchStep::Node(node) => node,
@@ -108,7 +111,7 @@ impl TailTask {
                 }
             };
             self.was_useful = false;
-            let Err(stream_end) = self.run_stream(node).await;
+            let Err(stream_end) = self.run_stream(node, leader_watch.as_mut()).await;
             // The events verified before the fault are still valid.
             if self.deliver_events().await.is_err() {
                 return;
@@ -116,6 +119,13 @@ impl TailTask {
             let last = match stream_end {
                 StreamEnd::Done => Some(Ok(Verified::Event(TailEvent::End))),
                 StreamEnd::Dropped => return,
+                StreamEnd::LeaderMoved(leader) => {
+                    let endpoint = self.client.inner.nodes.endpoint(leader);
+                    tracing::info!(node = endpoint, "the journal reader moves to the leader");
+                    self.health.set_leader(leader);
+                    self.search = NodeSearch::new(SearchTarget::Leader);
+                    None
+                }
                 StreamEnd::Node(NodeError::Fault(fault)) => {
                     self.leave_node(node, &fault.text);
                     self.record_problem(node, NodeProblem::Silent);
@@ -252,7 +262,11 @@ impl TailTask {
     }
 
     /// Runs one stream from `node` until it ends.
-    async fn run_stream(&mut self, node: usize) -> Result<Infallible, StreamEnd> {
+    async fn run_stream(
+        &mut self,
+        node: usize,
+        leader_watch: Option<&mut LeaderWatch>,
+    ) -> Result<Infallible, StreamEnd> {
         let client = self.client.clone();
         let inner = &client.inner;
         client.ensure_cluster_known(node, RPC_DEADLINE).await?;
@@ -270,6 +284,12 @@ impl TailTask {
         let mut last_useful_at = inner.env.now();
         let mut stall_check = StallCheck::new(self.verifier.position(), last_useful_at);
         let mut quorum_query: Option<BoxFuture<'_, Option<Offset>>> = None;
+        let mut other_leader = std::pin::pin!(async move {
+            match leader_watch {
+                Some(watch) => watch.other_leader(node).await,
+                None => std::future::pending().await,
+            }
+        });
         loop {
             // A coarse periodic timer is enough, and saves one timer per message.
             let silent_at = last_useful_at.plus(self.silence_max());
@@ -292,6 +312,7 @@ impl TailTask {
                             stall_check.record_confirmed_tail(tail, inner.env.now());
                         }
                     }
+                    leader = &mut other_leader => return Err(StreamEnd::LeaderMoved(leader)),
                     () = &mut tick => break,
                 }
             }

@@ -47,6 +47,8 @@ use std::path::PathBuf;
 pub struct Options {
     /// The file that holds the password of [`CompactionConfig::auth`]. The replay reads it again when a server refuses that password.
     pub replica_password_file: Option<PathBuf>,
+    /// Whether the links to replicas read from the journal's leader, and move with it.
+    pub follow_leader: bool,
 }
 
 /// Serves replicas until the future is dropped. The future is boxed, so that programs that poll it need not compile the whole replay again.
@@ -59,6 +61,7 @@ pub fn start(config: Config, env: Env, options: Options) -> BoxFuture<'static, R
         if let Some(file) = options.replica_password_file {
             replay.set_password_file(file);
         }
+        replay.set_follows_leader(options.follow_leader);
         replay.serve().await;
         Ok(())
     })

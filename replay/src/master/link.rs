@@ -474,7 +474,11 @@ async fn feed(
         return Ok(None);
     }
     let env = &replica.shared.env;
-    let mut tailer = replica.client(share).tail(plan.position(), true);
+    let client = replica.client(share);
+    let mut tailer = match replica.shared.follows_leader.load(Ordering::Relaxed) {
+        true => client.tail_following_leader(plan.position()),
+        false => client.tail(plan.position(), true),
+    };
     let mut steps_known = 0;
     loop {
         let event = match tailer.next().now_or_never() {

@@ -14,6 +14,7 @@ use redoubt_env::{Env, ServiceState, Task};
 use redoubt_security::Reloads;
 use redoubt_types::warning::Warning;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 /// A replay that listens and is ready to serve.
@@ -100,6 +101,11 @@ impl Replay {
     /// Names the file with the password of [`CompactionConfig::auth`]. The replay reads it again when a server refuses that password.
     pub(crate) fn set_password_file(&self, file: PathBuf) {
         self.shared.login_file.get_or_init(|| file);
+    }
+
+    /// Sets whether the links to replicas read from the journal's leader.
+    pub(crate) fn set_follows_leader(&self, follows_leader: bool) {
+        self.shared.follows_leader.store(follows_leader, Ordering::Relaxed);
     }
 
     /// Serves replicas for ever. To stop, drop the future, which is safe at any moment.

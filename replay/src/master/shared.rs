@@ -15,6 +15,7 @@ use redoubt_resp::psync::Auth;
 use redoubt_security::Reloads;
 use redoubt_types::{Base, BootTime, Offset};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use tokio::sync::watch;
 
@@ -35,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) endpoints: Vec<String>,
     /// If this is set, the links send only this range of the journal. It is `None` in a replay that follows the journal for ever.
     pub(crate) span: Option<Span>,
+    /// Whether the links read from the journal's leader.
+    pub(super) follows_leader: AtomicBool,
     /// Identifies this machine and network namespace.
     pub(crate) network: String,
     /// Which ports are unsafe.
@@ -66,6 +69,7 @@ impl Shared {
             client,
             endpoints: Vec::new(),
             span: None,
+            follows_leader: AtomicBool::new(false),
             exposures: Vec::new(),
             reloads: Reloads::default(),
             password,

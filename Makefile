@@ -82,7 +82,7 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACK
 .PHONY: help up down unit test test-system planted test-build lint advisories nightly fuzz packages clean release
 .PHONY: remedies server-faults calm compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
 .PHONY: sentinel-clients handovers exports simulator simulate simulate-planted record-planted examples day shards cluster-clients
-.PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-journals bench-shards
+.PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-journals bench-shards bench-standby-reads
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server prometheus
 
 test test-system planted compare hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
@@ -136,6 +136,7 @@ help:
 	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
 	@echo 'make bench-journals  1, 10 and 100 journals on three nodes, beside separate nodes for each: 6 minutes at most'
 	@echo 'make bench-shards  the pause of a move, a large key beside MIGRATE, and the CPU time of 1, 2 and 4 shards beside a cell without shards'
+	@echo 'make bench-standby-reads  the CPU time and round trips of a current read at a standby (ARGS=costs or ARGS=round-trips for one part)'
 	@echo 'make clean  make down, then remove $(DIR) and everything built'
 
 up: servers
@@ -391,6 +392,9 @@ bench-journals: servers bench-build
 
 bench-shards: servers bench-build
 	ulimit -n "$$(ulimit -Hn)"; $(TARGET)/dist/redoubt-bench shards
+
+bench-standby-reads: servers networks bench-build
+	$(TARGET)/dist/redoubt-bench standby-reads $(ARGS)
 
 bench-open: bench-build
 	$(TARGET)/dist/redoubt-bench open

@@ -124,12 +124,16 @@ impl Load {
 pub(crate) struct Target {
     pub(crate) address: SocketAddr,
     pub(crate) login: Login,
+    /// Whether a client sends `READONLY` after its login.
+    pub(crate) sends_readonly: bool,
     /// The network for clients that use TLS.
     pub(crate) tls: Option<&'static TlsNet>,
     /// Whether a client sends `WAITAOF 1 1` after each pipeline that writes, and waits for its reply.
     pub(crate) waits: bool,
     /// The number of keys.
     pub(crate) keys: u64,
+    /// The number of further keys, which don't exist. It must be 0 for a load that writes.
+    pub(crate) missing_keys: u64,
     /// The keys' numbers, unless they simply count from 0.
     pub(crate) key_numbers: Option<&'static [u64]>,
 }
@@ -140,9 +144,11 @@ impl Target {
         Target {
             address: local(port),
             login: Login::Anonymous,
+            sends_readonly: false,
             tls: None,
             waits: false,
             keys,
+            missing_keys: 0,
             key_numbers: None,
         }
     }

@@ -18,6 +18,7 @@ mod nodes;
 mod open;
 mod relay;
 mod shards;
+mod standby_reads;
 mod syscalls;
 mod targets;
 mod threads;
@@ -72,6 +73,8 @@ enum Benchmark {
     Journals(journals::JournalsArgs),
     /// The pause of a move, and the CPU time of shards beside a cell without shards.
     Shards(shards::ShardsArgs),
+    /// The CPU time and the latency of a current read at a standby, beside a read at the master.
+    StandbyReads(standby_reads::StandbyReadsArgs),
     /// The relay of one zone: used by `targets round-trips`.
     #[command(hide = true)]
     Relay(relay::RelayArgs),
@@ -95,6 +98,7 @@ async fn main() -> ExitCode {
         Benchmark::Bases => bases::run().await,
         Benchmark::Journals(args) => until_interrupted(journals::run(args)).await,
         Benchmark::Shards(args) => until_interrupted(shards::run(args)).await,
+        Benchmark::StandbyReads(args) => until_interrupted(standby_reads::run(args)).await,
         Benchmark::Relay(args) => relay::run(&args).map_err(|e| format!("the relay can't listen: {e}")),
         Benchmark::Generator => {
             generator::run().await;

@@ -9,7 +9,7 @@ mod latency;
 mod lineup;
 mod logins;
 mod programs;
-mod round_trips;
+pub(crate) mod round_trips;
 mod saturation;
 mod steps;
 pub(crate) mod stock;
@@ -196,7 +196,7 @@ pub(crate) fn median<T>(mut rounds: Vec<T>, figure: impl Fn(&T) -> f64) -> T {
 }
 
 /// Whether `args` selects `item`. An empty list selects everything.
-fn is_selected<T: PartialEq>(args: &[T], item: &T) -> bool {
+pub(crate) fn is_selected<T: PartialEq>(args: &[T], item: &T) -> bool {
     args.is_empty() || args.contains(item)
 }
 
@@ -212,7 +212,7 @@ fn table_with_columns<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
     table
 }
 
-fn seconds(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, &'static str> {
     let seconds = text.parse().ok().filter(|s| (0.1..=3600.0).contains(s));
     seconds
         .map(Duration::from_secs_f64)

@@ -42,6 +42,7 @@ impl Client {
         let stream = net.connect(&target.address.to_string()).await;
         let mut stream = stream.unwrap_or_else(|e| panic!("client {seed} can't connect: {e}"));
         let login = target.login.commands().iter().map(|words| (*words, "+OK\r\n"));
+        let login = login.chain(target.sends_readonly.then_some((&["READONLY"][..], "+OK\r\n")));
         for (words, wanted) in Vec::from_iter(login.chain([(&["PING"][..], "+PONG\r\n")])) {
             let (mut request, mut reply) = (BytesMut::new(), vec![0; wanted.len()]);
             encode_command(
@@ -110,8 +111,9 @@ impl Client {
                 break;
             }
             for _ in 0..load.pipeline {
-                match load.test.draw(self.random(), target.keys) {
+                match load.test.draw(self.random(), target.keys + target.missing_keys) {
                     (true, key) => requests.set(target.key_number(key), &mut self.out),
+                    (false, key) if key >= target.keys => requests.get_missing(key, &mut self.out),
                     (false, key) => requests.get(target.key_number(key), &mut self.out),
                 }
             }

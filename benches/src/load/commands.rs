@@ -31,6 +31,8 @@ enum Expected {
     Stored { counts: bool },
     /// The reply to a GET of this key.
     Value(u64),
+    /// The reply to a GET of a key that does not exist.
+    Nil,
     /// The reply to the WAITAOF after this many SETs. It completes them, unless it has timed out.
     Synced(usize),
 }
@@ -93,10 +95,19 @@ impl Requests {
 
     /// Adds a read to `out`.
     pub(crate) fn get(&mut self, key: u64, out: &mut Vec<u8>) {
+        self.add_get(key, Expected::Value(key), out);
+    }
+
+    /// Adds a read of a key that does not exist to `out`.
+    pub(crate) fn get_missing(&mut self, key: u64, out: &mut Vec<u8>) {
+        self.add_get(key, Expected::Nil, out);
+    }
+
+    fn add_get(&mut self, key: u64, expected: Expected, out: &mut Vec<u8>) {
         let at = self.get.len() - 2 - DIGITS;
         self.get[at..at + DIGITS].copy_from_slice(&digits(key));
         out.extend_from_slice(&self.get);
-        self.expected.push_back(Expected::Value(key));
+        self.expected.push_back(expected);
     }
 
     /// Whether every request has its reply.
@@ -129,6 +140,7 @@ impl Requests {
                     None => break,
                 },
                 Expected::Value(key) => (self.check_value(rest, *key)?, Kind::Get, 1),
+                Expected::Nil => (check_prefix(rest, b"$-1\r\n")?, Kind::Get, 1),
             };
             let Some(length) = length else {
                 break;
@@ -249,6 +261,14 @@ mod tests {
             let result = all(&mut requests, reply.as_bytes());
             assert_eq!(result.ok().map(|(_, kinds)| kinds.len()), completed);
         }
+    }
+
+    #[test]
+    fn a_missing_key_must_read_as_nil() {
+        let mut requests = Requests::new(14, false);
+        requests.get_missing(7, &mut Vec::new());
+        assert!(all(&mut requests, b"$14\r\n000000000007xx\r\n").is_err());
+        assert_eq!(all(&mut requests, b"$-1\r\n").unwrap(), (5, vec![Kind::Get]));
     }
 
     #[test]

@@ -38,7 +38,7 @@ impl GoalTable {
     }
 
     /// Adds an upper limit whose figure this run could not measure.
-    pub(super) fn unmeasured(&mut self, label: &str, goal: f64) {
+    pub(crate) fn unmeasured(&mut self, label: &str, goal: f64) {
         self.add(label, "not measured", &format!("≤ {goal}"), false);
     }
 

@@ -1,6 +1,6 @@
 //! Measures a SET's latency in round trips between zones, with the journal's leader near the cell and far from it.
 
-mod zones;
+pub(crate) mod zones;
 
 use super::goals::Goals;
 use super::{Part, TargetsArgs, markdown};

@@ -8,12 +8,13 @@ use crate::load::{Target, add_user, local};
 use crate::relay::READY;
 use crate::targets::programs::{Cell, CellOptions, bootstrap, node_flags, node_name, start};
 use redoubt_tests::{Program, RawClient, binary, ensure, eventually, free_port, journal_client, on_path};
+use redoubt_types::JournalName;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The index of the zone that holds the cell and the clients.
-const HOME: usize = 0;
+pub(crate) const HOME: usize = 0;
 const DEADLINE: Duration = Duration::from_secs(30);
 const KEYS: u64 = 100_000;
 const PINGS: usize = 25;
@@ -32,16 +33,7 @@ impl Zones {
     /// # Errors
     /// When this machine does not let the user create a network namespace.
     pub(super) async fn start(names_zones: bool) -> Result<Zones, String> {
-        let mut network = Network::start(names_zones).await?;
-        network.nodes = Vec::from_iter((0..3).map(|zone| network.start_node(zone)));
-        // The home node comes last, so it seldom leads at first.
-        bootstrap(&Vec::from_iter(network.addresses.iter().rev().cloned()), &[]).await;
-        while network.leader().await == HOME {
-            network.nodes.remove(HOME).stop().await;
-            let is_far = || async { ensure(network.leader().await != HOME, "the stopped node leads") };
-            eventually("a far leader", DEADLINE, is_far).await;
-            network.nodes.insert(HOME, network.start_node(HOME));
-        }
+        let network = Network::with_far_leader(names_zones).await?;
         let options = CellOptions {
             proxy: Vec::from_iter(network.zone_flag(HOME)),
             ..CellOptions::default()
@@ -57,37 +49,63 @@ impl Zones {
 
     /// Whether the leader is in the cell's zone.
     pub(super) async fn is_leader_near(&self) -> bool {
-        self.network.leader().await == HOME
+        self.network.leader(JournalName::DEFAULT).await == HOME
     }
 
-    /// Returns the shortest time of a `PING` that passes both ends of the relay, in milliseconds. The median would grow on a busy machine,
-    /// and a SET would then seem to take fewer round trips.
     pub(super) async fn round_trip_ms(&self) -> Result<f64, String> {
-        let (port, server) = (free_port(), self.cell.server.address());
-        let flags = ["--export", &server, "--import", &local(port).to_string(), &server].map(str::to_owned);
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let _relay = start_relay(&[], &flags, dir.path(), "relay").await?;
-        let (mut client, mut times_ms) = (RawClient::connect(port).await, Vec::new());
-        for _ in 0..PINGS {
-            let began = Instant::now();
-            client.exchange(&[b"PING"], "+PONG\r\n", DEADLINE).await;
-            times_ms.push(began.elapsed().as_secs_f64() * 1e3);
-        }
-        Ok(times_ms.into_iter().fold(f64::INFINITY, f64::min))
+        round_trip_ms(self.cell.server.port).await
     }
 }
 
+/// Returns the shortest time of a `PING` that passes both ends of the relay to a server, in milliseconds. The median would grow on a busy
+/// machine, and a command would then seem to take fewer round trips.
+pub(crate) async fn round_trip_ms(server_port: u16) -> Result<f64, String> {
+    let (port, server) = (free_port(), local(server_port).to_string());
+    let flags = ["--export", &server, "--import", &local(port).to_string(), &server].map(str::to_owned);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let _relay = start_relay(&[], &flags, dir.path(), "relay").await?;
+    let (mut client, mut times_ms) = (RawClient::connect(port).await, Vec::new());
+    for _ in 0..PINGS {
+        let began = Instant::now();
+        client.exchange(&[b"PING"], "+PONG\r\n", DEADLINE).await;
+        times_ms.push(began.elapsed().as_secs_f64() * 1e3);
+    }
+    Ok(times_ms.into_iter().fold(f64::INFINITY, f64::min))
+}
+
 /// The relay and the node of each zone.
-struct Network {
+pub(crate) struct Network {
     nodes: Vec<Program>,
     relays: Vec<Program>,
-    addresses: [String; 3],
+    /// The address of each zone's node.
+    pub(crate) addresses: [String; 3],
     names_zones: bool,
     // This field comes last, so that the programs end before their directory is removed.
     dir: TempDir,
 }
 
 impl Network {
+    /// Starts the zones and their nodes. The leader of the journal `default` is not in the home zone.
+    ///
+    /// # Errors
+    /// When this machine does not let the user create a network namespace.
+    pub(crate) async fn with_far_leader(names_zones: bool) -> Result<Network, String> {
+        let mut network = Network::start(names_zones).await?;
+        network.nodes = Vec::from_iter((0..3).map(|zone| network.start_node(zone)));
+        // The home node comes last, so it seldom leads at first.
+        bootstrap(&Vec::from_iter(network.addresses.iter().rev().cloned()), &[]).await;
+        while network.leader(JournalName::DEFAULT).await == HOME {
+            network.nodes.remove(HOME).stop().await;
+            let is_far = || async {
+                let zone = network.leader(JournalName::DEFAULT).await;
+                ensure(zone != HOME, "the stopped node leads")
+            };
+            eventually("a far leader", DEADLINE, is_far).await;
+            network.nodes.insert(HOME, network.start_node(HOME));
+        }
+        Ok(network)
+    }
+
     /// Creates the zones and starts their relays.
     async fn start(names_zones: bool) -> Result<Network, String> {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -137,9 +155,9 @@ impl Network {
         start_wrapped(wrapper, &node, &flags, self.dir.path(), &node_name(zone))
     }
 
-    /// Waits for a leader, and returns its zone.
-    async fn leader(&self) -> usize {
-        let journal = journal_client(&self.addresses, "default");
+    /// Waits until the journal has a leader, and returns its zone.
+    pub(crate) async fn leader(&self, journal: &str) -> usize {
+        let journal = journal_client(&self.addresses, journal);
         eventually("a leader", DEADLINE, || async {
             let leader = journal
                 .describe(DEADLINE)

@@ -91,6 +91,8 @@ fn plan(shared: bool) -> Plan {
         reads: env_number("HUNT_READS").unwrap_or(READS),
         faults: FAULTS,
         shared,
+        // One hunt has a single cell, which must recover from every fault by itself.
+        has_standby: shared,
         has_whole_db_writes: true,
     }
 }

@@ -1,6 +1,6 @@
 //! Runs a *hunt*: a randomized search for dirty reads. Writers and readers run at full speed while nodes, master and proxy are killed and
 //! suspended. No client may read data that the final journal lacks. Also, once any client knows a version of the data, no later read may
-//! return an older version.
+//! return an older version. With a second cell, the same holds for the standby's current reads, and the cells take over from each other.
 //!
 //! The clients work on *registers*. A register is one key, or several keys that are written together. The versions of a register are
 //! numbered.
@@ -11,6 +11,7 @@
 //! | `reads` | Defines the ways to read a register |
 //! | `shared_state` | Decides which versions a read may return |
 //! | `clients`, `listeners`, `wire` | Write, read and subscribe |
+//! | `standby` | Counts the reads that standbys answer |
 //! | `chaos` | Injects faults |
 //! | `journal` | Checks the final journal |
 //!
@@ -27,6 +28,7 @@ mod listeners;
 mod reads;
 mod shapes;
 mod shared_state;
+mod standby;
 mod wire;
 
 use chaos::Chaos;
@@ -34,6 +36,7 @@ use clients::Client;
 use redoubt_tests::{DevCluster, Options, Random, ensure, eventually};
 use shapes::Shape;
 use shared_state::SharedState;
+use standby::StandbyReads;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -73,6 +76,8 @@ pub struct Plan {
     pub faults: u64,
     /// Whether clients share connections to the server.
     pub shared: bool,
+    /// Whether there is a second cell. Some clients then read from the standby.
+    pub has_standby: bool,
     /// Whether some writes may touch any key, as FLUSHDB does. The proxy then holds every read until a commit.
     pub has_whole_db_writes: bool,
 }
@@ -89,18 +94,31 @@ pub async fn hunt(plan: Plan) {
     let reads = if plan.shared { "lease" } else { "quorum" };
     let proxy = format!("--shared-upstream={} --reads={reads}", plan.shared);
     let server = format!("--databases {DATABASES} --notify-keyspace-events Kg$x");
-    let options = Options::default().restart("300ms").flags("proxy", &proxy);
+    let mut options = Options::default().restart("300ms").flags("proxy", &proxy);
+    if plan.has_standby {
+        // The standby's server takes the replica's place.
+        options = options.cells(2).replicas(0).arg("proxy", "--stale-reads-max-ms=0");
+    }
     let mut cluster = DevCluster::start(options.flags("master", &server).flags("replica", &server)).await;
     let state = Arc::new(SharedState::new());
-    let clients = start(&state, cluster.port("proxy-1"), plan);
-    let mut chaos = Chaos::new(Random::new(plan.seed, 0));
+    let proxies = cluster.components_of_kind("proxy");
+    let ports = Vec::from_iter(proxies.iter().map(|proxy| cluster.port(&proxy.name)));
+    let clients = start(&state, &ports, plan);
+    let mut chaos = Chaos::new(Random::new(plan.seed, 0), plan.has_standby);
+    let mut standby_reads = plan.has_standby.then(StandbyReads::default);
     let begun = Instant::now();
-    progress(&state, &clients, READS_BETWEEN_FAULTS).await;
+    let mut wait_for_service = async || {
+        progress(&state, &clients, READS_BETWEEN_FAULTS).await;
+        if let Some(standby_reads) = &mut standby_reads {
+            standby_reads.wait_for_more(&cluster, &state).await;
+        }
+    };
+    wait_for_service().await;
     while chaos.count() < plan.faults || state.reads.load(Ordering::SeqCst) < plan.reads {
         let fault = chaos.next();
         let at = Instant::now();
         chaos.inject(fault, &cluster).await;
-        progress(&state, &clients, READS_BETWEEN_FAULTS).await;
+        wait_for_service().await;
         if plan.reads > 1_000_000 {
             let reads = state.reads.load(Ordering::SeqCst);
             eprintln!(
@@ -130,18 +148,24 @@ pub async fn hunt(plan: Plan) {
         load(&state.closed),
         chaos.counts_by_kind(),
     );
+    if let Some(standby_reads) = standby_reads {
+        let [own, forwarded] = standby_reads.totals();
+        println!("standbys answered at least {own} reads themselves, and sent {forwarded} to the master");
+    }
     assert!(load(&state.messages) > 0, "nobody was told of anything");
     cluster.down().await;
 }
 
-fn start(state: &Arc<SharedState>, port: u16, plan: Plan) -> Vec<JoinHandle<()>> {
+/// Starts the clients, and spreads them over the proxies' `ports`.
+fn start(state: &Arc<SharedState>, ports: &[u16], plan: Plan) -> Vec<JoinHandle<()>> {
     let mut tasks = Vec::new();
-    let mut client_number = 0;
+    let mut client_number = 0_u64;
     let mut client = |name: String| {
         client_number += 1;
         Client {
             state: Arc::clone(state),
-            port,
+            port: ports[client_number as usize % ports.len()],
+            is_standby_reader: false,
             rng: Random::new(plan.seed, client_number),
             name,
         }
@@ -179,6 +203,18 @@ fn start(state: &Arc<SharedState>, port: u16, plan: Plan) -> Vec<JoinHandle<()>>
         tasks.push(tokio::spawn(listener.listen(resp3)));
     }
     tasks.push(tokio::spawn(client("waiter".to_owned()).wait_for_entries()));
+    // Both cells get these readers, so some are connected when a standby takes over.
+    for port in ports.iter().filter(|_| plan.has_standby) {
+        let mut reader = |name: &str| Client {
+            port: port + standby::PORT_OFFSET,
+            is_standby_reader: true,
+            ..client(format!("{name} at the standby of port {port}"))
+        };
+        tasks.push(tokio::spawn(reader("reader").read(1, false)));
+        tasks.push(tokio::spawn(reader("pipelining reader").read(120, true)));
+        let at_once = reader("reader at once");
+        tasks.push(tokio::spawn(at_once.read_after_each_write(false, false)));
+    }
     tasks
 }
 

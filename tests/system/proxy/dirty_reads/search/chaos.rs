@@ -3,8 +3,11 @@
 use redoubt_tests::{DevCluster, Random};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-/// A kind of fault.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A kind of fault. The master and the proxy are those of the serving cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// Two nodes are suspended while the master keeps writing. Then those nodes, the master and the proxy are killed.
@@ -23,12 +26,16 @@ pub enum Fault {
     ProxyPaused,
     /// The master is suspended.
     MasterPaused,
+    /// The standby's replay is suspended, so its server falls behind and does not notice.
+    StandbyBehind,
+    /// The standby's server, proxy or replay is killed.
+    StandbyKilled,
 }
 
 /// The first faults of every run. `Disaster` comes first, because it reveals at once whether a client has read data that was not yet
 /// durable.
-const FIRST_FAULTS: [Fault; 2] = [Fault::Disaster, Fault::NodesPaused];
-const LATER_FAULTS: [Fault; 12] = [
+const FIRST_FAULTS: [Fault; 3] = [Fault::Disaster, Fault::NodesPaused, Fault::StandbyBehind];
+const LATER_FAULTS: [Fault; 14] = [
     Fault::Disaster,
     Fault::MasterAhead,
     Fault::NodesKilled,
@@ -41,20 +48,24 @@ const LATER_FAULTS: [Fault; 12] = [
     Fault::ProxyKilled,
     Fault::ProxyPaused,
     Fault::MasterPaused,
+    Fault::StandbyBehind,
+    Fault::StandbyKilled,
 ];
 
 /// Chooses faults, and counts the faults chosen so far.
 pub struct Chaos {
     rng: Random,
+    has_standby: bool,
     counts_by_kind: BTreeMap<Fault, u64>,
     count: u64,
 }
 
 impl Chaos {
     /// Starts with no faults.
-    pub fn new(rng: Random) -> Chaos {
+    pub fn new(rng: Random, has_standby: bool) -> Chaos {
         Chaos {
             rng,
+            has_standby,
             counts_by_kind: BTreeMap::new(),
             count: 0,
         }
@@ -72,8 +83,11 @@ impl Chaos {
 
     /// Chooses the next fault.
     pub fn next(&mut self) -> Fault {
-        let fixed_fault = FIRST_FAULTS.get(self.count as usize).copied();
-        let fault = fixed_fault.unwrap_or_else(|| self.rng.pick(&LATER_FAULTS));
+        let is_possible =
+            |fault: &Fault| self.has_standby || !matches!(fault, Fault::StandbyBehind | Fault::StandbyKilled);
+        let fixed_fault = FIRST_FAULTS.get(self.count as usize).copied().filter(is_possible);
+        let later_faults = Vec::from_iter(LATER_FAULTS.into_iter().filter(is_possible));
+        let fault = fixed_fault.unwrap_or_else(|| self.rng.pick(&later_faults));
         self.count += 1;
         *self.counts_by_kind.entry(fault).or_default() += 1;
         fault
@@ -82,6 +96,9 @@ impl Chaos {
     /// Injects a fault, and afterwards resumes any process that the fault suspended. The supervisor restarts any process that the fault
     /// killed.
     pub async fn inject(&mut self, fault: Fault, cluster: &DevCluster) {
+        let writer = cluster.describe(DESCRIBE_TIMEOUT).await.writer.holder_name;
+        let (serving, standby) = if writer == "proxy-2" { (2, 1) } else { (1, 2) };
+        let (master, proxy) = (format!("master-{serving}"), format!("proxy-{serving}"));
         match fault {
             Fault::Disaster | Fault::MasterAhead => {
                 let (leader, other) = self.leader_and_another(cluster).await;
@@ -90,14 +107,14 @@ impl Chaos {
                 }
                 self.rng.pause(200, 1500).await;
                 if fault == Fault::Disaster {
-                    let all = ["master-1", "proxy-1", &*leader, &*other];
+                    let all = [&*master, &*proxy, &*leader, &*other];
                     cluster.kill_all(&all).await;
                 } else {
-                    let killed = cluster.kill("master-1");
+                    let killed = cluster.kill(&master);
                     for node in [&leader, &other] {
                         cluster.signal(node, Signal::CONT);
                     }
-                    cluster.wait_for_restart("master-1", killed).await;
+                    cluster.wait_for_restart(&master, killed).await;
                 }
             }
             Fault::NodesKilled => {
@@ -109,15 +126,17 @@ impl Chaos {
                 let nodes = self.nodes();
                 self.suspend_for_a_while(cluster, &nodes, 2500).await;
             }
-            Fault::MasterKilled => cluster.kill_all(&["master-1"]).await,
-            Fault::ProxyKilled => cluster.kill_all(&["proxy-1"]).await,
-            Fault::ProxyPaused => {
-                self.suspend_for_a_while(cluster, &["proxy-1".to_owned()], 4000)
-                    .await
+            Fault::MasterKilled => cluster.kill_all(&[&*master]).await,
+            Fault::ProxyKilled => cluster.kill_all(&[&*proxy]).await,
+            Fault::ProxyPaused => self.suspend_for_a_while(cluster, &[proxy], 4000).await,
+            Fault::MasterPaused => self.suspend_for_a_while(cluster, &[master], 2000).await,
+            Fault::StandbyBehind => {
+                let replay = format!("replay-{standby}");
+                self.suspend_for_a_while(cluster, &[replay], 2000).await;
             }
-            Fault::MasterPaused => {
-                self.suspend_for_a_while(cluster, &["master-1".to_owned()], 2000)
-                    .await
+            Fault::StandbyKilled => {
+                let name = format!("{}-{standby}", self.rng.pick(&["master", "proxy", "replay"]));
+                cluster.kill_all(&[&*name]).await;
             }
         }
     }

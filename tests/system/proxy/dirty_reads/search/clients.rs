@@ -13,11 +13,15 @@ use std::time::Duration;
 
 /// How long a client waits before it tries to connect again.
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
+/// The same for a standby's reader, which is refused for as long as its cell is the master.
+const STANDBY_RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 /// One client of the search for dirty reads.
 pub struct Client {
     pub state: Arc<SharedState>,
     pub port: u16,
+    /// Whether `port` is a stale-reads port. It may refuse any command with `STALE`.
+    pub is_standby_reader: bool,
     pub rng: Random,
     pub name: String,
 }
@@ -36,6 +40,9 @@ impl Client {
 
     /// Counts a closed connection and waits a moment.
     pub async fn on_closed(&self) {
+        if self.is_standby_reader {
+            return tokio::time::sleep(STANDBY_RECONNECT_DELAY).await;
+        }
         count(&self.state.closed);
         tokio::time::sleep(RECONNECT_DELAY).await;
     }
@@ -167,7 +174,7 @@ impl Client {
                 let current = self.state.current();
                 let all = self.state.all();
                 let mut reads = Reads::default();
-                let mut builder = reads.builder();
+                let mut builder = reads.builder(!self.is_standby_reader);
                 for _ in 0..pipeline_len {
                     match self.rng.below(16) {
                         // Read abandoned registers too. The version of such a register may still rise, but must never fall.
@@ -199,7 +206,7 @@ impl Client {
                     continue;
                 };
                 let mut reads = Reads::default();
-                let mut builder = reads.builder();
+                let mut builder = reads.builder(!self.is_standby_reader);
                 for _ in 0..=self.rng.below(3) {
                     if shareable_only {
                         builder.read_shareable(&register);
@@ -224,7 +231,7 @@ impl Client {
             |register: &&Arc<Register>| matches!(register.shape, Shape::Text | Shape::Count | Shape::Moved);
         let simple: Vec<Arc<Register>> = current.iter().filter(simple).cloned().collect();
         let chosen: Vec<Arc<Register>> = (0..=self.rng.below(4)).map(|_| self.rng.pick(&simple)).collect();
-        let in_transaction = self.rng.below(3) == 0;
+        let in_transaction = self.rng.below(3) == 0 && builder.allows_transactions;
         builder.read_several(&chosen, in_transaction);
     }
 
@@ -239,6 +246,10 @@ impl Client {
         for sent_read in &reads.sent_reads {
             for n in 0..=sent_read.before + sent_read.after {
                 conn.read_reply(&mut reply).await?;
+                if self.is_standby_reader && reply.error.as_ref().is_some_and(|e| e.starts_with("STALE ")) {
+                    // After a refused SELECT, the next replies would come from the wrong database.
+                    return Err(Closed);
+                }
                 if n == sent_read.before {
                     self.check(sent_read, &reply, known);
                 } else if let Some(error) = &reply.error {
@@ -301,10 +312,11 @@ struct Reads {
 }
 
 impl Reads {
-    fn builder(&mut self) -> ReadBuilder<'_> {
+    fn builder(&mut self, allows_transactions: bool) -> ReadBuilder<'_> {
         ReadBuilder {
             out: &mut self.out,
             sent_reads: &mut self.sent_reads,
+            allows_transactions,
         }
     }
 }

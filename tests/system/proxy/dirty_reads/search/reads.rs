@@ -95,6 +95,8 @@ pub struct ReadBuilder<'a> {
     pub out: &'a mut BytesMut,
     /// The reads so far, in order.
     pub sent_reads: &'a mut Vec<SentRead>,
+    /// Whether a read may use `MULTI`.
+    pub allows_transactions: bool,
 }
 
 impl ReadBuilder<'_> {
@@ -233,6 +235,7 @@ impl ReadBuilder<'_> {
             2 => self.add(register, Layout::Equal(2), &["MGET", b, a]),
             // A script's reply ends at its first nil.
             3 => self.add(register, Layout::Equal(3), &["EVAL_RO", MANY, "3", a, b, h]),
+            _ if !self.allows_transactions => self.add(register, Layout::Equal(2), &["MGET", a, b]),
             _ => {
                 let part = Part::new(register, Layout::Equal(3), None);
                 self.transaction(&[&["GET", b], &["HGET", h, "f"], &["GET", a]], vec![part]);

@@ -1,8 +1,8 @@
 //! Moves slots under load while cells, proxies, servers and nodes are killed, paused and cut off. It needs root for a private network.
 //!
 //! `SHARD_MOVES` is the number of moves that must complete, and `SHARD_SEED` repeats a run's choices. `SHARD_SERVER` names another server, such
-//! as `valkey-9.1.2`. With `SHARD_STOCK=1`, a stock Redis Cluster gets the same load and the same kinds of fault. The test only prints that
-//! cluster's results.
+//! as `valkey-9.1.2`. With `SHARD_STOCK=1`, a stock Redis Cluster gets the same load and the same kinds of fault, but no reads at replicas.
+//! The test only prints that cluster's results.
 
 mod dataset;
 mod faults;
@@ -196,18 +196,22 @@ async fn check_redoubt(mut run: Run) {
             run.load.jobs.has_modules = true;
         }
     }
+    run.load.reads_at_replicas = true;
     let mut dataset = dataset::start(options).await;
     let ports = Vec::from_iter(dataset.cells.iter().map(|cell| cell.port));
     let counts = run.perform(&mut dataset, &ports).await.unwrap();
     let module_kinds = ["vectors", "filter"]
         .into_iter()
         .filter(|_| run.load.jobs.has_modules);
-    for kind in ["writes", "reads", "deletions", "appends", "done"]
+    for kind in ["writes", "reads", "READONLY reads", "deletions", "appends", "done"]
         .into_iter()
         .chain(module_kinds)
     {
         assert!(run.load.outcomes()[kind] >= run.moves, "too few {kind}");
     }
+    let reads_by_standbys = dataset::reads_by_standbys(&dataset).await;
+    println!("{}: standbys answered at least {reads_by_standbys} reads themselves", run.name);
+    assert!(reads_by_standbys >= run.moves, "too few reads by standbys");
     for is_rebuilt in [false, true] {
         if is_rebuilt {
             for cell in &mut dataset.cells {
@@ -218,6 +222,9 @@ async fn check_redoubt(mut run: Run) {
             for shard in 1..=SHARDS {
                 dataset.cell(shard, 1).start().await;
             }
+            // A cell answers reads as a standby before it takes over, so wait until each accepts writes.
+            let started = Vec::from_iter((1..=SHARDS).map(|shard| dataset.cell(shard, 1).port));
+            run.load.time_until_served(&started, TIMEOUT).await;
         }
         let mut stored_keys = 0;
         dataset.wait_until_serving().await;

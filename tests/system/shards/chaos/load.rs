@@ -3,6 +3,8 @@
 //! Each slot has three kinds of key. All clients write and read its *register*, and append unique values to its *list*. A *private key*
 //! belongs to one client, which sets it once and may delete it once.
 
+mod replica_reads;
+
 use super::jobs::Jobs;
 use redis::ErrorKind;
 use redoubt_shards::slot_of;
@@ -46,6 +48,8 @@ pub(super) struct Load {
     /// Half of the commands go to these slots.
     pub(super) moving: RefCell<Range<u16>>,
     pub(super) is_done: Cell<bool>,
+    /// Whether each port also has a client that reads after `READONLY`. A stock replica may answer such reads with old data.
+    pub(super) reads_at_replicas: bool,
     pub(super) jobs: Jobs,
     /// Orders all calls and returns, and supplies unique values.
     clock: Cell<u64>,
@@ -68,6 +72,7 @@ impl Load {
             biased;
             _ = futures_util::future::join_all(clients) => {}
             () = self.jobs.run(ports, seed, || self.moving.borrow().start) => {}
+            () = self.read_at_replicas(ports, seed), if self.reads_at_replicas => {}
         }
     }
 
@@ -91,9 +96,7 @@ impl Load {
     async fn run_client(&self, mut client: ClusterClient, mut random: Random) {
         let mut private_keys = BTreeMap::<u16, (Vec<String>, Vec<String>)>::new();
         while !self.is_done.get() {
-            let moving = Some(self.moving.borrow().clone()).filter(|it| !it.is_empty() && random.percent(50));
-            let slots = moving.unwrap_or_else(|| random_slots(&mut random));
-            let (slot, value) = (slots.start + random.index(slots.len()) as u16, self.tick());
+            let (slot, value) = (self.random_slot(&mut random), self.tick());
             let (live, deleted) = private_keys.entry(slot).or_default();
             let (key, action) = match random.below(12) {
                 0 | 1 => (key_in_slot(slot, "register"), Some(Write(value))),
@@ -123,6 +126,12 @@ impl Load {
             }
             random.pause(1, 12).await;
         }
+    }
+
+    fn random_slot(&self, random: &mut Random) -> u16 {
+        let moving = Some(self.moving.borrow().clone()).filter(|it| !it.is_empty() && random.percent(50));
+        let slots = moving.unwrap_or_else(|| random_slots(random));
+        slots.start + random.index(slots.len()) as u16
     }
 
     /// Performs and records an action. The reply replaces the value of a `Read`.

@@ -15,6 +15,7 @@ mod instances;
 mod kubernetes;
 mod lab;
 mod members;
+mod read_replicas;
 mod shards;
 mod store;
 mod vip;

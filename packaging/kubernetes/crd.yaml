@@ -66,7 +66,7 @@ spec:
                   properties:
                     name: {type: string, maxLength: 40, pattern: *name}
                     containers:
-                      description: The number of Pods. A lower number deletes the last Pods with their volumes.
+                      description: The number of Pods, without the read replicas. A lower number deletes the last Pods with their volumes.
                       type: integer
                       minimum: 0
                       maximum: 1000
@@ -78,7 +78,7 @@ spec:
                         port: {type: integer, minimum: 1, maximum: 65535}
                         config:
                           description: >-
-                            Further lines of redis.conf. For older operators, the lines `redoubt-KEY VALUE` repeat the keys from version to shard.
+                            Further lines of redis.conf. For older operators, the lines `redoubt-KEY VALUE` repeat the keys from version to readPort.
                             If a key and its line differ, the key counts.
                           type: array
                           items: {type: string}
@@ -112,6 +112,16 @@ spec:
                         shard:
                           description: Whether the cells serve one shard of a dataset. Each shard has its own resource.
                           type: boolean
+                        readReplicas:
+                          description: The number of further Pods, whose cells serve current reads and never take over.
+                          type: integer
+                          minimum: 0
+                          maximum: 1000
+                        readPort:
+                          description: The Pod's port on which a read replica serves reads. The default is port + 5. A shard has none.
+                          type: integer
+                          minimum: 1
+                          maximum: 65535
                         secret:
                           description: The Secret whose key `password` holds the password.
                           type: string
@@ -159,7 +169,10 @@ spec:
                 type: {type: string, enum: [cell, plain]}
                 phase: {type: string, enum: [Pending, Ready, Outdated, Removing, Failed]}
                 ready:
-                  description: The number of Pods that are ready.
+                  description: The number of Pods that are ready, without the read replicas.
+                  type: integer
+                readyReadReplicas:
+                  description: The number of read replicas that are ready.
                   type: integer
                 declared:
                   description: The instance's keys on which only the operator acts, as they are in effect. Change them in the declaration.
@@ -171,6 +184,10 @@ spec:
                         master: {description: The cluster in which the master belongs., type: string}
                         containers:
                           description: The number of containers in each cluster.
+                          type: object
+                          additionalProperties: {type: integer}
+                        readReplicas:
+                          description: The number of read replicas in each cluster that has any.
                           type: object
                           additionalProperties: {type: integer}
                     pause: {type: boolean}

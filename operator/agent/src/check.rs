@@ -23,7 +23,7 @@ const OWNED_ETCD: &str = "data-dir wal-dir config-file";
 /// Checks the description of a workload. `others` are the workloads that the host already has.
 pub(crate) fn check(host: &Host, workload: &ParsedWorkload, others: &[ParsedWorkload]) -> Result<(), String> {
     check_name(&workload.name)?;
-    let count = workload.containers;
+    let count = workload.containers.saturating_add(workload.read_replicas());
     if count != 1 {
         return Err(format!(
             "a host runs only one container per instance or node, not {count}"
@@ -84,6 +84,7 @@ fn ports(workload: &ParsedWorkload) -> Vec<u32> {
     let (first, sentinel) = (u32::from(server.port), workload.options().sentinel_port);
     (first..first + u32::from(count))
         .chain(sentinel.map(u32::from))
+        .chain(workload.options().stale_reads_port(server.port).map(u32::from))
         .collect()
 }
 

@@ -118,6 +118,7 @@ pub(crate) fn render(host: &Host, workload: &ParsedWorkload) -> Rendering {
         rendering: Rendering::default(),
     };
     match &workload.kind {
+        Kind::Cell(cell) if workload.read_replicas() > 0 => renderer.add_read_replica(cell),
         Kind::Cell(cell) => renderer.add_cell(cell),
         Kind::Plain(server) => renderer.add_plain_server(server),
         Kind::Node(node) => {
@@ -218,6 +219,14 @@ impl Renderer<'_> {
         self.add_program(Role::Proxy, &agent_settings, &cell.proxy);
     }
 
+    fn add_read_replica(&mut self, cell: &Cell) {
+        let (options, client_ip) = (self.options, self.client_ip(&cell.server));
+        self.add_cell(&options.read_replica(cell, |port| SocketAddr::new(client_ip, port).to_string()));
+        if let Some(port) = options.stale_reads_port(cell.server.port) {
+            self.rendering.address = Some(SocketAddr::new(self.host.ip, port).to_string());
+        }
+    }
+
     fn add_plain_server(&mut self, server: &Server) {
         let bind = match self.client_ip(server) {
             // The server's IPv6 sockets take no IPv4 connections.
@@ -278,9 +287,9 @@ impl Renderer<'_> {
         let flags = agent_settings.iter().copied().chain(zone_flag).chain(extra_flags);
         let mut command = vec![self.host.programs[&role].clone()];
         command.extend(flags.filter_map(|flag| match flag {
-            // A description can set only one flag that takes no value: `--proxy-protocol`.
-            ("proxy-protocol", "true") => Some("--proxy-protocol".to_owned()),
-            ("proxy-protocol", "false") => None,
+            // These are the only flags without a value that a description can set.
+            (key @ ("proxy-protocol" | "follow-leader"), "true") => Some(format!("--{key}")),
+            ("proxy-protocol" | "follow-leader", "false") => None,
             (key, value) => Some(format!("--{key}={value}")),
         }));
         let config = Vec::new();

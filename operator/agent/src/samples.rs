@@ -1,7 +1,7 @@
 //! Builds hosts and descriptions for unit tests.
 
 use crate::render::{Host, Role};
-use redoubt_workload::ParsedWorkload;
+use redoubt_workload::{ParsedWorkload, Workload};
 use serde_json::{Value, json};
 
 pub(crate) fn host(ip: &str) -> Host {
@@ -36,4 +36,14 @@ pub(crate) fn workload(kind: &str, changes: Value) -> ParsedWorkload {
     // The same fields serve for every kind of workload, because each kind ignores the fields that belong to other kinds.
     fields["server"] = fields.clone();
     serde_json::from_value(json!({ "name": "w", "containers": 1, kind: fields })).unwrap()
+}
+
+/// Returns a read replica named `w`. `options` are further options, such as `shard true`.
+pub(crate) fn read_replica(options: &[&str]) -> ParsedWorkload {
+    let options = options.iter().chain(&["read-replicas 1"]);
+    let config = Vec::from_iter(options.map(|option| format!("redoubt-{option}")));
+    let proxy = json!({ "stale-reads": "0.0.0.0:1", "stale-reads-max-ms": "1s" });
+    let mut replica = Workload::from(workload("cell", json!({ "config": config, "proxy": proxy })));
+    replica.containers = 0;
+    replica.try_into().unwrap()
 }

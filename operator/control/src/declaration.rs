@@ -1,6 +1,7 @@
 //! Defines the declaration: the clusters, rules and instances that the user asks for.
 
 mod capacity;
+mod counts;
 mod file;
 mod instance;
 mod parse;
@@ -9,6 +10,7 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use counts::Counts;
 pub(crate) use file::{read, watch};
 pub(crate) use instance::{Limit, RestoreSource};
 pub(crate) use parse::parse;
@@ -18,7 +20,7 @@ pub(crate) use shards::{SHARDS_KEY_IS_FIXED, split_name};
 use redoubt_config::size_shown;
 use redoubt_kubernetes::KubernetesConfig;
 use redoubt_types::Quota;
-use redoubt_workload::{Cell, Kind, Server, Settings, Workload};
+use redoubt_workload::{Cell, Kind, Options, Server, Settings, Workload};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -65,8 +67,14 @@ pub(crate) struct Instance {
     pub(crate) name: String,
     /// The cluster in which the master should normally run.
     pub(crate) home: String,
-    /// The number of containers in each cluster.
+    /// The number of containers in each cluster, without the read replicas.
     pub(crate) containers: BTreeMap<String, u32>,
+    /// The number of read replicas in each cluster that has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) read_replicas: BTreeMap<String, u32>,
+    /// The read replicas' port for reads, if it is declared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) read_port: Option<u16>,
     pub(crate) journal: bool,
     pub(crate) server: DeclaredServer,
     pub(crate) proxy: Settings,
@@ -95,11 +103,19 @@ pub(crate) struct Instance {
 
 impl Instance {
     /// Returns the workload that one site is asked to run.
-    pub(crate) fn workload(&self, containers: u32, endpoints: &[String]) -> Workload {
+    pub(crate) fn workload(&self, counts: Counts, endpoints: &[String]) -> Workload {
+        let declared = DeclaredServer {
+            options: self.site_options(counts),
+            ..self.server.clone()
+        };
         let mut server = Server {
             endpoints: endpoints.to_vec(),
-            ..self.server.clone().into()
+            ..declared.into()
         };
+        if counts.has_only_read_replicas() {
+            // The virtual IPs follow the master, which never runs on this site.
+            server.addresses.clear();
+        }
         if self.restore.is_some() {
             // The journal does not say which modules and databases the restored data needs. A server that lacks one must stop. Otherwise it
             // would skip those keys, and could serve the rest after a restart.
@@ -122,9 +138,30 @@ impl Instance {
         };
         Workload {
             name: self.name.clone(),
-            containers,
+            containers: counts.containers,
             kind,
         }
+    }
+
+    /// Returns the options of one site. A site without read replicas learns nothing about those of other sites.
+    pub(crate) fn site_options(&self, counts: Counts) -> Options {
+        let mut options = self.server.options.clone();
+        if counts.read_replicas > 0 {
+            (options.read_replicas, options.read_port) = (Some(counts.read_replicas), self.read_port);
+        }
+        options
+    }
+
+    /// Returns each cluster of the instance's rule, with its numbers.
+    pub(crate) fn cluster_counts(&self) -> impl Iterator<Item = (&String, Counts)> {
+        self.containers.iter().map(move |(cluster, &containers)| {
+            let read_replicas = self.read_replicas.get(cluster).copied().unwrap_or(0);
+            let counts = Counts {
+                containers,
+                read_replicas,
+            };
+            (cluster, counts)
+        })
     }
 
     /// Returns a text that distinguishes this instance's plain servers (servers without a journal) from any other server at their address.
@@ -139,8 +176,12 @@ impl Instance {
             source.archive = source.archive.as_deref().map(redoubt_security::redact);
             without_nulls(json!(source))
         });
+        let mut rule = json!({ "master": self.home, "containers": self.containers });
+        if !self.read_replicas.is_empty() {
+            rule["readReplicas"] = json!(self.read_replicas);
+        }
         without_nulls(json!({
-            "rule": { "master": self.home, "containers": self.containers },
+            "rule": rule,
             "pause": self.pause,
             "delete": self.delete,
             "upgradeFrom": self.upgrade_from,

@@ -103,6 +103,8 @@ pub(crate) struct ObservedContainer {
     pub(crate) report: Container,
     /// Whether `report` is current. It is false while the site does not answer.
     pub(crate) is_reported: bool,
+    /// Whether the site runs the container as a read replica, which never takes over.
+    pub(crate) is_read_replica: bool,
     pub(crate) role: Role,
     /// The time since the last change of the role, the status or the incarnation, or since an address problem appeared or disappeared.
     pub(crate) unchanged_for: Duration,
@@ -115,11 +117,11 @@ pub(crate) struct ObservedContainer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Master,
-    /// The container follows the master, and could take over.
+    /// The container follows the master. It could take over, unless it is a read replica.
     Replica {
         offset: u64,
     },
-    /// The container can't take over, but there is no evidence that the container hangs.
+    /// The container can't take over or serve reads, but there is no evidence that the container hangs.
     Unready(String),
     /// The container does not respond.
     Silent(String),

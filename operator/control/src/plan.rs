@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A copy of the data is removed in only two cases. Either the master serves and all remaining containers are healthy, or all data is
-//!   kept elsewhere.
+//!   kept elsewhere. A read replica is no such copy: it is never promoted, and no task for another container waits until it is healthy.
 //! - An instance that may hold data never gets a new journal, because a new journal would empty the instance's servers.
 //! - After a recovery of the journal, no server is stopped until every cell has joined the recovered journal.
 //! - A journal is deleted only when a final base (an exported RDB file) holds all data up to the journal's tail.
@@ -17,6 +17,7 @@ mod deletion;
 mod failover;
 mod inputs;
 mod placement;
+mod read_replicas;
 mod repair;
 mod rollout;
 #[cfg(test)]
@@ -98,6 +99,7 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
     if declared.is_some() {
         plan_quota(&inputs, &mut plan);
         rollout::plan(&inputs, &mut plan);
+        read_replicas::plan(&inputs, &mut plan);
     }
     plan
 }

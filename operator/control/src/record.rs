@@ -5,9 +5,10 @@
 
 mod refusal;
 
-use crate::declaration::{Declaration, Instance};
+use crate::declaration::{Counts, Declaration, Instance};
 use crate::observe::{JournalState, ObservedContainer, ObservedInstance, RestoreState, Role};
 use crate::task::{RecordChange, Target, Task};
+use redoubt_workload::Workload;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,9 @@ pub(crate) struct Record {
     pub(crate) instance: Instance,
     /// The sites that have, or may have, containers of the instance.
     pub(crate) sites: BTreeSet<String>,
+    /// Those of `sites` that run only read replicas. The placement needs to know this of a host that does not answer.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) read_replica_sites: BTreeSet<String>,
     /// The sites where a delayed request to remove containers may still arrive. A new deployment to such a site takes the site out of this
     /// set. After the deployment, the site refuses the delayed request, because that request's token is older than the deployment's token.
     pub(crate) condemned: BTreeSet<String>,
@@ -78,6 +82,7 @@ impl Record {
             holds_data: instance.as_shard().is_some(),
             instance,
             sites: BTreeSet::new(),
+            read_replica_sites: BTreeSet::new(),
             condemned: BTreeSet::new(),
             strangers: BTreeSet::new(),
             cluster: None,
@@ -195,6 +200,9 @@ impl Record {
                     self.strangers.insert(name.clone());
                 }
             }
+            if let Some(deployed) = site.deployed().filter(|deployed| !deployed.removing) {
+                self.note_workload(name, &deployed.workload);
+            }
             let mut containers = observed.containers.iter().filter(|item| item.site == *name);
             let has_no_own_data = |container: &ObservedContainer| {
                 container.is_replica() || container.loaded_state().is_some_and(|probe| probe.keys == 0)
@@ -207,12 +215,25 @@ impl Record {
         self.strangers
             .retain(|site| self.sites.contains(site) && Some(site) != master);
         self.condemned.retain(|site| self.sites.contains(site));
+        self.read_replica_sites.retain(|site| self.sites.contains(site));
+    }
+
+    /// Records whether the workload that `site` has, or may have, consists only of read replicas.
+    fn note_workload(&mut self, site: &str, workload: &Workload) {
+        if Counts::of(workload).has_only_read_replicas() {
+            self.read_replica_sites.insert(site.to_owned());
+        } else {
+            self.read_replica_sites.remove(site);
+        }
     }
 
     /// Records the possible effects of a task before it runs.
     pub(crate) fn begin_task(&mut self, task: &Task) {
         match task {
-            Task::Deploy { site, .. } => drop(self.sites.insert(site.clone())),
+            Task::Deploy { site, workload } => {
+                self.sites.insert(site.clone());
+                self.note_workload(site, workload);
+            }
             Task::Shrink { site, .. } | Task::Remove { site } => drop(self.condemned.insert(site.clone())),
             Task::Failover { .. } => self.holds_data = true,
             Task::ExportServer { master } => drop(self.frozen.insert(master.container.clone())),

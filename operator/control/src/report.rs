@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::flags::Output;
-use crate::observe::Observer;
+use crate::observe::{ObservedContainer, ObservedInstance, Observer};
 use crate::perform::settings_refusal;
 use crate::plan::{Change, Interruption, changes};
 use crate::quorum;
@@ -67,6 +67,15 @@ struct InstanceMaster {
     handover: bool,
     /// Whether the master must restart, while no replica can take over.
     outage: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    read_replicas: Vec<ReadReplica>,
+}
+
+#[derive(Serialize)]
+struct ReadReplica {
+    name: String,
+    /// Where clients send reads.
+    address: Option<String>,
 }
 
 /// Returns the output of `plan`, and whether everything is as declared.
@@ -151,6 +160,7 @@ async fn plan_instances(
             address: master.and_then(|master| master.address.clone()),
             handover: changes.interruption == Some(Interruption::Handover),
             outage: changes.interruption == Some(Interruption::Restart),
+            read_replicas: read_replicas(&observed),
         });
     }
     let checks = deployments
@@ -162,6 +172,15 @@ async fn plan_instances(
         }
     }
     Ok(())
+}
+
+fn read_replicas(observed: &ObservedInstance) -> Vec<ReadReplica> {
+    let all = observed.containers.iter();
+    let describe = |container: &ObservedContainer| ReadReplica {
+        name: container.name().to_owned(),
+        address: container.report.address.clone(),
+    };
+    all.filter(|container| container.is_read_replica).map(describe).collect()
 }
 
 /// Returns a record for each declared instance that is new. Adds the plans of the datasets to `report`.
@@ -234,6 +253,12 @@ impl Report {
             Some(format!("{}: the master is {master} at {address}", instance.name))
         });
         let mut lines: Vec<_> = masters.collect();
+        for instance in &self.instances {
+            lines.extend(instance.read_replicas.iter().filter_map(|replica| {
+                let (name, address) = (&replica.name, replica.address.as_ref()?);
+                Some(format!("{}: the read replica {name} is at {address}", instance.name))
+            }));
+        }
         for ChangedSetting { subject, change } in &self.changes {
             let [old, new] = [&change.old, &change.new].map(|value| value.as_deref().unwrap_or("(not set)"));
             lines.push(format!("{subject}: change: {}: {old} -> {new}", change.setting));

@@ -1,6 +1,6 @@
 //! Defines the tasks of an instance. Each task is idempotent, so the next operator can repeat a task that was interrupted.
 
-use crate::declaration::RestoreSource;
+use crate::declaration::{Counts, RestoreSource};
 use crate::observe::{JournalState, ObservedContainer, ObservedInstance, SiteState};
 use crate::record::LastBase;
 use redoubt_config::size_shown;
@@ -22,7 +22,7 @@ pub(crate) enum Task {
         site: String,
         workload: Workload,
     },
-    /// Reduces the number of containers on a site.
+    /// Reduces the number of containers or read replicas on a site.
     Shrink {
         site: String,
         workload: Workload,
@@ -260,10 +260,9 @@ impl fmt::Display for Task {
                     .map(|limit| limit.map_or("none".to_owned(), size_shown));
                 write!(f, "set the disk quota to {disk}, and the rate quota to {rate}")
             }
-            Task::Deploy { site, workload } | Task::Shrink { site, workload } => match workload.containers {
-                1 => write!(f, "deploy 1 container to {site}"),
-                count => write!(f, "deploy {count} containers to {site}"),
-            },
+            Task::Deploy { site, workload } | Task::Shrink { site, workload } => {
+                write!(f, "deploy {} to {site}", Counts::of(workload))
+            }
             Task::Revive { site } => write!(f, "start the ended processes on {site}"),
             Task::Restart(restart) => write!(f, "restart {}", restart.container),
             Task::Failover { from: Some(from), to } | Task::Handover { from, to }

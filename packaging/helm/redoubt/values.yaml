@@ -61,6 +61,8 @@ cells:
   enabled: true
   # One serves, the others stand by.
   count: 2
+  # Further cells that serve current reads and never take over. They have the settings below, and the Service of readService.
+  readReplicas: 0
   # The Secret whose key `password` the servers and replays require. The value must have no final newline and no byte order mark.
   # Without it, every pod of the cluster may use the data, and `redoubt status` warns.
   passwordSecret: ""
@@ -100,6 +102,12 @@ cells:
 
 # The Service that applications connect to. Any cell that is ready takes their connections.
 service:
+  type: ClusterIP
+  port: 6379
+  annotations: {}
+
+# The Service of the read replicas, if there are any. Its name ends in -reads.
+readService:
   type: ClusterIP
   port: 6379
   annotations: {}

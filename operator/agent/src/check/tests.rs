@@ -1,5 +1,5 @@
 use super::*;
-use crate::samples::{tls_host, workload};
+use crate::samples::{read_replica, tls_host, workload};
 use serde_json::json;
 
 #[test]
@@ -16,6 +16,7 @@ fn a_description_is_accepted_or_refused_with_the_reason() {
         ("cell",  json!({ "port": 6995 }), "accepted"),
         ("cell",  json!({ "port": 6996 }), "port 7000 belongs to carts"),
         ("plain", json!({ "port": 7004 }), "port 7004 belongs to carts"),
+        ("cell",  json!({ "config": ["redoubt-read-replicas 1"] }), "only one container"),
         ("cell",  json!({ "endpoints": [] }), "needs the journal's endpoints"),
         ("cell",  json!({ "endpoints": ["j:1\n"] }), "white space"),
         ("plain", json!({ "secret": "../key" }), "not a valid name"),
@@ -44,4 +45,14 @@ fn a_description_is_accepted_or_refused_with_the_reason() {
             "{kind} {changes}: {outcome}"
         );
     }
+}
+
+#[test]
+fn a_read_replica_also_needs_its_port_for_reads() {
+    let mut neighbour = redoubt_workload::Workload::from(workload("cell", json!({ "port": 6384 })));
+    neighbour.name = "carts".to_owned();
+    let others = [neighbour.try_into().unwrap()];
+    let refusal = check(&tls_host(), &read_replica(&[]), &others).unwrap_err();
+    assert!(refusal.contains("port 6384 belongs to carts"), "{refusal}");
+    assert_eq!(check(&tls_host(), &read_replica(&["read-port 7000"]), &others), Ok(()));
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::flags::Flags;
-use crate::samples::{host, tls_host, workload};
+use crate::samples::{host, read_replica, tls_host, workload};
 use clap::Parser;
 use serde_json::{Value, json};
 
@@ -82,6 +82,26 @@ fn proxies_and_nodes_get_the_agents_zone_unless_they_have_their_own() {
     for (kind, changes, expected) in rows {
         assert_eq!(zones(&["--zone=east"], kind, changes), expected, "{kind}");
         assert_eq!(zones(&[], kind, json!({})), "", "{kind}");
+    }
+}
+
+#[test]
+fn a_read_replica_never_takes_over_and_serves_current_reads() {
+    #[rustfmt::skip]
+    let rows: [(&[&str], &str, &str); 4] = [
+        (&[],                 "10.0.0.1:6384", "--stale-reads=10.0.0.1:6384 --stale-reads-max-ms=0 --takeover=never"),
+        (&["read-port 7000"], "10.0.0.1:7000", "--stale-reads=10.0.0.1:7000 --stale-reads-max-ms=0 --takeover=never"),
+        (&["tls-secret t"],   "10.0.0.1:6384", "--stale-reads-max-ms=0 --stale-reads-tls-listen=10.0.0.1:6384 --takeover=never"),
+        (&["shard true"],     "10.0.0.1:6379", "--takeover=never"),
+    ];
+    for (options, address, expected) in rows {
+        let rendering = render(&tls_host(), &read_replica(options));
+        let mut flags = rendering.processes[&Role::Proxy].command.clone();
+        flags.retain(|flag| flag.starts_with("--stale-reads") || flag.starts_with("--takeover"));
+        assert_eq!(flags.join(" "), expected);
+        assert_eq!(rendering.address.as_deref(), Some(address));
+        let replay = &rendering.processes[&Role::Replay].command;
+        assert!(replay.contains(&"--follow-leader".to_owned()), "{replay:?}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks that each instance has enough hosts, and that no address or port is used twice. The checks use maps, so they are fast even for a
 //! large declaration.
 
-use super::{DeclaredSite, Instance, SiteAccess};
+use super::{Counts, DeclaredSite, Instance, SiteAccess};
 use redoubt_kubernetes::KubernetesConfig;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -51,13 +51,13 @@ impl Capacity {
                 return Err(format!("instance {other} has the address {} too", address.ip));
             }
         }
-        for (name, count) in &instance.containers {
+        for (name, counts) in instance.cluster_counts() {
             let cluster = self.clusters.get_mut(name);
             let cluster = cluster.ok_or_else(|| {
                 format!("its placement rule names the cluster {name}, which is not declared")
             })?;
             if !cluster.is_kubernetes {
-                cluster.add_to_hosts(name, instance, *count)?;
+                cluster.add_to_hosts(name, instance, counts)?;
             } else if !instance.server.addresses.is_empty() {
                 return Err(format!(
                     "the setting `addresses` works only on hosts; in the Kubernetes cluster {name}, clients use a Service"
@@ -69,7 +69,8 @@ impl Capacity {
 }
 
 impl Cluster {
-    fn add_to_hosts(&mut self, name: &str, instance: &Instance, count: u32) -> Result<(), String> {
+    fn add_to_hosts(&mut self, name: &str, instance: &Instance, counts: Counts) -> Result<(), String> {
+        let count = counts.total();
         if self.hosts < count as usize && !instance.delete {
             return Err(format!(
                 "it needs {count} hosts in {name}, but that cluster has only {} (drained hosts do not count)",
@@ -99,6 +100,14 @@ impl Cluster {
                 let unit = instance.shards.map_or("a cell", |_| "each shard");
                 return Err(format!(
                     "instance {other} uses port {port} too; {unit} takes {ports} ports in a row"
+                ));
+            }
+        }
+        if let Some(port) = instance.site_options(counts).stale_reads_port(first) {
+            let name = &instance.name;
+            if let Some(other) = self.ports.insert(port, format!("{name} (`read-port`)")) {
+                return Err(format!(
+                    "instance {other} uses port {port} too: give the read replicas another one with `read-port`"
                 ));
             }
         }

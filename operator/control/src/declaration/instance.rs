@@ -1,6 +1,6 @@
 //! Parses and checks one table `[instances.NAME]` of the declaration.
 
-use super::{DeclaredServer, Instance};
+use super::{Counts, DeclaredServer, Instance};
 use bytesize::ByteSize;
 use redoubt_config::size_shown;
 use redoubt_types::{JournalName, Quota};
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// The maximum number of containers of an instance. A journal's leader tracks at most 64 cells. The limit is half of that, because an
+/// The maximum number of containers and read replicas of an instance. A journal's leader tracks at most 64 cells. The limit is half of that, because an
 /// instance has twice as many cells as usual while its containers move.
 const CONTAINERS_MAX: u32 = 32;
 
@@ -39,6 +39,8 @@ enum Spread {
 pub(super) struct InstanceTable {
     rule: Option<String>,
     containers: Option<u32>,
+    read_replicas: u32,
+    read_port: Option<u16>,
     shards: Option<u32>,
     port: Option<u16>,
     addresses: Vec<String>,
@@ -142,6 +144,9 @@ pub(super) fn instance(
             "`containers` must be 1 to {CONTAINERS_MAX}; to remove the instance, set `delete = true`"
         ));
     }
+    check_read_replicas(&table, count)?;
+    let mut read_replicas = spread(rule, table.read_replicas)?;
+    read_replicas.retain(|_, count| *count > 0);
     let port = table.port.unwrap_or(6379);
     if port == 0 || port.checked_add(Cell::PORTS).is_none() {
         return Err(format!("port must be 1 to {}", u16::MAX - Cell::PORTS));
@@ -166,10 +171,12 @@ pub(super) fn instance(
     let explain = |why: String| format!("upgrade-from: {why}");
     let upgrade_from = table.upgrade_from.as_deref().map(str::parse::<Version>);
     let upgrade_from = upgrade_from.transpose().map_err(explain)?;
-    Ok(Instance {
+    let instance = Instance {
         name: name.to_owned(),
         home: rule.master.clone(),
         containers: spread(rule, count)?,
+        read_replicas,
+        read_port: table.read_port,
         journal,
         server,
         proxy,
@@ -185,10 +192,41 @@ pub(super) fn instance(
         restore: table.restore,
         delete: table.delete,
         shards: table.shards,
-    })
+    };
+    check_read_port(&instance).map(|()| instance)
 }
 
-/// The number of containers in each cluster of the rule.
+/// Checks that the read replicas' port for reads is none of their other ports.
+fn check_read_port(instance: &Instance) -> Result<(), String> {
+    let (first, options) = (instance.server.port, instance.site_options(Counts::ONE_READ_REPLICA));
+    let is_taken = |port: &u16| (first..first + Cell::PORTS).contains(port) || options.sentinel_port == Some(*port);
+    match options.stale_reads_port(first).filter(is_taken) {
+        Some(port) if !instance.read_replicas.is_empty() => Err(format!(
+            "its read replicas can't serve reads on port {port}, which its cells use: set `read-port` to a free port"
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn check_read_replicas(table: &InstanceTable, containers: u32) -> Result<(), String> {
+    if table.read_replicas > CONTAINERS_MAX - containers {
+        return Err(format!(
+            "`containers` and `read-replicas` together can be at most {CONTAINERS_MAX}"
+        ));
+    }
+    if table.proxy.contains_key("takeover") {
+        return Err("proxy.takeover would apply to all cells: set `read-replicas` instead".to_owned());
+    }
+    match table.read_port {
+        Some(0) => Err("`read-port` must be 1 to 65535".to_owned()),
+        Some(_) if table.shards.is_some() => {
+            Err("an instance with shards can't have `read-port`, because its client ports serve the reads".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Divides `count` among the clusters of the rule.
 fn spread(rule: &Rule, count: u32) -> Result<BTreeMap<String, u32>, String> {
     let clusters: Vec<_> = [&rule.master].into_iter().chain(&rule.replicas).collect();
     if BTreeSet::from_iter(&clusters).len() < clusters.len() {
@@ -227,6 +265,8 @@ fn settings(table: &toml::Table) -> Result<Settings, String> {
 fn key_that_needs_a_journal(table: &InstanceTable) -> Option<&'static str> {
     let keys = [
         ("shards", table.shards.is_some()),
+        ("read-replicas", table.read_replicas > 0),
+        ("read-port", table.read_port.is_some()),
         ("tls-secret", table.tls_secret.is_some()),
         ("sentinel-port", table.sentinel_port.is_some()),
         ("archive", table.archive.is_some()),

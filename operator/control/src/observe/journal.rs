@@ -11,7 +11,7 @@ use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::warning::Topic;
 use redoubt_types::{Epoch, ServerCondition, Vitals};
 use redoubt_verdict::product_and_version;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const DESCRIBE_DEADLINE: Duration = Duration::from_secs(2);
@@ -27,6 +27,8 @@ pub(super) struct JournalView {
     /// The product and version of each cell's server.
     pub(super) versions: BTreeMap<String, String>,
     roles: BTreeMap<String, Role>,
+    /// The cells that report themselves as read replicas.
+    read_replicas: BTreeSet<String>,
 }
 
 impl JournalView {
@@ -38,12 +40,17 @@ impl JournalView {
             data_version: None,
             versions: BTreeMap::new(),
             roles: BTreeMap::new(),
+            read_replicas: BTreeSet::new(),
         }
     }
 
-    pub(super) fn role(&self, cell: &str) -> Role {
+    /// Returns a cell's role. `is_read_replica` says what the cell's site was asked to run.
+    pub(super) fn role(&self, cell: &str, is_read_replica: bool) -> Role {
         match &self.journal {
             JournalState::Found(_) => match self.roles.get(cell) {
+                Some(Role::Replica { .. }) if !is_read_replica && self.read_replicas.contains(cell) => {
+                    Role::Unready("it should be a standby, but its proxy runs with `--takeover never`".to_owned())
+                }
                 Some(role) => role.clone(),
                 None => Role::Silent("its proxy does not report to the journal".to_owned()),
             },
@@ -122,6 +129,8 @@ impl JournalReader {
             roles.insert(name.clone(), role_of_writer(&status, vitals, name));
         }
         let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
+        let read_replicas = fresh.clone().filter(|(cell, _)| cell.details(vitals).is_read_replica);
+        let read_replicas = read_replicas.map(|(cell, _)| cell.name.clone()).collect();
         let versions = fresh.filter_map(|(cell, _)| {
             Some((cell.name.clone(), ServerCapabilities::parse(&cell.server)?.name()))
         });
@@ -139,6 +148,7 @@ impl JournalReader {
                 reporting_cells,
             }),
             roles,
+            read_replicas,
         })
     }
 }
@@ -202,11 +212,10 @@ fn roles(status: &NodeStatus, vitals: Option<&Vitals>) -> BTreeMap<String, Role>
     let roles = fresh.map(|(cell, _)| {
         let mut replays = status.replicas.iter();
         let has_replay = replays.any(|(replay, _, age)| *replay == cell.name && *age < REPORT_AGE_MAX);
-        let will_answer = matches!(
-            cell.details(vitals).server,
-            ServerCondition::Loading | ServerCondition::Busy
-        );
-        let role = match (has_replay && !cell.server.is_empty(), cell.unfit.is_empty()) {
+        let details = cell.details(vitals);
+        let will_answer = matches!(details.server, ServerCondition::Loading | ServerCondition::Busy);
+        let is_well = details.fault(&cell.unfit).is_none();
+        let role = match (has_replay && !cell.server.is_empty(), is_well) {
             _ if will_answer => Role::Unready(cell.unfit.clone()),
             (true, true) => Role::Replica {
                 offset: cell.offset.get(),

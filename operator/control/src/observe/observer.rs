@@ -29,8 +29,8 @@ pub(crate) struct Observer {
     servers: Servers,
     /// A poller for each plain server (a server without a journal), by address.
     probes: BTreeMap<String, Poller<ProbeReply>>,
-    /// Each site's containers as it last reported them.
-    known_containers: BTreeMap<String, Vec<Container>>,
+    /// Each site's containers as it last reported them, each with whether it is a read replica.
+    known_containers: BTreeMap<String, Vec<(Container, bool)>>,
     site_timers: StateTimers<bool>,
     container_timers: StateTimers<(Discriminant<Role>, Discriminant<Status>, String, bool)>,
 }
@@ -102,7 +102,7 @@ impl Observer {
                     JournalView::without_cells(JournalState::Unavailable(why.to_string()))
                 });
                 for container in &mut containers {
-                    container.role = view.role(container.name());
+                    container.role = view.role(container.name(), container.is_read_replica);
                     container.version = view.versions.get(container.name()).cloned();
                 }
                 view
@@ -162,8 +162,9 @@ impl Observer {
         });
         for (name, site) in sites {
             if let Some(deployed) = site.deployed().filter(|deployed| !deployed.removing) {
-                self.known_containers
-                    .insert(name.clone(), deployed.containers.clone());
+                let is_read_replica = (0_u32..).map(|index| index >= deployed.workload.containers);
+                let containers = deployed.containers.iter().cloned().zip(is_read_replica);
+                self.known_containers.insert(name.clone(), containers.collect());
             }
         }
         // If the recorded master's site does not answer, list the master anyway. The master may still be serving, even on a host that is no
@@ -173,7 +174,7 @@ impl Observer {
             self.known_containers
                 .entry(master.site.clone())
                 .or_insert_with(|| {
-                    vec![Container {
+                    let container = Container {
                         name: master.container.clone(),
                         incarnation: String::new(),
                         address: master.address.clone(),
@@ -183,15 +184,17 @@ impl Observer {
                         address_problem: None,
                         leaves_addresses: false,
                         is_unready: false,
-                    }]
+                    };
+                    vec![(container, false)]
                 });
         }
         let known = self.known_containers.iter();
         let all = known.flat_map(|(site, containers)| containers.iter().map(move |item| (site, item)));
-        all.map(|(site, container)| ObservedContainer {
+        all.map(|(site, (container, is_read_replica))| ObservedContainer {
             site: site.clone(),
             report: container.clone(),
             is_reported: !is_silent(site),
+            is_read_replica: *is_read_replica,
             role: Role::Silent("the container has no network address".to_owned()),
             unchanged_for: Duration::ZERO,
             version: None,

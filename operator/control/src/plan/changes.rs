@@ -7,7 +7,7 @@ mod tests;
 mod values;
 
 use super::placement::place;
-use crate::declaration::{Declaration, Instance};
+use crate::declaration::{Counts, Declaration, Instance};
 use crate::observe::{ObservedInstance, ObservedSite};
 use crate::record::Record;
 use redoubt_workload::{Kind, Options, Server, Settings};
@@ -50,18 +50,17 @@ pub(crate) fn changes(
         return changes;
     }
     changes.compare("master's cluster", Some(&earlier.home), Some(&instance.home));
-    for (cluster, old, new) in pairs(&earlier.containers, &instance.containers) {
-        let [old, new] = [old, new].map(|count| count.unwrap_or(&0).to_string());
-        changes.compare(&format!("containers in {cluster}"), Some(&old), Some(&new));
-    }
-    let wanted = instance.workload(1, &observed.endpoints).kind;
+    changes.compare_counts("containers", &earlier.containers, &instance.containers);
+    changes.compare_counts("read replicas", &earlier.read_replicas, &instance.read_replicas);
     for site in observed.sites.values() {
         if let Some(deployed) = site.deployed().filter(|deployed| !deployed.removing) {
-            changes.compare_options(site.options.as_ref(), &instance.server.options);
+            let counts = Counts::of(&deployed.workload);
+            let wanted = instance.workload(counts, &observed.endpoints).kind;
+            changes.compare_options(site.options.as_ref(), &instance.site_options(counts));
             changes.compare_kinds(&deployed.workload.kind, &wanted);
         }
     }
-    changes.interruption = interruption(declaration, record, observed, &wanted);
+    changes.interruption = interruption(declaration, record, observed);
     changes
 }
 
@@ -69,17 +68,18 @@ fn interruption(
     declaration: &Declaration,
     record: &Record,
     observed: &ObservedInstance,
-    wanted: &Kind,
 ) -> Option<Interruption> {
     let (instance, master) = (&record.instance, observed.master(record)?);
     declaration.of(instance)?;
     let site = declaration.sites.get(&master.site);
     let is_away = site.is_none_or(|site| site.cluster != instance.home);
-    let moves = !place(declaration, record, observed).contains_key(master.site.as_str())
+    let placed = place(declaration, record, observed);
+    let moves = placed.get(master.site.as_str()).is_none_or(|counts| counts.containers == 0)
         || is_away && declaration.delays.failback_after < Duration::MAX;
     let deployed = observed.sites.get(&master.site).and_then(ObservedSite::deployed);
+    let wanted = instance.workload(Counts::ONE_CONTAINER, &observed.endpoints).kind;
     let restarts = master.report.outdated
-        || deployed.is_some_and(|deployed| needs_restart(&deployed.workload.kind, wanted));
+        || deployed.is_some_and(|deployed| needs_restart(&deployed.workload.kind, &wanted));
     if moves || restarts && instance.container_count() > 1 {
         return Some(Interruption::Handover);
     }
@@ -92,7 +92,12 @@ fn needs_restart(old: &Kind, new: &Kind) -> bool {
     let read_at_start = |server: &Server| {
         let has_ipv6 = server.addresses.iter().any(|address| address.ip.is_ipv6());
         let listener = (server.addresses.is_empty(), has_ipv6);
-        (server.config.clone(), server.secret.clone(), listener)
+        // The options of the read replicas don't affect the other containers of their site.
+        let options = server.parse_options().map(|mut options| {
+            (options.read_replicas, options.read_port) = (None, None);
+            options
+        });
+        (server.directives(), options, server.secret.clone(), listener)
     };
     match (old, new) {
         (Kind::Cell(old), Kind::Cell(new)) => {
@@ -106,6 +111,13 @@ fn needs_restart(old: &Kind, new: &Kind) -> bool {
 }
 
 impl Changes {
+    fn compare_counts(&mut self, what: &str, old: &BTreeMap<String, u32>, new: &BTreeMap<String, u32>) {
+        for (cluster, old, new) in pairs(old, new) {
+            let [old, new] = [old, new].map(|count| count.unwrap_or(&0).to_string());
+            self.compare(&format!("{what} in {cluster}"), Some(&old), Some(&new));
+        }
+    }
+
     fn compare_kinds(&mut self, old: &Kind, new: &Kind) {
         match (old, new) {
             (Kind::Cell(old), Kind::Cell(new)) => {

@@ -1,6 +1,6 @@
 //! Defines a plan, and the inputs that all rules of the planner read.
 
-use crate::declaration::{ActionDelays, Declaration};
+use crate::declaration::{ActionDelays, Counts, Declaration, SiteAccess};
 use crate::observe::{ObservedContainer, ObservedInstance};
 use crate::record::Record;
 use crate::task::Task;
@@ -46,15 +46,22 @@ pub(super) struct PlanInputs<'a> {
     pub(super) delays: ActionDelays,
     pub(super) record: &'a Record,
     pub(super) observed: &'a ObservedInstance,
-    /// The number of containers that each site should have.
-    pub(super) wanted_counts: BTreeMap<&'a str, u32>,
+    /// The numbers of containers and read replicas that each site should have.
+    pub(super) wanted_counts: BTreeMap<&'a str, Counts>,
     /// The container that the record names as the master, or `None` if that container does not serve.
     pub(super) master: Option<&'a ObservedContainer>,
 }
 
 impl<'a> PlanInputs<'a> {
-    pub(super) fn containers(&self) -> std::slice::Iter<'a, ObservedContainer> {
-        self.observed.containers.iter()
+    /// Returns the containers that can be the master. These are all except the read replicas.
+    pub(super) fn containers(&self) -> impl Iterator<Item = &'a ObservedContainer> + use<'a> {
+        let all = self.observed.containers.iter();
+        all.filter(|container| !container.is_read_replica)
+    }
+
+    pub(super) fn read_replicas(&self) -> impl Iterator<Item = &'a ObservedContainer> + use<'a> {
+        let all = self.observed.containers.iter();
+        all.filter(|container| container.is_read_replica)
     }
 
     /// Whether the site is in the cluster where the master belongs.
@@ -63,12 +70,29 @@ impl<'a> PlanInputs<'a> {
         site.is_some_and(|site| site.cluster == self.record.instance.home)
     }
 
-    /// Whether the placement keeps this container.
+    /// Whether the placement keeps this container or read replica.
     pub(super) fn is_wanted(&self, container: &ObservedContainer) -> bool {
         let site = container.site.as_str();
-        let count = self.wanted_counts.get(site).copied().unwrap_or(0) as usize;
-        let mut kept = self.containers().filter(|other| other.site == site).take(count);
-        kept.any(|other| other.name() == container.name())
+        let counts = self.wanted_counts.get(site).copied().unwrap_or_default();
+        let count = match container.is_read_replica {
+            true => counts.read_replicas,
+            false => counts.containers,
+        };
+        let all = self.observed.containers.iter();
+        let alike = all.filter(|other| other.site == site && other.is_read_replica == container.is_read_replica);
+        alike.take(count as usize).any(|other| other.name() == container.name())
+    }
+
+    /// Whether `site` is a host that should change between a read replica and a cell that can take over. Its present cell is removed
+    /// first. So a running cell always has the role that its host reports.
+    pub(super) fn changes_role(&self, site: &str) -> bool {
+        let declared = self.declaration.sites.get(site);
+        let is_host = declared.is_some_and(|declared| matches!(declared.access, SiteAccess::Agent(_)));
+        let has_read_replica = self.record.read_replica_sites.contains(site);
+        let wanted = self.wanted_counts.get(site);
+        is_host
+            && self.record.sites.contains(site)
+            && wanted.is_some_and(|wanted| wanted.has_only_read_replicas() != has_read_replica)
     }
 
     /// Whether the serving cell reports that it serves no client.

@@ -1,6 +1,7 @@
 //! Plans the tasks that create, start and connect containers. None of these tasks removes a working copy of the data.
 
 use super::inputs::{Plan, PlanInputs};
+use crate::declaration::Counts;
 use crate::observe::{JournalState, ObservedContainer, Role, SiteState};
 use crate::task::{Restart, RestartCause, Target, Task};
 use redoubt_workload::Status;
@@ -22,9 +23,10 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         None => inputs
             .wanted_counts
             .iter()
-            .for_each(|(site, count)| deploy(inputs, site, *count, plan)),
+            .for_each(|(site, counts)| deploy(inputs, site, *counts, plan)),
     }
-    for container in inputs.containers().filter(|container| container.is_reported) {
+    let all = inputs.observed.containers.iter();
+    for container in all.filter(|container| container.is_reported) {
         restart(inputs, container, plan);
     }
 }
@@ -66,8 +68,8 @@ fn point_at_master(inputs: &PlanInputs<'_>, master: &Target, plan: &mut Plan) {
     }
 }
 
-fn deploy(inputs: &PlanInputs<'_>, site: &str, count: u32, plan: &mut Plan) {
-    let workload = |count| inputs.record.instance.workload(count, &inputs.observed.endpoints);
+fn deploy(inputs: &PlanInputs<'_>, site: &str, counts: Counts, plan: &mut Plan) {
+    let workload = |counts| inputs.record.instance.workload(counts, &inputs.observed.endpoints);
     let task = |workload| Task::Deploy {
         site: site.to_owned(),
         workload,
@@ -81,19 +83,22 @@ fn deploy(inputs: &PlanInputs<'_>, site: &str, count: u32, plan: &mut Plan) {
     match inputs.observed.sites.get(site).map(|site| &site.state) {
         None => plan.add_wait_reason(format!("the operator has not polled {site} yet")),
         Some(SiteState::Silent(why)) => plan.add_wait_reason(format!("{site} does not answer: {why}")),
+        Some(_) if inputs.changes_role(site) => {
+            plan.add_wait_reason(format!("{site} gets {counts} once its present cell is removed"))
+        }
         Some(SiteState::Empty) if is_early || lacks_journal => {
-            plan.later_deployments.push((site.to_owned(), workload(count)));
-            plan.add_wait_reason(format!("later: {}", task(workload(count))))
+            plan.later_deployments.push((site.to_owned(), workload(counts)));
+            plan.add_wait_reason(format!("later: {}", task(workload(counts))))
         }
         Some(SiteState::Empty) => plan.add(
-            task(workload(count)),
+            task(workload(counts)),
             "the site's cluster has fewer containers than the instance's rule asks for",
         ),
         Some(SiteState::Deployed(deployed)) if deployed.removing => {
             plan.add_wait_reason(format!("{site} is still removing the old containers"))
         }
         Some(SiteState::Deployed(deployed)) => {
-            let wanted = workload(count.max(deployed.workload.containers));
+            let wanted = workload(counts.at_least(Counts::of(&deployed.workload)));
             if wanted != deployed.workload {
                 let why = "the declaration or the journal's members have changed";
                 plan.add(task(wanted), why);

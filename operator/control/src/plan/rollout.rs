@@ -1,9 +1,10 @@
 //! Plans the changes to a serving instance that are not a reaction to a failure. These changes move the master, apply new settings and
-//! remove surplus containers.
+//! remove surplus containers. The read replicas have their own rules.
 
 use super::deletion::remove_from_site;
 use super::failover::preference;
 use super::inputs::{Plan, PlanInputs};
+use crate::declaration::Counts;
 use crate::observe::{JournalState, ObservedContainer};
 use crate::task::{Target, Task};
 use redoubt_workload::ANSWER_LIFE;
@@ -37,9 +38,9 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     let is_deploying = plan
         .tasks
         .iter()
-        .any(|(task, _)| matches!(task, Task::Deploy { .. }));
+        .any(|(task, _)| matches!(task, Task::Deploy { workload, .. } if workload.containers > 0));
     let declared_count = inputs.record.instance.container_count();
-    let has_other_version = report_other_versions(inputs, plan);
+    let has_other_version = report_other_versions(inputs, inputs.containers(), plan);
     let are_all_working = !is_deploying && !has_other_version && staying.len() == declared_count;
     let (unready, standbys): (Vec<&ObservedContainer>, Vec<&ObservedContainer>) = staying
         .into_iter()
@@ -78,12 +79,16 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
 
 /// Reports each container that has the current settings, and still runs another server than the declared version. Its image or its
 /// program is wrong, so the roll-out must stop. Returns whether there is such a container.
-fn report_other_versions(inputs: &PlanInputs<'_>, plan: &mut Plan) -> bool {
+pub(super) fn report_other_versions<'a>(
+    inputs: &PlanInputs<'_>,
+    containers: impl Iterator<Item = &'a ObservedContainer>,
+    plan: &mut Plan,
+) -> bool {
     let Some(declared) = inputs.record.instance.server.options.version else {
         return false;
     };
     let mut has_any = false;
-    for container in inputs.containers() {
+    for container in containers {
         let deploys_it =
             |(task, _): &(Task, String)| matches!(task, Task::Deploy { site, .. } if *site == container.site);
         let is_deployed =
@@ -103,7 +108,7 @@ fn report_other_versions(inputs: &PlanInputs<'_>, plan: &mut Plan) -> bool {
 /// Restarts an unready standby that has outdated settings, since those settings may be the reason that it does not become ready. The
 /// restart is safe, because the journal has all of the standby's data. If a standby has the new settings and is still unready, no further
 /// standby is restarted.
-fn restart_unready(inputs: &PlanInputs<'_>, unready: &[&ObservedContainer], plan: &mut Plan) {
+pub(super) fn restart_unready(inputs: &PlanInputs<'_>, unready: &[&ObservedContainer], plan: &mut Plan) {
     let may_restart = matches!(inputs.observed.journal, JournalState::Found(_))
         && unready.iter().all(|container| container.report.outdated);
     if let Some(container) = unready.first().filter(|_| may_restart) {
@@ -167,11 +172,17 @@ fn move_master(
 fn remove_surplus(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     const SURPLUS_REASON: &str = "the instance has enough containers on other sites";
     for (name, site) in &inputs.observed.sites {
-        match (inputs.wanted_counts.get(name.as_str()), site.deployed()) {
+        let wanted = inputs.wanted_counts.get(name.as_str());
+        match (wanted.filter(|_| !inputs.changes_role(name)), site.deployed()) {
+            _ if inputs.record.read_replica_sites.contains(name) => {}
             (None, _) => remove_from_site(inputs, name, site, SURPLUS_REASON, plan),
-            (Some(count), Some(deployed)) if deployed.workload.containers > *count => {
+            (Some(wanted), Some(deployed)) if deployed.workload.containers > wanted.containers => {
+                let counts = Counts {
+                    containers: wanted.containers,
+                    ..Counts::of(&deployed.workload)
+                };
                 let (site, instance) = (name.clone(), &inputs.record.instance);
-                let workload = instance.workload(*count, &inputs.observed.endpoints);
+                let workload = instance.workload(counts, &inputs.observed.endpoints);
                 let why = "the site has more containers than the instance's rule asks for";
                 plan.add(Task::Shrink { site, workload }, why);
             }

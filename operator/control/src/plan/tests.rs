@@ -2,9 +2,11 @@
 
 mod day_two;
 mod effects;
+mod read_replicas;
 mod shards;
 mod world;
 
+use crate::declaration::Counts;
 use crate::observe::ServiceFault;
 use effects::Delivery;
 use proptest::prelude::*;
@@ -375,16 +377,18 @@ fn assert_as_declared(world: &World) {
     let master = world.serving().unwrap();
     assert!(!instance.delete);
     assert_eq!(site(&master).cluster, instance.home);
-    for (cluster, count) in &instance.containers {
+    for (cluster, counts) in instance.cluster_counts() {
         let in_cluster = world.units.keys().filter(|name| site(name).cluster == *cluster);
-        assert_eq!(in_cluster.count(), *count as usize);
+        let read_replicas = in_cluster.clone().filter(|name| world.units[*name].is_read_replica);
+        assert_eq!(read_replicas.count(), counts.read_replicas as usize);
+        assert_eq!(in_cluster.count(), counts.total() as usize);
     }
     for (name, unit) in &world.units {
         assert!(
             unit.state == ProcessState::Up && !unit.frozen && !site(name).drained,
             "{name}: {unit:?}"
         );
-        assert_eq!(unit.kind, instance.workload(1, &[]).kind);
+        assert_eq!(unit.kind, instance.workload(Counts::ONE_CONTAINER, &[]).kind);
         assert!(instance.journal || unit.data == world.units[&master].data);
     }
 }

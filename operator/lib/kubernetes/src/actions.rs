@@ -17,6 +17,7 @@
 
 use crate::api::{Api, Error, ObjectKind, is_deleted, list_items};
 use crate::cluster::Cluster;
+use crate::group::Group;
 use crate::resource::{FINALIZER, Removals, WorkloadSpec, check_token};
 use crate::{objects, pod, report};
 use redoubt_workload::{Action, Token, check_name};
@@ -42,7 +43,7 @@ pub(crate) async fn perform(site: &Cluster, api: Api, token: Token, action: &Act
     let before = WorkloadSpec::from_resource(&resource, &site.name)?;
     let spec = WorkloadSpec::after_action(before, &site.name, token, action)?;
     // The template is built before any write. So the action is refused if the controller could not make a Pod for this workload.
-    let template = pod::template(&site.config, &spec)?;
+    pod::template(Group::Main, &site.config, &spec)?;
     if resource.is_null() {
         // This early check only avoids creating a needless placeholder.
         read_removals(&api).await?.1.check(name, token)?;
@@ -59,9 +60,10 @@ pub(crate) async fn perform(site: &Cluster, api: Api, token: Token, action: &Act
             incarnation,
             ..
         } => {
-            let pod = spec.pod_of(container);
-            let pod = pod.ok_or_else(|| Error::Refused(format!("{name} has no container {container}")))?;
-            restart(&api, name, &pod, incarnation, &template).await
+            let missing = || Error::Refused(format!("{name} has no container {container}"));
+            let (group, pod) = spec.pod_of(container).ok_or_else(missing)?;
+            let template = pod::template(group, &site.config, &spec)?;
+            restart(&api, &group.name(name), &pod, incarnation, &template).await
         }
         // Revive needs no further step: the kubelet restarts ended processes, and no request can speed that up.
         _ => Ok(()),
@@ -70,7 +72,7 @@ pub(crate) async fn perform(site: &Cluster, api: Api, token: Token, action: &Act
 
 async fn restart(
     api: &Api,
-    workload: &str,
+    set_name: &str,
     pod: &str,
     incarnation: &str,
     template: &Value,
@@ -80,13 +82,13 @@ async fn restart(
         return Ok(());
     };
     // Wait until Kubernetes has seen the current template. Otherwise the new Pod would use an older template and need a second restart.
-    let set = api.get(ObjectKind::StatefulSet, workload).await?;
+    let set = api.get(ObjectKind::StatefulSet, set_name).await?;
     let set = set.unwrap_or_default();
     if pod::revision(&set["spec"]["template"]) != pod::revision(template)
         || set["status"]["observedGeneration"] != set["metadata"]["generation"]
     {
         return Err(Error::Unavailable(format!(
-            "can't restart the Pod yet: the StatefulSet {workload} is not up to date"
+            "can't restart the Pod yet: the StatefulSet {set_name} is not up to date"
         )));
     }
     api.delete(ObjectKind::Pod, &pod).await

@@ -6,6 +6,7 @@
 
 use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of, without_kube_log};
 use crate::cluster::Cluster;
+use crate::group::labelled_workload;
 use crate::objects::WORKLOAD_LABEL;
 use crate::reconcile::reconcile;
 use futures_util::StreamExt;
@@ -149,8 +150,8 @@ async fn follow_watch(site: &Cluster, api: &Api, kind: ObjectKind, relisted: &No
                 failures = 0;
                 if is_resource {
                     site.backlog.add(&object.name_any());
-                } else if let Some(workload) = object.labels().get(WORKLOAD_LABEL) {
-                    site.backlog.add(workload);
+                } else if let Some(label) = object.labels().get(WORKLOAD_LABEL) {
+                    site.backlog.add(labelled_workload(label));
                 }
             }
             Err(error) => {

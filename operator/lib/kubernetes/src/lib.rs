@@ -13,6 +13,7 @@ mod backlog;
 mod cluster;
 mod config;
 mod controller;
+mod group;
 mod objects;
 mod observer;
 mod pod;

@@ -1,16 +1,18 @@
 //! Builds the Kubernetes objects that a custom resource requires.
 
 use crate::api::{Error, MANAGER, ObjectKind, list_items, name_of};
+use crate::group::Group;
 use crate::resource::WorkloadSpec;
 use crate::{KubernetesConfig, pod};
 use serde_json::{Value, json};
 
 /// The label that names the workload. All objects, Pods and volume claims of the workload carry this label.
+/// For its value on Pods and claims, see [`Group::label`].
 pub(crate) const WORKLOAD_LABEL: &str = "redoubt.io/workload";
 /// The name of each Pod's persistent volume.
 pub(crate) const DATA_VOLUME: &str = "data";
 
-/// One of a workload's objects.
+/// One of the objects that each [`Group`] of a workload has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WorkloadPart {
     ClientService,
@@ -36,23 +38,24 @@ impl WorkloadPart {
         }
     }
 
-    pub(crate) fn name(self, workload: &str) -> String {
+    pub(crate) fn name(self, group: Group, workload: &str) -> String {
         match self {
-            Self::HeadlessService => format!("{workload}-pods"),
-            _ => workload.to_owned(),
+            Self::HeadlessService => format!("{}-pods", group.name(workload)),
+            _ => group.name(workload),
         }
     }
 
     /// Returns the desired object, to be applied over the `live` object.
     pub(crate) fn desired_object(
         self,
+        group: Group,
         config: &KubernetesConfig,
         resource: &Value,
         spec: &WorkloadSpec,
         live: Option<&Value>,
     ) -> Result<Value, Error> {
         let workload = &spec.workload.name;
-        let name = self.name(workload);
+        let name = self.name(group, workload);
         let mut object = blank_object(self.kind(), &name);
         if let Some(live) = live {
             if !belongs_to(live, resource) {
@@ -73,7 +76,7 @@ impl WorkloadPart {
             "uid": resource["metadata"]["uid"],
             "controller": true,
         }]);
-        let mut selector = json!({ WORKLOAD_LABEL: workload });
+        let mut selector = json!({ WORKLOAD_LABEL: group.label(workload) });
         let (server, options) = spec.server()?;
         let mut ports = vec![json!({ "name": "redis", "port": server.port, "targetPort": "redis" })];
         let sentinel = |port| json!({ "name": "sentinel", "port": port, "targetPort": port });
@@ -82,12 +85,12 @@ impl WorkloadPart {
             Self::ClientService => {
                 if spec.is_plain() {
                     // If the master is unknown or on another site, the name is empty and the Service selects no Pod.
-                    let master = spec.pod_of(&spec.route).unwrap_or_default();
+                    let master = spec.pod_of(&spec.route).map(|(_, pod)| pod).unwrap_or_default();
                     selector["statefulset.kubernetes.io/pod-name"] = master.into();
                 }
                 let mut service =
                     json!({ "type": config.service_type, "selector": selector, "ports": ports });
-                if !spec.is_plain() && spec.workload.containers == 1 {
+                if group == Group::Main && !spec.is_plain() && spec.workload.containers == 1 {
                     // This site has only one cell, so send clients to that cell even while the cell is not ready. While the cell's own
                     // server is loading, the cell forwards clients to the serving cell on another site.
                     service["publishNotReadyAddresses"] = true.into();
@@ -102,13 +105,13 @@ impl WorkloadPart {
             }),
             Self::DisruptionBudget => json!({ "maxUnavailable": 1, "selector": { "matchLabels": selector } }),
             Self::StatefulSet => json!({
-                "serviceName": Self::HeadlessService.name(workload),
-                "replicas": spec.workload.containers,
+                "serviceName": Self::HeadlessService.name(group, workload),
+                "replicas": spec.pod_count(group),
                 "podManagementPolicy": "Parallel",
                 // The operator decides the order of restarts, since it knows which Pod is the master.
                 "updateStrategy": { "type": "OnDelete" },
                 "selector": { "matchLabels": selector },
-                "template": pod::template(config, spec)?,
+                "template": pod::template(group, config, spec)?,
                 // Keep the existing templates, because Kubernetes refuses any change to them.
                 "volumeClaimTemplates": match live {
                     Some(live) => live["spec"]["volumeClaimTemplates"].clone(),
@@ -133,10 +136,13 @@ fn volume_claim(config: &KubernetesConfig) -> Value {
 
 /// Whether a volume claim is no longer needed, because the workload now has fewer containers.
 pub(crate) fn is_surplus(volume_claim: &Value, spec: &WorkloadSpec) -> bool {
-    let ordinal = name_of(volume_claim).strip_prefix(&format!("{DATA_VOLUME}-{}-", spec.workload.name));
-    ordinal
-        .and_then(|n| n.parse::<u32>().ok())
-        .is_some_and(|n| n >= spec.workload.containers)
+    Group::ALL.into_iter().any(|group| {
+        let prefix = format!("{DATA_VOLUME}-{}-", group.name(&spec.workload.name));
+        let ordinal = name_of(volume_claim).strip_prefix(&prefix);
+        ordinal
+            .and_then(|n| n.parse::<u32>().ok())
+            .is_some_and(|n| n >= spec.pod_count(group))
+    })
 }
 
 /// Whether the operator made `object` for this resource. Either the label or the owner reference is enough as proof. So if one of the two

@@ -3,6 +3,7 @@
 //! Any change to the template's checksum makes all running Pods outdated, and the operator then restarts them one by one.
 
 use crate::api::{Error, text};
+use crate::group::Group;
 use crate::objects::{DATA_VOLUME, WORKLOAD_LABEL, WorkloadPart, labels};
 use crate::resource::WorkloadSpec;
 use crate::{AntiAffinity, KubernetesConfig, Requirements, TlsKeys};
@@ -49,10 +50,11 @@ pub(crate) fn revision(pod_or_template: &Value) -> &str {
     text(&pod_or_template["metadata"]["annotations"][REVISION])
 }
 
-pub(crate) fn template(config: &KubernetesConfig, spec: &WorkloadSpec) -> Result<Value, Error> {
+pub(crate) fn template(group: Group, config: &KubernetesConfig, spec: &WorkloadSpec) -> Result<Value, Error> {
     let (server, options) = spec.server()?;
     server.check_directives().map_err(Error::Refused)?;
     let pod = PodBuilder {
+        group,
         config: &with_version(config, options.version)?,
         spec,
         server,
@@ -78,6 +80,10 @@ pub(crate) fn template(config: &KubernetesConfig, spec: &WorkloadSpec) -> Result
         "volumes": pod.volumes(),
     });
     if let Kind::Cell(cell) = &spec.workload.kind {
+        let cell = &match group {
+            Group::Main => cell.clone(),
+            Group::ReadReplicas => options.read_replica(cell, |port| pod.listen_address(port.into())),
+        };
         // Kubernetes stops the sidecars after the proxy, in reverse order. So the server runs until the proxy has sent all replies.
         let mut sidecars = [pod.replay(cell)?, pod.cell_server()];
         for sidecar in &mut sidecars {
@@ -96,8 +102,10 @@ pub(crate) fn template(config: &KubernetesConfig, spec: &WorkloadSpec) -> Result
     {
         variables.push(variable("REDOUBT_PROXY_ZONE", ZONE_FIELD));
     }
+    let mut pod_labels = labels(&spec.workload.name);
+    pod_labels[WORKLOAD_LABEL] = group.label(&spec.workload.name).into();
     Ok(json!({
-        "metadata": { "labels": labels(&spec.workload.name), "annotations": { REVISION: revision } },
+        "metadata": { "labels": pod_labels, "annotations": { REVISION: revision } },
         "spec": body,
     }))
 }
@@ -138,6 +146,7 @@ enum Port {
 }
 
 struct PodBuilder<'a> {
+    group: Group,
     config: &'a KubernetesConfig,
     spec: &'a WorkloadSpec,
     server: &'a Server,
@@ -146,14 +155,13 @@ struct PodBuilder<'a> {
 
 impl PodBuilder<'_> {
     fn proxy(&self, cell: &Cell) -> Result<Value, Error> {
-        let service = WorkloadPart::HeadlessService.name(&self.spec.workload.name);
+        let service = WorkloadPart::HeadlessService.name(self.group, &self.spec.workload.name);
         let host = match &self.config.peer_domain {
             Some(domain) => format!("$(POD).{service}.{}.svc.{domain}", self.config.namespace),
             None if self.config.ipv6 => "[$(POD_IP)]".to_owned(),
             None => "$(POD_IP)".to_owned(),
         };
-        let wildcard = if self.config.ipv6 { "[::]" } else { "0.0.0.0" };
-        let address = |port| format!("{wildcard}:{port}");
+        let address = |port: u16| self.listen_address(port.into());
         let mut flags = self
             .options
             .listener_flags(self.server.port, address, CLIENT_TLS_DIR);
@@ -161,11 +169,11 @@ impl PodBuilder<'_> {
             ("advertise", format!("{host}:{}", self.port(Port::Proxy))),
             ("upstream", format!("127.0.0.1:{}", self.port(Port::Server))),
             ("replay", format!("127.0.0.1:{}", self.port(Port::Replay))),
-            ("metrics", format!("{wildcard}:{}", self.port(Port::Metrics))),
+            ("metrics", self.listen_address(self.port(Port::Metrics))),
             ("aside-dir", DATA_DIR.to_owned()),
         ]);
         if self.tls_secret().is_some() && self.config.peer_domain.is_some() {
-            flags.push(("peer-listen", format!("{wildcard}:{}", self.port(Port::Peer))));
+            flags.push(("peer-listen", self.listen_address(self.port(Port::Peer))));
         } else if self.options.tls_secret.is_some() {
             let why = "the instance sets `tls-secret`, so its cells reach each other only with TLS: set the cluster's `tls-secret` and `peer-domain`";
             return Err(Error::Refused(why.to_owned()));
@@ -176,8 +184,12 @@ impl PodBuilder<'_> {
         let shard_bus = self.options.shard_bus(self.server.port, Ipv4Addr::LOCALHOST);
         flags.extend(shard_bus.map(|address| ("shard-bus", address)));
         let mut proxy = self.program("proxy", &self.config.resources.proxy, flags, &cell.proxy)?;
+        // The Services lead to the port `redis`, so a read replica gives that name to its port for reads.
+        let is_read_replica = self.group == Group::ReadReplicas;
+        let read_port = self.options.stale_reads_port(self.server.port);
+        let client_port = read_port.filter(|_| is_read_replica).unwrap_or(self.server.port);
         proxy["ports"] = json!([
-            { "name": "redis", "containerPort": self.port(Port::Proxy) },
+            { "name": "redis", "containerPort": client_port },
             { "name": "metrics", "containerPort": self.port(Port::Metrics) },
         ]);
         if self.options.tls_secret.is_some() {
@@ -236,7 +248,7 @@ impl PodBuilder<'_> {
         settings: &Settings,
     ) -> Result<Value, Error> {
         flags.extend([
-            ("name", format!("{}-$(ORDINAL)", self.spec.site)),
+            ("name", format!("{}-$(ORDINAL)", self.group.name(&self.spec.site))),
             ("journal", self.spec.workload.name.clone()),
             ("endpoints", escape_dollars(&self.server.endpoints.join(","))),
         ]);
@@ -258,9 +270,9 @@ impl PodBuilder<'_> {
         command.extend(flags.iter().map(|(key, value)| format!("--{key}={value}")));
         for (key, value) in settings {
             match (key.as_str(), value.as_str()) {
-                // The user's settings can contain only one flag that takes no value: `--proxy-protocol`.
-                ("proxy-protocol", "true") => command.push(format!("--{key}")),
-                ("proxy-protocol", "false") => {}
+                // These are the only flags without a value that the settings can contain.
+                ("proxy-protocol" | "follow-leader", "true") => command.push(format!("--{key}")),
+                ("proxy-protocol" | "follow-leader", "false") => {}
                 _ => command.push(escape_dollars(&format!("--{key}={value}"))),
             }
         }
@@ -399,7 +411,7 @@ impl PodBuilder<'_> {
     fn anti_affinity(&self) -> Value {
         let term = json!({
             "topologyKey": "kubernetes.io/hostname",
-            "labelSelector": { "matchLabels": { WORKLOAD_LABEL: self.spec.workload.name } },
+            "labelSelector": { "matchLabels": { WORKLOAD_LABEL: self.group.label(&self.spec.workload.name) } },
         });
         match self.config.anti_affinity {
             AntiAffinity::Required => json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] }),
@@ -411,6 +423,11 @@ impl PodBuilder<'_> {
 
     fn port(&self, port: Port) -> u32 {
         u32::from(self.server.port) + port as u32
+    }
+
+    fn listen_address(&self, port: u32) -> String {
+        let wildcard = if self.config.ipv6 { "[::]" } else { "0.0.0.0" };
+        format!("{wildcard}:{port}")
     }
 
     fn tls_secret(&self) -> Option<&str> {

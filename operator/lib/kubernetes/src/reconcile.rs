@@ -8,6 +8,7 @@
 use crate::actions::set_finalizer;
 use crate::api::{Api, Error, ObjectKind, is_deleted};
 use crate::cluster::Cluster;
+use crate::group::Group;
 use crate::objects::{WORKLOAD_LABEL, WorkloadPart, belongs_to, is_surplus};
 use crate::report;
 use crate::resource::WorkloadSpec;
@@ -51,7 +52,7 @@ pub(crate) async fn reconcile(site: &Cluster, api: Api, name: &str) -> Result<()
 
 /// The existing objects of a workload. They are found by their names, or by the workload's label.
 struct LiveObjects {
-    parts: Vec<(WorkloadPart, Option<Value>)>,
+    parts: Vec<(Group, WorkloadPart, Option<Value>)>,
     pods: Vec<Value>,
     claims: Vec<Value>,
 }
@@ -59,10 +60,14 @@ struct LiveObjects {
 impl LiveObjects {
     async fn read(api: &Api, workload: &str) -> Result<LiveObjects, Error> {
         let mut parts = Vec::new();
-        for part in WorkloadPart::ALL {
-            parts.push((part, api.get(part.kind(), &part.name(workload)).await?));
+        for group in Group::ALL {
+            for part in WorkloadPart::ALL {
+                let live = api.get(part.kind(), &part.name(group, workload)).await?;
+                parts.push((group, part, live));
+            }
         }
-        let label = format!("{WORKLOAD_LABEL}={workload}");
+        let values = Group::ALL.map(|group| group.label(workload)).join(",");
+        let label = format!("{WORKLOAD_LABEL} in ({values})");
         let pods = api.list(ObjectKind::Pod, &label).await?;
         let claims = api.list(ObjectKind::VolumeClaim, &label).await?;
         Ok(LiveObjects { parts, pods, claims })
@@ -72,7 +77,7 @@ impl LiveObjects {
     /// StatefulSet is gone, because the StatefulSet would create them again.
     fn next_to_delete(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
         let parts = self.parts.iter();
-        let parts = parts.filter_map(|(part, live)| Some((part.kind(), live.as_ref()?)));
+        let parts = parts.filter_map(|(_, part, live)| Some((part.kind(), live.as_ref()?)));
         let mut remaining: Vec<_> = parts.filter(|(_, live)| belongs_to(live, resource)).collect();
         if remaining.is_empty() {
             remaining.extend(self.pods.iter().map(|pod| (ObjectKind::Pod, pod)));
@@ -89,9 +94,13 @@ async fn apply_all(
     spec: &WorkloadSpec,
     live: &LiveObjects,
 ) -> Result<(), Error> {
-    for (part, live) in &live.parts {
-        let wanted = part.desired_object(&site.config, resource, spec, live.as_ref())?;
-        api.apply(part.kind(), &wanted).await?;
+    for (group, part, live) in &live.parts {
+        if *group == Group::Main || spec.pod_count(*group) > 0 {
+            let wanted = part.desired_object(*group, &site.config, resource, spec, live.as_ref())?;
+            api.apply(part.kind(), &wanted).await?;
+        } else if let Some(unused) = live.as_ref().filter(|live| belongs_to(live, resource)) {
+            api.delete(part.kind(), unused).await?;
+        }
     }
     // Delete the volume claims of containers that the workload no longer has. The StatefulSet's retention policy could do this instead, but
     // that policy would also delete claims after a user ran `kubectl scale` by mistake.

@@ -1,6 +1,8 @@
 //! Derives a workload's state from its resource and its Pods, for the operator and for the resource's status.
 
 use crate::api::{Error, is_deleted, list_items, name_of, text};
+use crate::group::Group;
+use crate::objects::WORKLOAD_LABEL;
 use crate::resource::WorkloadSpec;
 use crate::{KubernetesConfig, pod};
 use redoubt_workload::{Container, Deployed, Status};
@@ -14,8 +16,7 @@ pub(crate) fn deployed(
     spec: &WorkloadSpec,
     pods: &[Value],
 ) -> Deployed {
-    let template = pod::template(config, spec).ok();
-    let container = |(name, pod_name): (String, String)| {
+    let container = |name: String, pod_name: String, template: Option<&Value>| {
         let pod = pods.iter().find(|pod| name_of(pod) == pod_name);
         let problem = resource["status"]["problem"].as_str();
         let missing = || Status::Pending(problem.unwrap_or("its Pod does not exist yet").to_owned());
@@ -25,7 +26,7 @@ pub(crate) fn deployed(
             address: pod.and_then(address),
             status: pod.map_or_else(missing, state),
             outdated: pod
-                .zip(template.as_ref())
+                .zip(template)
                 .is_some_and(|(pod, template)| pod::revision(pod) != pod::revision(template)),
             has_data: false,
             address_problem: None,
@@ -33,11 +34,18 @@ pub(crate) fn deployed(
             is_unready: !spec.is_plain() && !pod.is_some_and(is_ready),
         }
     };
+    let mut containers = Vec::new();
+    for group in Group::ALL.into_iter().filter(|group| spec.pod_count(*group) > 0) {
+        let template = pod::template(group, config, spec).ok();
+        for (name, pod_name) in spec.containers(group) {
+            containers.push(container(name, pod_name, template.as_ref()));
+        }
+    }
     Deployed {
         workload: spec.workload.clone(),
         removing: is_deleted(resource),
         route: spec.is_plain().then(|| spec.route.clone()),
-        containers: spec.containers().map(container).collect(),
+        containers,
     }
 }
 
@@ -50,12 +58,17 @@ pub(crate) fn status(
     problem: Option<&Error>,
 ) -> Value {
     let containers = deployed(config, resource, spec, pods).containers;
-    let ready = pods.iter().filter(|pod| is_ready(pod)).count();
+    let [ready, ready_read_replicas] = Group::ALL.map(|group| {
+        let label = group.label(&spec.workload.name);
+        let own = pods.iter().filter(|pod| pod["metadata"]["labels"][WORKLOAD_LABEL] == label);
+        own.filter(|pod| is_ready(pod)).count()
+    });
+    let read_replicas = spec.pod_count(Group::ReadReplicas) as usize;
     let phase = if problem.is_some() {
         "Failed"
     } else if is_deleted(resource) {
         "Removing"
-    } else if ready != containers.len() {
+    } else if ready != spec.pod_count(Group::Main) as usize || ready_read_replicas != read_replicas {
         "Pending"
     } else if containers.iter().any(|container| container.outdated) {
         "Outdated"
@@ -82,6 +95,9 @@ pub(crate) fn status(
         "ready": ready,
         "containers": Value::from_iter(containers.iter().map(describe)),
     });
+    if read_replicas > 0 {
+        status["readyReadReplicas"] = ready_read_replicas.into();
+    }
     if let Some(problem) = problem {
         status["problem"] = problem.to_string().into();
     }

@@ -5,6 +5,7 @@
 //! repeat the replay's flags in the same way.
 
 use crate::api::{Error, name_of};
+use crate::group::Group;
 use redoubt_workload::{Action, Kind, Options, Server, Token, Workload};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -188,17 +189,25 @@ impl WorkloadSpec {
         matches!(self.workload.kind, Kind::Plain(_))
     }
 
-    /// The name of each container, and the name of its Pod.
-    pub(crate) fn containers(&self) -> impl Iterator<Item = (String, String)> {
-        let WorkloadSpec { site, workload, .. } = self;
-        (0..workload.containers).map(move |n| (format!("{site}-{n}"), format!("{}-{n}", workload.name)))
+    pub(crate) fn pod_count(&self, group: Group) -> u32 {
+        match group {
+            Group::Main => self.workload.containers,
+            Group::ReadReplicas => self.workload.read_replicas(),
+        }
     }
 
-    /// The name of a container's Pod, if the container is on this site.
-    pub(crate) fn pod_of(&self, container: &str) -> Option<String> {
-        self.containers()
-            .find(|(name, _)| name == container)
-            .map(|(_, pod)| pod)
+    /// The name of each container of a group, and the name of its Pod.
+    pub(crate) fn containers(&self, group: Group) -> impl Iterator<Item = (String, String)> {
+        let (site, workload) = (group.name(&self.site), group.name(&self.workload.name));
+        (0..self.pod_count(group)).map(move |n| (format!("{site}-{n}"), format!("{workload}-{n}")))
+    }
+
+    /// The group and the name of a container's Pod, if the container is on this site.
+    pub(crate) fn pod_of(&self, container: &str) -> Option<(Group, String)> {
+        Group::ALL.into_iter().find_map(|group| {
+            let (_, pod) = self.containers(group).find(|(name, _)| name == container)?;
+            Some((group, pod))
+        })
     }
 }
 

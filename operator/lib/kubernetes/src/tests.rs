@@ -1,5 +1,8 @@
 //! Tests the functions that do no I/O, with tables of cases. operator/tests/kubernetes.rs tests the rest against real API servers.
 
+mod read_replicas;
+
+use crate::group::Group;
 use crate::objects::{WorkloadPart, is_surplus};
 use crate::resource::{Removals, WorkloadSpec};
 use crate::{KubernetesConfig, pod, report};
@@ -24,7 +27,7 @@ fn cell(server: Value) -> WorkloadSpec {
 }
 
 fn client_service(spec: &WorkloadSpec) -> Value {
-    let service = WorkloadPart::ClientService.desired_object(&config(), &json!({}), spec, None);
+    let service = WorkloadPart::ClientService.desired_object(Group::Main, &config(), &json!({}), spec, None);
     service.unwrap()
 }
 
@@ -95,7 +98,7 @@ fn only_a_change_that_affects_a_pod_makes_it_outdated() {
     ];
     let revisions = |server: Value| {
         [spec("plain", server.clone()), cell(server)]
-            .map(|spec| pod::revision(&pod::template(&config(), &spec).unwrap()).to_owned())
+            .map(|spec| pod::revision(&pod::template(Group::Main, &config(), &spec).unwrap()).to_owned())
     };
     for (field, value, expected) in rows {
         let mut changed = server();
@@ -107,7 +110,7 @@ fn only_a_change_that_affects_a_pod_makes_it_outdated() {
 
 #[test]
 fn a_proxy_gets_the_zone_of_its_pod_and_a_pod_without_it_is_not_outdated() {
-    let mut template = pod::template(&config(), &cell(server())).unwrap();
+    let mut template = pod::template(Group::Main, &config(), &cell(server())).unwrap();
     let variables = template["spec"]["containers"][0]["env"].as_array_mut();
     let zone = variables.unwrap().pop().unwrap();
     assert_eq!(zone["name"], "REDOUBT_PROXY_ZONE");
@@ -117,14 +120,14 @@ fn a_proxy_gets_the_zone_of_its_pod_and_a_pod_without_it_is_not_outdated() {
     );
     let without_zone = crc32fast::hash(template["spec"].to_string().as_bytes());
     assert_eq!(pod::revision(&template), format!("{without_zone:08x}"));
-    let plain = pod::template(&config(), &spec("plain", server())).unwrap();
+    let plain = pod::template(Group::Main, &config(), &spec("plain", server())).unwrap();
     assert!(!plain.to_string().contains("ZONE"));
 }
 
 #[test]
 fn a_replay_requires_the_password_of_its_server() {
     let requires_password = |server: Value| {
-        let template = pod::template(&config(), &cell(server)).unwrap();
+        let template = pod::template(Group::Main, &config(), &cell(server)).unwrap();
         let variables = template["spec"]["initContainers"][0]["env"].to_string();
         variables.contains("REDOUBT_REPLAY_LISTEN_PASSWORD_FILE")
     };
@@ -135,7 +138,7 @@ fn a_replay_requires_the_password_of_its_server() {
 
 #[test]
 fn a_server_drops_the_byte_order_mark_of_its_password() {
-    let template = pod::template(&config(), &spec("plain", server())).unwrap();
+    let template = pod::template(Group::Main, &config(), &spec("plain", server())).unwrap();
     let script = template["spec"]["containers"][0]["command"][2].as_str().unwrap();
     let script = script
         .replace("$$", "$")
@@ -162,7 +165,7 @@ fn a_cells_probe_waits_for_dns_only_if_cells_use_names() {
             dns_cache_seconds: seconds,
             ..config()
         };
-        let template = pod::template(&config, &cell(server())).unwrap();
+        let template = pod::template(Group::Main, &config, &cell(server())).unwrap();
         let probe = &template["spec"]["containers"][0]["readinessProbe"];
         let expected = format!("/ready?caught-up&after={after}s");
         assert_eq!(probe["httpGet"]["path"], expected);
@@ -175,7 +178,7 @@ fn pods_can_listen_on_ipv6() {
         ipv6: true,
         ..config()
     };
-    let cell = pod::template(&config, &cell(server())).unwrap().to_string();
+    let cell = pod::template(Group::Main, &config, &cell(server())).unwrap().to_string();
     for flag in [
         "--listen=[::]:6379",
         "--metrics=[::]:6382",
@@ -183,7 +186,7 @@ fn pods_can_listen_on_ipv6() {
     ] {
         assert!(cell.contains(flag), "{flag}");
     }
-    let plain = pod::template(&config, &spec("plain", server())).unwrap();
+    let plain = pod::template(Group::Main, &config, &spec("plain", server())).unwrap();
     assert!(plain.to_string().contains("bind 0.0.0.0 ::"));
 }
 
@@ -201,7 +204,7 @@ fn the_only_cell_of_a_cluster_gets_clients_before_it_is_ready() {
 fn a_replay_loads_the_modules_of_its_server() {
     let mut server = server();
     server["config"] = json!(["loadmodule /modules/rejson.so"]);
-    let template = pod::template(&config(), &cell(server)).unwrap();
+    let template = pod::template(Group::Main, &config(), &cell(server)).unwrap();
     let command = |n: usize| template["spec"]["initContainers"][n]["command"].to_string();
     assert!(command(0).contains("--redis-module=/modules/rejson.so"));
     assert!(command(1).contains("loadmodule /modules/rejson.so"));
@@ -265,7 +268,7 @@ fn options_choose_the_images_the_secrets_and_the_ports() {
         cell(server)
     };
     assert!(
-        pod::template(&config, &with(&[])).is_err(),
+        pod::template(Group::Main, &config, &with(&[])).is_err(),
         "the image needs a version"
     );
     let all = [
@@ -274,7 +277,7 @@ fn options_choose_the_images_the_secrets_and_the_ports() {
         "tls-secret clients",
         "sentinel-port 26379",
     ];
-    let template = pod::template(&config, &with(&all)).unwrap();
+    let template = pod::template(Group::Main, &config, &with(&all)).unwrap();
     let text = template.to_string();
     let expected = r#""r:valkey-8.1.8" =valkey-server "secretName":"old" "secretName":"clients" --listen=none
         --tls-listen=0.0.0.0:6379 --sentinel-tls-listen=0.0.0.0:26379"#;
@@ -283,7 +286,7 @@ fn options_choose_the_images_the_secrets_and_the_ports() {
     }
     assert!(!text.contains("redoubt-version"), "{text}");
     assert_eq!(client_service(&with(&all))["spec"]["ports"][1]["port"], 26379);
-    let restarted = pod::template(&config, &with(&[&all[..], &["restart now"]].concat())).unwrap();
+    let restarted = pod::template(Group::Main, &config, &with(&[&all[..], &["restart now"]].concat())).unwrap();
     assert_ne!(pod::revision(&restarted), pod::revision(&template));
 }
 
@@ -291,7 +294,7 @@ fn options_choose_the_images_the_secrets_and_the_ports() {
 fn a_shards_pod_runs_in_cluster_mode_on_loopback() {
     let mut server = server();
     server["config"] = json!(["redoubt-shard true"]);
-    let template = pod::template(&config(), &cell(server)).unwrap().to_string();
+    let template = pod::template(Group::Main, &config(), &cell(server)).unwrap().to_string();
     for expected in [
         "--shard-bus=127.0.0.1:6384",
         "cluster-port 6385",
@@ -322,6 +325,8 @@ fn server_with_all_options() -> (Value, Value) {
         ),
         ("sentinelPort", json!(26379), "sentinel-port 26379"),
         ("shard", json!(true), "shard true"),
+        ("readReplicas", json!(2), "read-replicas 2"),
+        ("readPort", json!(6390), "read-port 6390"),
     ] {
         with_keys[key] = value;
         lines.push(format!("redoubt-{line}"));
@@ -390,7 +395,7 @@ fn an_invalid_option_gives_no_pod_until_an_action_corrects_it() {
         let mut invalid = server();
         invalid[key] = value;
         let before = cell(invalid);
-        assert!(pod::template(&config(), &before).is_err(), "{key}");
+        assert!(pod::template(Group::Main, &config(), &before).is_err(), "{key}");
         let (token, apply) = (
             before.token,
             redoubt_workload::Action::Apply(cell(server()).workload),

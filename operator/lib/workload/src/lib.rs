@@ -5,6 +5,7 @@
 mod fleet;
 mod options;
 mod poller;
+mod read_replica;
 mod shard;
 mod site;
 mod spec;

@@ -75,6 +75,10 @@ pub struct Options {
     pub sentinel_port: Option<u16>,
     /// Whether the cells serve one shard of a dataset.
     pub shard: bool,
+    /// The number of read replicas on the site, in addition to the workload's containers. It is never 0.
+    pub read_replicas: Option<u32>,
+    /// The port on which read replicas serve reads. The default is the first port after the cell's own.
+    pub read_port: Option<u16>,
 }
 
 impl Options {
@@ -86,6 +90,7 @@ impl Options {
         let name = || check_name(value).map(|()| Some(value.to_owned()));
         let switch = || value.parse().map_err(|_| "it must be true or false".to_owned());
         let port = || NonZeroU16::from_str(value).map_err(|_| "it must be 1 to 65535".to_owned());
+        let count = || u32::from_str(value).map_err(|_| "it must be a whole number".to_owned());
         let outcome = match key {
             "version" => value.parse().map(|version| self.version = Some(version)),
             "restart" => restart_text(value).map(|text| self.restart = Some(text)),
@@ -94,6 +99,8 @@ impl Options {
             "tls-client-certificates" => switch().map(|is_on| self.tls_client_certificates = is_on),
             "shard" => switch().map(|is_on| self.shard = is_on),
             "sentinel-port" => port().map(|port| self.sentinel_port = Some(port.get())),
+            "read-replicas" => count().map(|count| self.read_replicas = (count > 0).then_some(count)),
+            "read-port" => port().map(|port| self.read_port = Some(port.get())),
             _ => Err("this version of Redoubt does not know the option".to_owned()),
         };
         outcome.map_err(|why| format!("{key}: {why}"))
@@ -110,6 +117,8 @@ impl Options {
             ("tls-client-certificates", switch(self.tls_client_certificates)),
             ("sentinel-port", self.sentinel_port.map(|port| port.to_string())),
             ("shard", switch(self.shard)),
+            ("read-replicas", self.read_replicas.map(|count| count.to_string())),
+            ("read-port", self.read_port.map(|port| port.to_string())),
         ];
         all.into_iter().filter_map(|(key, value)| Some((key, value?)))
     }

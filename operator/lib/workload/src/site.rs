@@ -124,7 +124,7 @@ pub struct Deployed {
     pub removing: bool,
     /// The master that [`Action::Route`] last named, or an empty string before the first such action. `None` on a site that needs no route.
     pub route: Option<String>,
-    /// One entry for each container of the description, in order, whether it runs or not.
+    /// One entry for each container of the description, in order, whether it runs or not. The read replicas come last.
     pub containers: Vec<Container>,
 }
 
@@ -132,11 +132,12 @@ pub struct Deployed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Container {
-    /// The container's name. On a host it is the site's name, and in Kubernetes it is `SITE-ORDINAL`.
+    /// The container's name. On a host it is the site's name, and in Kubernetes it is `SITE-ORDINAL` or `SITE-reads-ORDINAL`.
     pub name: String,
     /// An identifier that changes whenever the container is started as a whole.
     pub incarnation: String,
-    /// The `host:port` at which clients and other containers reach this container. `None` for etcd, and until a Pod has an address.
+    /// The `host:port` at which clients and other containers reach this container. For a read replica it is the address for reads.
+    /// `None` for etcd, and until a Pod has an address.
     pub address: Option<String>,
     /// Whether its processes exist. A process that hangs counts as running.
     pub status: Status,

@@ -17,7 +17,7 @@ pub type Settings = BTreeMap<String, String>;
 pub struct Workload {
     /// The name of the instance or member, unique on its site.
     pub name: String,
-    /// The number of containers. A host runs exactly one.
+    /// The number of containers, without the [read replicas](Workload::read_replicas). A host runs either one container or one read replica.
     pub containers: u32,
     /// The programs that each container runs.
     #[serde(flatten)]

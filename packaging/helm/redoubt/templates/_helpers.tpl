@@ -44,6 +44,21 @@ helm.sh/chart: {{ include "redoubt.versionLabel" (printf "%s-%s" .root.Chart.Nam
 {{ toYaml $own }}
 {{- end -}}
 
+{{/* The further arguments of a read replica's proxy. A flag can be given only once, so these replace the user's flags of the same names. */}}
+{{- define "redoubt.readReplicaProxyArgs" -}}
+{{- $replaced := list "--takeover" "--stale-reads" "--stale-reads-max-ms" -}}
+{{- $previous := "" -}}
+{{- range .Values.cells.proxy.args }}
+{{- if not (or (has (toString . | splitList "=" | first) $replaced) (has $previous $replaced)) }}
+- {{ toString . | quote }}
+{{- end }}
+{{- $previous = toString . }}
+{{- end }}
+- --takeover=never
+- --stale-reads={{ include "redoubt.anyAddress" . }}:6380
+- --stale-reads-max-ms=0
+{{- end -}}
+
 {{/*
 Not empty if the release gets the bootstrap Job and its record. An upgrade that finds no record can't tell new nodes from wiped ones.
 It adds no record either, since the next upgrade would take an empty one for a failed install. `helm template` counts as an install.

@@ -1,27 +1,42 @@
 {{- /* An upgrade with --reuse-values may lack the key. */}}
 {{- if ne (toString .Values.cells.enabled) "false" }}
-{{- $of := dict "root" . "component" "cells" "mode" .Values.cells.antiAffinity }}
 {{- $fullname := include "redoubt.fullname" . }}
-{{- $name := printf "%s-cells" $fullname }}
+{{- /* The read replicas get the same objects again, as a component of their own. So no selector of the other cells matches them. */}}
+{{- $readReplicas := int .Values.cells.readReplicas }}
+{{- range $isReplica := ternary (list false true) (list false) (gt $readReplicas 0) }}
+{{- with $ }}
+{{- $of := dict "root" . "component" (ternary "replicas" "cells" $isReplica) "mode" .Values.cells.antiAffinity }}
+{{- $name := printf "%s-%s" $fullname $of.component }}
+{{- $service := .Values.service }}
+{{- $proxyArgs := .Values.cells.proxy.args }}
+{{- $replayArgs := .Values.cells.replay.args }}
+{{- if $isReplica }}
+{{- $service = merge (deepCopy (.Values.readService | default dict)) (dict "type" "ClusterIP" "port" 6379) }}
+{{- $proxyArgs = include "redoubt.readReplicaProxyArgs" . | fromYamlArray }}
+{{- $replayArgs = append (without ($replayArgs | default list) "--follow-leader") "--follow-leader" }}
+---
+# Where applications send reads: any read replica that is ready answers them.
+{{- else }}
 # Where applications connect: a cell that does not serve passes them on.
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $fullname }}
+  name: {{ $fullname }}{{ if $isReplica }}-reads{{ end }}
   labels:
     {{- include "redoubt.labels" $of | nindent 4 }}
-  {{- with .Values.service.annotations }}
+  {{- with $service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ .Values.service.type }}
+  type: {{ $service.type }}
   selector:
     {{- include "redoubt.selector" $of | nindent 4 }}
   ports:
     - name: redis
-      port: {{ .Values.service.port }}
-      targetPort: redis
+      port: {{ $service.port }}
+      targetPort: {{ ternary "reads" "redis" $isReplica }}
 ---
 # The address of each cell, where the others pass clients on to.
 apiVersion: v1
@@ -63,7 +78,7 @@ metadata:
     {{- include "redoubt.labels" $of | nindent 4 }}
 spec:
   serviceName: {{ $name }}
-  replicas: {{ .Values.cells.count }}
+  replicas: {{ ternary $readReplicas .Values.cells.count $isReplica }}
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -125,7 +140,7 @@ spec:
             {{- range .Values.cells.server.modules }}
             - {{ printf "--redis-module=%s" . | quote }}
             {{- end }}
-            {{- with .Values.cells.replay.args }}
+            {{- with $replayArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           securityContext:
@@ -215,7 +230,7 @@ spec:
             {{- if .Values.cells.passwordSecret }}
             - --upstream-password-file=/etc/redoubt/secret/password
             {{- end }}
-            {{- with .Values.cells.proxy.args }}
+            {{- with $proxyArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
@@ -225,6 +240,10 @@ spec:
               containerPort: 7400
             - name: metrics
               containerPort: 9121
+            {{- if $isReplica }}
+            - name: reads
+              containerPort: 6380
+            {{- end }}
           # Ready means that another cell may stop. A standby also waits until DNS caches have forgotten its former address.
           # The image of a8f4d5b lacks the route /caught-up, and ignores this query.
           readinessProbe:
@@ -260,4 +279,6 @@ spec:
         resources:
           requests:
             storage: {{ .Values.cells.storage }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -15,7 +15,7 @@ const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
 const ZONE_FIELD: &str = "metadata.labels['topology.kubernetes.io/zone']";
 /// Helm values that enable the template branches that the default values skip.
 const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
-    ipv6=true,journal.tcpProbe=true,journal.leaderPlacement=false,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
+    cells.readReplicas=2,ipv6=true,journal.tcpProbe=true,journal.leaderPlacement=false,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
     --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
 
@@ -157,6 +157,33 @@ fn nodes_and_proxies_get_the_zone_of_their_pod_and_placement_can_be_off() {
         let switch = variable("journal", "REDOUBT_NODE_LEADER_PLACEMENT");
         assert_eq!(switch["value"].as_str(), expected, "{placement}");
     }
+}
+
+#[test]
+fn read_replicas_get_their_own_objects_and_change_no_other() {
+    let [_, _, install, _] = Page::read("helm.md").take("Install");
+    let args = "--set 'cells.proxy.args={--stale-reads,0.0.0.0:7000,--stale-reads-max-ms=1s,--threads=2}'";
+    let without = resources(&install, args);
+    let mut added = resources(&install, &format!("{args} --set cells.readReplicas=3"));
+    assert!(without.iter().all(|resource| added.contains(resource)));
+    added.retain(|resource| !without.contains(resource));
+    assert_eq!(added.len(), 4, "{added:?}");
+    let find = |key: &str, value: &str| added.iter().find(|found| found.pointer(key).unwrap() == value);
+    let service = &find("/metadata/name", "redoubt-reads").unwrap()["spec"];
+    let set = &find("/kind", "StatefulSet").unwrap()["spec"];
+    assert_eq!(set["replicas"], 3);
+    assert_eq!(service["selector"], set["selector"]["matchLabels"]);
+    assert_eq!(service["selector"]["app.kubernetes.io/component"], "replicas");
+
+    let pod = &set["template"]["spec"];
+    let command = |container: &Value| Vec::from_iter(elements(&container["command"]).map(as_text)).join(" ");
+    let (proxy, replay) = (command(&pod["containers"][0]), command(&pod["initContainers"][0]));
+    let flags = "/password --threads=2 --takeover=never --stale-reads=0.0.0.0:6380 --stale-reads-max-ms=0";
+    assert!(proxy.ends_with(flags), "{proxy}");
+    assert!(replay.ends_with(" --follow-leader"), "{replay}");
+    let mut ports = elements(&pod["containers"][0]["ports"]);
+    let target = ports.find(|port| port["name"] == service["ports"][0]["targetPort"]);
+    assert_eq!(target.unwrap()["containerPort"], 6380);
 }
 
 #[test]

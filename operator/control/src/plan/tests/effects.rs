@@ -1,6 +1,7 @@
 //! Carries out tasks in the simulated world, and fails the test if a task would lose data.
 
-use super::world::{ProcessState, World};
+use super::world::{ProcessState, SimulatedContainer, World};
+use crate::declaration::Counts;
 use crate::record::LastBase;
 use crate::task::{RecordChange, Restart, Task};
 use redoubt_workload::Workload;
@@ -83,6 +84,7 @@ impl World {
                 self.start(container, site);
             }
             Task::Failover { to, .. } | Task::Handover { to, .. } if is_cell => {
+                assert!(!self.units[&to.container].is_read_replica, "a read replica is promoted");
                 self.writer = Some(to.container.clone());
                 return RecordChange::Promoted(to.clone());
             }
@@ -137,11 +139,15 @@ impl World {
     }
 
     fn apply(&mut self, site: &str, workload: Option<&Workload>) {
-        let names = (0..workload.map_or(0, |workload| workload.containers)).map(|n| match site {
-            "west" => format!("west-{n}"),
-            host => host.to_owned(),
-        });
-        let names: Vec<_> = names.collect();
+        let counts = workload.map(Counts::of).unwrap_or_default();
+        let containers = (0..counts.containers).map(|n| format!("west-{n}"));
+        let pods = containers.chain((0..counts.read_replicas).map(|n| format!("west-reads-{n}")));
+        let names = Vec::from_iter(pods.map(|pod| if site == "west" { pod } else { site.to_owned() }));
+        if site != "west" && workload.is_some() {
+            assert_eq!(counts.total(), 1, "a host runs one container");
+            let keeps_role = |unit: &SimulatedContainer| unit.is_read_replica == counts.has_only_read_replicas();
+            assert!(self.units.get(site).is_none_or(keeps_role), "a running cell gets another role");
+        }
         let mut removed = self.units.clone();
         removed.retain(|name, unit| unit.site == site && !names.contains(name));
         for (name, unit) in &removed {
@@ -152,6 +158,7 @@ impl World {
                     !is_master || saved_data.is_superset(&unit.data),
                     "the last copy is removed"
                 ),
+                false if unit.is_read_replica => {}
                 false => assert!(
                     self.serving().is_some_and(|master| master != *name),
                     "a copy is removed without another master"

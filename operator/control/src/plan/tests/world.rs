@@ -25,6 +25,7 @@ pub(super) enum ProcessState {
 pub(super) struct SimulatedContainer {
     pub(super) site: String,
     pub(super) kind: Kind,
+    pub(super) is_read_replica: bool,
     pub(super) state: ProcessState,
     pub(super) start_number: u64,
     pub(super) follows: Option<String>,
@@ -86,6 +87,19 @@ fn declaration(journal: bool, drain: &str, keys: &str) -> Declaration {
     parse(text.as_bytes()).unwrap()
 }
 
+fn is_read_replica(name: &str, workload: &Workload) -> bool {
+    workload.containers == 0 || name.starts_with("west-reads")
+}
+
+/// Returns the settings that a container starts with. They don't depend on the number of read replicas.
+fn started_kind(workload: &Workload) -> Kind {
+    let mut kind = workload.kind.clone();
+    if let Kind::Cell(Cell { server, .. }) = &mut kind {
+        server.config.retain(|line| !line.starts_with("redoubt-read-replicas"));
+    }
+    kind
+}
+
 impl World {
     /// Creates a world in which an instance of three containers is declared, but does not exist yet.
     pub(super) fn new(journal: bool) -> World {
@@ -135,7 +149,8 @@ impl World {
         self.starts += 1;
         let unit = SimulatedContainer {
             site: site.to_owned(),
-            kind: self.workloads[site].kind.clone(),
+            kind: started_kind(&self.workloads[site]),
+            is_read_replica: is_read_replica(name, &self.workloads[site]),
             state: ProcessState::Up,
             start_number: self.starts,
             follows: Some("nowhere".to_owned()),
@@ -191,7 +206,8 @@ impl World {
         self.now += 1;
         let (now, can_write) = (self.now, self.has_quorum && self.journal.is_some());
         let mut cells = self.writer.iter().chain(self.units.keys());
-        self.writer = cells.find(|name| can_write && self.is_connected(name)).cloned();
+        let can_serve = |name: &&String| self.is_connected(name) && !self.units[*name].is_read_replica;
+        self.writer = cells.find(|name| can_write && can_serve(name)).cloned();
         if let Some(name) = self.serving().filter(|name| !self.units[name].frozen) {
             self.journal.as_mut().map(|journal| journal.insert(now));
             self.unit(&name).data.insert(now);
@@ -333,7 +349,7 @@ impl World {
                 ProcessState::Ended => Status::Ended("killed".to_owned()),
                 _ => Status::Running,
             },
-            outdated: unit.kind != self.workloads[&unit.site].kind,
+            outdated: unit.kind != started_kind(&self.workloads[&unit.site]),
             has_data: false,
             address_problem: self
                 .unplugged
@@ -346,6 +362,7 @@ impl World {
             site: unit.site.clone(),
             report: container,
             is_reported: !self.is_silent(&unit.site),
+            is_read_replica: is_read_replica(name, &self.workloads[&unit.site]),
             role,
             unchanged_for: Duration::ZERO,
             version: Some(self.version(unit)),

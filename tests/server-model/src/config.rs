@@ -66,6 +66,9 @@ const TEXTS: &[(&str, &str)] = &[
 pub struct Config {
     values: BTreeMap<&'static str, String>,
     pub(crate) pid: u32,
+    /// Whether `COMMAND` and `INFO` omit the parts that only shards and standbys' reads need. The size of each reply affects the timing of
+    /// the simulator's recorded seeds.
+    pub is_brief: bool,
 }
 
 impl Config {
@@ -79,7 +82,11 @@ impl Config {
         let values = defaults
             .map(|(name, value)| (*name, (*value).to_owned()))
             .collect();
-        let mut config = Config { values, pid };
+        let mut config = Config {
+            values,
+            pid,
+            is_brief: false,
+        };
         for words in args.chunk_by(|_, next| !next.starts_with("--")) {
             let name = words[0].strip_prefix("--");
             let name = name.ok_or_else(|| format!("{} is not an option", words[0]))?;

@@ -115,6 +115,8 @@ pub(crate) struct Engine {
 /// The counters of `INFO stats` and `INFO errorstats`.
 #[derive(Debug, Default)]
 struct Stats {
+    /// The bytes of all RDBs and streams that the server has received from its masters.
+    replication_input_bytes: u64,
     sync_full: u64,
     sync_partial_ok: u64,
     sync_partial_err: u64,

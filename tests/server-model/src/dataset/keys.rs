@@ -26,11 +26,15 @@ pub(crate) fn dump(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
     ))
 }
 
+/// Implements `MEMORY USAGE`. It sees an expired key, and does not delete it.
 pub(crate) fn memory_usage(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
-    let bytes = keys
-        .entry(&args[2])
-        .map_or(0, |entry| rdb::dump(&entry.value).len());
-    Ok(Reply::Int(bytes as i64))
+    match &args[3..] {
+        [] => {}
+        [option, count] if is(option, "samples") && integer(count)? >= 0 => {}
+        _ => return Err(SYNTAX.to_owned()),
+    }
+    let entry = keys.data.get(keys.db, &args[2]);
+    Ok(entry.map_or(Reply::Null, |entry| Reply::count(rdb::dump(&entry.value).len())))
 }
 
 pub(crate) fn restore(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {

@@ -8,6 +8,14 @@ pub(crate) fn get(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::bulk_or_null(keys.string(&args[1])?.cloned()))
 }
 
+/// A key of another type counts as missing.
+pub(crate) fn mget(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
+    let values = args[1..]
+        .iter()
+        .map(|key| Reply::bulk_or_null(keys.string(key).ok().flatten().cloned()));
+    Ok(Reply::Array(values.collect()))
+}
+
 pub(crate) fn strlen(keys: &mut Keyspace<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::count(keys.string(&args[1])?.map_or(0, |s| s.len())))
 }

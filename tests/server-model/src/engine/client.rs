@@ -53,6 +53,8 @@ pub(super) struct Client {
     pub(super) announced: Announced,
     /// Whether the last command was `ASKING`.
     pub(super) is_asking: bool,
+    /// Whether the client has sent `READONLY`.
+    pub(super) is_read_only: bool,
     /// Whether the connection carries the packets of the cluster bus.
     pub(super) is_bus: bool,
 }

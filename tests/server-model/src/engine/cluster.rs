@@ -4,7 +4,7 @@ mod bus;
 mod commands;
 
 use super::replica::Upstream;
-use super::table::Command;
+use super::table::{Command, flag};
 use super::{Action, ClientId, Engine};
 use bytes::Bytes;
 use redoubt_shards::{Slots, slot_of};
@@ -175,8 +175,15 @@ impl Engine {
         Ok(cluster)
     }
 
-    /// Returns the error for a command whose keys this server must not serve (`getNodeByQuery`).
-    pub(super) fn redirection(&self, id: ClientId, command: &Command, args: &[Bytes]) -> Option<String> {
+    /// Returns the error for a command whose keys this server must not serve (`getNodeByQuery`). The `flags` of `EXEC` include those of
+    /// its transaction.
+    pub(super) fn redirection(
+        &self,
+        id: ClientId,
+        command: &Command,
+        flags: u32,
+        args: &[Bytes],
+    ) -> Option<String> {
         let (cluster, client) = (self.cluster.as_ref()?, &self.clients[&id]);
         if self.master_client() == Some(id) || !client.is_authenticated {
             return None;
@@ -189,11 +196,12 @@ impl Engine {
         let mut slots = keys.map(|key| slot_of(key));
         let slot = slots.next()?;
         let other_owner = cluster.peer.as_ref().filter(|peer| peer.slots.contains(slot));
+        let reads_at_replica = client.is_read_only && !self.is_master() && flags & flag::WRITE == 0;
         if other_owner.is_none() && !cluster.own.slots.contains(slot) {
             Some("CLUSTERDOWN Hash slot not served".to_owned())
         } else if slots.any(|other| other != slot) {
             Some("CROSSSLOT Keys in request don't hash to the same slot".to_owned())
-        } else if client.is_asking && cluster.importing.contains(slot) {
+        } else if reads_at_replica || (client.is_asking && cluster.importing.contains(slot)) {
             None
         } else {
             Some(format!("MOVED {slot} {}", other_owner?.address))

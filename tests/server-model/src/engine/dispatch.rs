@@ -60,7 +60,7 @@ impl Engine {
         if let ("exec", Some(transaction)) = (command.name, &client.transaction) {
             flags |= transaction.write_flags();
         }
-        let redirection = self.redirection(id, command, &args);
+        let redirection = self.redirection(id, command, flags, &args);
         let client = self.client(id);
         let was_asking = client.is_asking;
         client.is_asking &= client.transaction.is_some() || command.name == "multi";

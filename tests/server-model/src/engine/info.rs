@@ -103,6 +103,9 @@ fn errorstats(engine: &Engine, page: &mut Page) {
 }
 
 fn stats(engine: &Engine, page: &mut Page) {
+    if !engine.config.is_brief {
+        page.field("total_net_repl_input_bytes", engine.stats.replication_input_bytes);
+    }
     page.field("sync_full", engine.stats.sync_full);
     page.field("sync_partial_ok", engine.stats.sync_partial_ok);
     page.field("sync_partial_err", engine.stats.sync_partial_err);

@@ -165,6 +165,7 @@ impl Engine {
             self.continue_handshake(link);
         } else if let Some(upstream) = &mut self.upstream {
             upstream.unapplied.extend_from_slice(bytes);
+            self.stats.replication_input_bytes += bytes.len() as u64;
         }
     }
 

@@ -105,7 +105,7 @@ impl Engine {
         let client = self.client(id);
         (client.db, client.name, client.is_authenticated) = (0, None, needs_no_password);
         client.channels.clear();
-        client.user = None;
+        (client.user, client.is_read_only) = (None, false);
         Ok(Reply::Status("RESET"))
     }
 

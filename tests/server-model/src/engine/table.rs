@@ -92,6 +92,7 @@ static COMMANDS: &[Command] = &[
     server("echo", 2, 0, 0, |_, _, args| Ok(Reply::Bulk(args[1].clone()))),
     server("ping", -1, 0, 0, Engine::ping),
     data("get", 2, READONLY, 1, strings::get),
+    data("mget", -2, READONLY, -1, strings::mget),
     data("set", -3, WRITE | DENY_OOM, 1, strings::set),
     data("incr", 2, WRITE | DENY_OOM, 1, strings::incr),
     data("append", 3, WRITE | DENY_OOM, 1, strings::append),
@@ -160,11 +161,13 @@ static COMMANDS: &[Command] = &[
     server("acl|getuser", 3, ADMIN | NOSCRIPT, 0, Engine::get_user),
     server("acl|setuser", -3, ADMIN | NOSCRIPT, 0, Engine::set_user),
     server("acl|deluser", -3, ADMIN | NOSCRIPT, 0, Engine::delete_users),
-    server("command", -1, 0, 0, |engine, _, args| describe_all(args, engine.cluster.is_some())),
+    server("command", -1, 0, 0, |engine, _, args| describe_all(args, engine.config.is_brief)),
     server("debug", -2, ADMIN | NOSCRIPT, 0, Engine::debug),
     server("save", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::save),
     server("shutdown", -1, ADMIN | NOSCRIPT | NO_MULTI | ALLOW_BUSY, 0, Engine::shutdown),
     server("asking", 1, 0, 0, Engine::asking),
+    server("readonly", 1, 0, 0, Engine::set_read_mode),
+    server("readwrite", 1, 0, 0, Engine::set_read_mode),
     server("cluster|nodes", 2, 0, 0, Engine::list_nodes),
     server("cluster|meet", -4, ADMIN, 0, Engine::meet),
     server("cluster|forget", 3, ADMIN, 0, Engine::forget_node),
@@ -181,13 +184,16 @@ static COMMANDS: &[Command] = &[
     server("sync", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::sync),
 ];
 
-/// The model lists these commands only in cluster mode. The size of each reply affects the timing of the simulator's recorded seeds.
-const FOR_SHARDS: [&str; 8] = [
+/// A brief server does not list these commands.
+const OMITTED_IF_BRIEF: [&str; 11] = [
     "asking",
     "cluster",
     "dump",
     "function|restore",
     "memory",
+    "mget",
+    "readonly",
+    "readwrite",
     "restore",
     "slow.rpush",
     "unlink",
@@ -244,7 +250,7 @@ fn container_of(command: &Command) -> Option<&'static str> {
 }
 
 /// Returns the reply to `COMMAND`.
-fn describe_all(args: &[Bytes], is_cluster: bool) -> Outcome {
+fn describe_all(args: &[Bytes], is_brief: bool) -> Outcome {
     if args.len() > 1 {
         return Err("ERR the model has no subcommands of COMMAND".to_owned());
     }
@@ -254,21 +260,46 @@ fn describe_all(args: &[Bytes], is_cluster: bool) -> Outcome {
             command.arity,
             command.flags,
             command.last_key,
+            Vec::from_iter((command.flags & MOVABLE_KEYS != 0 && !is_brief).then(script_keys)),
             Vec::new(),
         )
     };
     let is_listed =
-        |command: &&Command| is_cluster || !FOR_SHARDS.iter().any(|name| command.name.starts_with(name));
+        |command: &&Command| !is_brief || !OMITTED_IF_BRIEF.iter().any(|name| command.name.starts_with(name));
     let listed = Vec::from_iter(COMMANDS.iter().filter(is_listed));
     let families = listed.chunk_by(|a, b| container_of(a).is_some() && container_of(a) == container_of(b));
     let described = families.map(|family| match container_of(family[0]) {
-        Some(name) => describe(name, -2, 0, 0, family.iter().copied().map(plain).collect()),
+        Some(name) => describe(name, -2, 0, 0, Vec::new(), family.iter().copied().map(plain).collect()),
         None => plain(family[0]),
     });
     Ok(Reply::Array(described.collect()))
 }
 
-fn describe(name: &'static str, arity: i64, flags: u32, last_key: i64, subcommands: Vec<Reply>) -> Reply {
+/// Returns the key specification of `EVAL`, without its flags.
+fn script_keys() -> Reply {
+    let step = |kind: &str, fields: &[(&str, i64)]| {
+        let fields = fields
+            .iter()
+            .flat_map(|(name, value)| [Reply::text(*name), Reply::Int(*value)]);
+        let spec = Reply::Array(fields.collect());
+        Reply::Array(vec![Reply::text("type"), Reply::text(kind), Reply::text("spec"), spec])
+    };
+    Reply::Array(vec![
+        Reply::text("begin_search"),
+        step("index", &[("index", 2)]),
+        Reply::text("find_keys"),
+        step("keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]),
+    ])
+}
+
+fn describe(
+    name: &'static str,
+    arity: i64,
+    flags: u32,
+    last_key: i64,
+    key_specifications: Vec<Reply>,
+    subcommands: Vec<Reply>,
+) -> Reply {
     let names = FLAG_NAMES.split(' ').enumerate();
     let flags = names.filter_map(|(bit, name)| (flags & (1 << bit) != 0).then_some(Reply::Status(name)));
     let step = i64::from(last_key != 0);
@@ -279,10 +310,10 @@ fn describe(name: &'static str, arity: i64, flags: u32, last_key: i64, subcomman
         Reply::Int(step * name.split('|').count() as i64),
         Reply::Int(last_key),
         Reply::Int(step),
-        // The ACL categories, the tips and the key specifications.
+        // The ACL categories and the tips.
         Reply::bulks([]),
         Reply::bulks([]),
-        Reply::bulks([]),
+        Reply::Array(key_specifications),
         Reply::Array(subcommands),
     ])
 }

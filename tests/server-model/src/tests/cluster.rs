@@ -134,6 +134,11 @@ fn a_server_changes_its_role_and_its_slots() {
         peer.claim(&mut first, 5, 2048);
         wait_until(|| first.0.info("master_link_status") == "up");
         peer.run(&first.0, "GET a; DBSIZE; CLUSTER SETSLOT 1 STABLE");
+        peer.run(
+            &first.0,
+            "READONLY; GET a; GET b; GET c; MGET a b; SET a 1; FLUSHALL; MULTI; GET c; EXISTS c; MEMORY USAGE c SAMPLES 1; EXEC; \
+             MULTI; GET a; SET a 1; EXEC; READWRITE; GET a; READONLY; RESET; GET a; MULTI; READONLY; GET a; DISCARD",
+        );
         let restarted = peer.start_server(kind, 1).0;
         wait_until(|| restarted.info("master_link_status") == "up");
         peer.run(&restarted, "GET a; CLUSTER FAILOVER TAKEOVER; GET a");
@@ -146,7 +151,7 @@ fn a_server_changes_its_role_and_its_slots() {
         early.run("MULTI; INCR b");
         peer.run(
             &first.0,
-            "CLUSTER DELSLOTSRANGE 3300 3300; GET b; CLUSTER SETSLOT 3300 NODE PEER; ASKING; GET b; \
+            "CLUSTER DELSLOTSRANGE 3300 3300; GET b; CLUSTER SETSLOT 3300 NODE PEER; READONLY; GET b; READWRITE; ASKING; GET b; \
              CLUSTER SETSLOT 3300 IMPORTING PEER; ASKING; GET b; GET b; MULTI; GET b; EXEC; ASKING; MULTI; GET b; EXEC; \
              EVAL SPIN 2 b b 0 x y; CLUSTER GETKEYSINSLOT 3300 9; CLUSTER COUNTKEYSINSLOT 3300; PUBLISH news hello",
         );

@@ -41,6 +41,7 @@ fn fixed_commands_agree() {
          SET a 1 EX 100; set a 2 px 100000 nx; set b 2 px 100000 nx; SET a 1 EX 0; SET a 1 EX x; SET a 1 NX XX; SET a 1 PX; \
          SET a 9223372036854775807; INCR a; SET a 01; INCR a; pexpire a 100000; PERSIST a; PTTL a; PTTL z; pexpire a -1; \
          SET c 1 PXAT {LATE}; INCR c; APPEND c x; PEXPIRETIME c; RENAME c d; PEXPIRETIME d; RENAME d d; RENAME c d; \
+         MGET d z b; MEMORY USAGE z; MEMORY USAGE z SAMPLES 1; MEMORY USAGE z SAMPLES -1; MEMORY USAGE z x; READONLY; READWRITE; \
          SETRANGE r 0 ''; EXISTS r; SETRANGE r 2 ab; SETRANGE r 1 x; SETRANGE r 9 ''; SETRANGE r -1 x; GET r; \
          RPUSH l a b c; LPOP l 0; LPOP l -1; LPOP l x; LPOP l 1 2; LPOP z 1; LINDEX l x; LINDEX z x; LRANGE z x 1; blpop z l 0; \
          BLPOP z 0.01; BLPOP z -1; BLPOP z x; BLPOP d 1; HSET h a 1 b; HSET h a 1 b 2 a 3; HGETALL h; HDEL h a b c; \
@@ -62,7 +63,7 @@ fn fixed_commands_agree() {
 fn random_commands_agree() {
     const TEMPLATES: &str = "GET k; SET k v; set k v nx; SET k v XX; SET k v PXAT t; INCR k; APPEND k v; STRLEN k; DEL k k; EXISTS k k; \
         RPUSH k v v; rpush k v; LPOP k; LPOP k n; LLEN k; LINDEX k n; LRANGE k n n; HSET k k v; HGET k k; HDEL k k k; RENAME k k; \
-        PEXPIREAT k t; PERSIST k; PEXPIRETIME k; DBSIZE; SELECT n; PUBLISH k v; MULTI; EXEC; EXEC; EXEC; DISCARD; WATCH k k; UNWATCH; GET";
+        PEXPIREAT k t; PERSIST k; PEXPIRETIME k; DBSIZE; MGET k k; SELECT n; PUBLISH k v; MULTI; EXEC; EXEC; EXEC; DISCARD; WATCH k k; UNWATCH; GET";
     let large = "xy".repeat(40_000);
     let values = [
         "1",
@@ -163,7 +164,9 @@ fn the_command_table_agrees_in_what_redoubt_reads() {
                     .any(|own| own.as_str() == Some(flag))
             };
             let flags: Vec<&str> = FLAGS.split(' ').filter(has).collect();
-            lines.push(format!("{:?} {flags:?} {:?}", &fields[..2], &fields[3..6]));
+            let specification = fields[8].as_array().unwrap().first().filter(|_| has(&"movablekeys"));
+            let keys = specification.map(|it| ["begin_search", "find_keys"].map(|step| it.field(step)));
+            lines.push(format!("{:?} {flags:?} {:?} {keys:?}", &fields[..2], &fields[3..6]));
         }
         lines
     };

@@ -191,6 +191,40 @@ fn a_replica_agrees_on_a_broken_stream() {
 }
 
 #[test]
+fn a_replica_hides_expired_keys_and_counts_its_input() {
+    compare(|kind| {
+        let (listener, mut log) = (TcpListener::bind("127.0.0.1:0").unwrap(), Log::default());
+        let port = listener.local_addr().unwrap().port();
+        let replica = Subject::start(kind, &format!("--replicaof 127.0.0.1 {port}"));
+        // The second full sync goes back to the same offset. Only the count of the input shows it.
+        for _ in 0..2 {
+            let (mut link, mut offset) = (accept_replica(&listener, &replica, &mut log), 100);
+            link.write(format!("+FULLRESYNC {X} {offset}\r\n$18\r\n").as_bytes());
+            link.write(redoubt_rdb::empty_rdb());
+            for line in [
+                "SET k 1 PXAT 5",
+                "PEXPIREAT k 4102444800000",
+                "PEXPIREAT k 5",
+                "PERSIST k",
+                "DEL k",
+            ] {
+                let mut bytes = BytesMut::new();
+                encode_command(&Vec::from_iter(line.split(' ').map(str::as_bytes)), &mut bytes);
+                link.write(&bytes);
+                offset += bytes.len();
+                wait_until(|| replica.info("slave_repl_offset") == offset.to_string());
+                log.run(&replica, "MULTI; GET k; MGET k; EXISTS k; DBSIZE; EXEC");
+                let usage = replica.connect().call("MEMORY USAGE k SAMPLES 1");
+                assert_eq!(usage.starts_with(':'), line != "DEL k", "{usage}");
+                let fields = ["total_net_repl_input_bytes", "slave_read_repl_offset"];
+                log.lines.extend(fields.map(|field| replica.info(field)));
+            }
+        }
+        log.lines
+    });
+}
+
+#[test]
 fn a_restart_from_an_rdb_agrees() {
     let saved = |kind| {
         let server = Subject::start(kind, "");

@@ -1,4 +1,4 @@
-//! Implements `ASKING`, and the subcommands of `CLUSTER` that the proxy sends.
+//! Implements `ASKING`, `READONLY`, `READWRITE`, and the subcommands of `CLUSTER` that the proxy sends.
 
 use super::{Cluster, Node};
 use crate::engine::{ClientId, Engine};
@@ -15,6 +15,13 @@ impl Engine {
     pub(crate) fn asking(&mut self, id: ClientId, _: &[Bytes]) -> Outcome {
         self.cluster()?;
         self.client(id).is_asking = true;
+        Ok(OK)
+    }
+
+    /// Implements `READONLY` and `READWRITE`.
+    pub(crate) fn set_read_mode(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
+        self.cluster()?;
+        self.client(id).is_read_only = is(&args[0], "readonly");
         Ok(OK)
     }
 

@@ -49,6 +49,7 @@ impl Engine {
     pub(super) fn continue_handshake(&mut self, link: ClientId) {
         while let Some((_, phase)) = self.upstream.as_ref().and_then(|upstream| upstream.link) {
             let input = &mut self.client(link).requests.input;
+            let unread_bytes = input.len();
             let next = match phase {
                 Phase::Connecting | Phase::Streaming => return,
                 Phase::Rdb(sync, end) => match take_rdb(input, end) {
@@ -61,12 +62,17 @@ impl Engine {
                     None => return,
                 },
             };
+            if matches!(phase, Phase::RdbHeader(_) | Phase::Rdb(..)) {
+                let read_bytes = unread_bytes - self.clients[&link].requests.input.len();
+                self.stats.replication_input_bytes += read_bytes as u64;
+            }
             let Some(next) = next else {
                 return self.close(link);
             };
             self.enter(link, next);
             if let (Phase::Streaming, Some(upstream)) = (next, &mut self.upstream) {
                 upstream.unapplied = self.clients[&link].requests.input.clone();
+                self.stats.replication_input_bytes += upstream.unapplied.len() as u64;
             }
             if let Phase::Rdb(_, RdbEnd::Mark(_)) = phase {
                 // The master holds its stream back until this ACK.

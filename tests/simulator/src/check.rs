@@ -1,9 +1,10 @@
 //! Checks the cluster after its faults have ended. [`history`] checks the four guarantees, [`copies`] checks every copy of the data, and
-//! [`bounds`] checks disk use, memory and full syncs. [`durable`], [`facts`] and [`verdict`] check while the faults go on.
+//! [`bounds`] checks disk use, memory and full syncs. [`durable`], [`expiry`], [`facts`] and [`verdict`] check while the faults go on.
 
 mod bounds;
 mod copies;
 pub(crate) mod durable;
+pub(crate) mod expiry;
 pub(crate) mod facts;
 pub(crate) mod history;
 mod instance;
@@ -12,7 +13,7 @@ mod shards;
 pub(crate) mod verdict;
 
 use crate::cluster::{Cluster, Journal, Stage};
-use crate::machine::clock;
+use crate::machine::{self, clock};
 use crate::simulation::fail;
 use futures_util::future::join_all;
 use redoubt_env::Env;
@@ -22,6 +23,9 @@ use std::time::Duration;
 const SERVICE_BOUND: Duration = Duration::from_secs(40);
 /// How long each of the other checks waits for its property to hold.
 const SETTLE_BOUND: Duration = Duration::from_secs(90);
+
+/// The proxy counts this path.
+pub(crate) const LOCAL_READ: &str = "a standby answers a read from its own server";
 
 /// Waits for `done`, and fails with `message` if that takes longer than [`SETTLE_BOUND`].
 pub(crate) async fn in_time<T>(env: &Env, message: &str, done: impl Future<Output = T>) -> T {
@@ -45,6 +49,23 @@ where
     }
 }
 
+/// Waits until a standby answers a read itself. A standby that passes all reads on to the master would pass every other check.
+async fn wait_for_local_read(cluster: &Cluster) {
+    let has_standby = |journal: &&Journal| journal.instance.get().is_none() && journal.cells.lock().len() > 1;
+    let standbys = cluster.setup.standbys;
+    let is_expected = standbys.have_clients && !standbys.forward && cluster.journals.get().iter().any(has_standby);
+    let count = || machine::counts().get(LOCAL_READ).copied();
+    let before = count();
+    // A lasting fault may have taken the standby.
+    eventually(&cluster.env, SETTLE_BOUND, || async {
+        match is_expected && cluster.lasting_faults.get() == 0 && count() == before {
+            true => Err("no standby answers a read from its own server".to_owned()),
+            false => Ok(()),
+        }
+    })
+    .await;
+}
+
 /// Runs all checks. A failed check ends the simulation.
 pub(crate) async fn all(cluster: &Cluster) {
     if let Some(dataset) = cluster.sharded.get() {
@@ -62,6 +83,7 @@ pub(crate) async fn all(cluster: &Cluster) {
     };
     join_all(journals.iter().copied().map(serves)).await;
     tracing::info!("every journal serves again");
+    wait_for_local_read(cluster).await;
     cluster.stage.send_replace(Stage::Checks);
     // The clients stop at their next tick.
     env.sleep(Duration::from_millis(100)).await;

@@ -8,6 +8,7 @@ pub(crate) mod clients;
 pub(crate) mod programs;
 mod readers;
 pub(crate) mod service;
+pub(crate) mod standby_clients;
 mod users;
 
 use crate::check::history::History;
@@ -102,6 +103,15 @@ pub(crate) struct Cell {
     pub(crate) replayed: &'static Shared<&'static Journal>,
     /// The number of stock servers that a fault has started at the proxy's address. The clients avoid the address meanwhile.
     pub(crate) strangers: Shared<u32>,
+    /// Whether the cell never takes over.
+    pub(crate) is_read_replica: bool,
+}
+
+impl Cell {
+    /// Whether `error` is a `MOVED` to this cell.
+    pub(crate) fn is_named_by(&self, error: &str) -> bool {
+        error.starts_with("MOVED") && error.ends_with(&format!(" {}:{PROXY_PORT}", self.host.ip()))
+    }
 }
 
 /// A journal with its cells and clients. A journal that is deleted and created again, or recovered, becomes another `Journal`.

@@ -8,6 +8,7 @@ mod hosts;
 mod links;
 mod people;
 mod servers;
+mod standbys;
 
 pub(crate) use hosts::run_ntp;
 
@@ -161,6 +162,11 @@ impl Injection {
             Kind::EditDeclaration => self.edit_declaration().await,
             Kind::LateCopies => self.delay_copies().await,
             Kind::ResetLinks => self.reset_links(),
+            Kind::Lag => self.lag().await,
+            Kind::Strand => self.strand().await,
+            Kind::PauseDuringMove => {
+                let _may_be_left_out = self.pause_during_move().await;
+            }
         }
     }
 
@@ -173,7 +179,7 @@ impl Injection {
         match self.fault.kind {
             Compact | ClockDrift | KillLink | LateCopies | ResetLinks | FailedSnapshot | OutOfMemory => true,
             Kill | Stop | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | CutLink | Reset
-            | FailedAof => hits_standby,
+            | FailedAof | Lag | PauseDuringMove => hits_standby,
             _ => false,
         }
     }
@@ -189,7 +195,7 @@ impl Injection {
         };
         match (self.fault.kind, self.target) {
             (Compact | ClockDrift | FailedSnapshot, _) => false,
-            (Partition | PowerCutEverywhere | HandOver | OutOfMemory | AddMember | CreateAgain, _) => true,
+            (Partition | PowerCutEverywhere | HandOver | OutOfMemory | AddMember | CreateAgain | Strand, _) => true,
             (_, Target::Cell(cell)) => is_on_path(cell),
             (_, Target::Node(_)) => true,
             (_, Target::Operator(_)) => false,

@@ -151,10 +151,10 @@ async fn survey(env: &Env, cluster: &Cluster, nodes: &Client) -> Survey {
         let mut problems = Verdict::of(&facts).problems;
         problems.retain(|problem| !is_of_the_setup(cluster, problem));
         let awaits_cells = |status: &NodeStatus| {
-            let is_new_leader = vitals
-                .get(&status.identity.node)
-                .is_some_and(|vitals| vitals.is_new_leader);
-            is_new_leader && status.cells.len() <= facts.standbys_min
+            let vitals = vitals.get(&status.identity.node);
+            let cells = status.cells.iter();
+            let cells = cells.filter(|(cell, _)| !cell.details(vitals).is_read_replica);
+            vitals.is_some_and(|vitals| vitals.is_new_leader) && cells.count() <= facts.standbys_min
         };
         let is_undecided = responses
             .iter()

@@ -59,7 +59,8 @@ impl Journal {
             .instance
             .get()
             .map(|instance| instance.declaration.lock().cells());
-        declared.unwrap_or(self.cells.lock().len()).saturating_sub(1)
+        let cells = self.cells.get().into_iter().filter(|cell| !cell.is_read_replica);
+        declared.unwrap_or(cells.count()).saturating_sub(1)
     }
 
     /// Whether the operators have not created `cell` yet, or have removed it.

@@ -4,6 +4,7 @@ mod focus;
 mod operator;
 mod script;
 mod shards;
+mod standbys;
 mod verdict;
 
 pub(crate) use focus::Focus;
@@ -13,6 +14,7 @@ use crate::machine::steps::Step;
 use clap::ValueEnum;
 use focus::Aim;
 use redoubt_journal::base::Retention;
+use standbys::Standbys;
 use std::time::Duration;
 
 const KIB: u64 = 1024;
@@ -64,6 +66,7 @@ pub(crate) struct Setup {
     pub(crate) stays_well: bool,
     /// Whether a client changes users and parameters, and the cells have a port for stale reads.
     pub(crate) has_users: bool,
+    pub(crate) standbys: Standbys,
 }
 
 impl Setup {
@@ -114,6 +117,7 @@ impl Setup {
             loses_cell: false,
             stays_well: false,
             has_users: false,
+            standbys: Standbys::default(),
         }
     }
 }
@@ -185,6 +189,9 @@ pub(crate) enum Kind {
     EditDeclaration,
     LateCopies,
     ResetLinks,
+    Lag,
+    Strand,
+    PauseDuringMove,
 }
 
 impl Kind {
@@ -197,7 +204,7 @@ impl Kind {
     }
 }
 
-/// The relative frequency of each kind. `plan/operator.rs`, `plan/shards.rs` and `plan/verdict.rs` add the missing kinds.
+/// The relative frequency of each kind. The modules in `plan/` add the missing kinds.
 const WEIGHTS: [(Kind, usize); 31] = [
     (Kind::Kill, 8),
     (Kind::Stop, 2),
@@ -293,6 +300,7 @@ fn draw_faults(random: &mut Random, setup: &Setup, focus: &[Kind]) -> Vec<Fault>
             Kind::KillLink | Kind::Demote | Kind::FailedSnapshot | Kind::FailedAof => {
                 random.pick(&[Place::ServingCell, Place::ServingCell, Place::Standby(number)])
             }
+            Kind::Lag | Kind::Strand | Kind::PauseDuringMove => Place::Standby(number),
             _ => draw_place(random, kind.hits_only_nodes()),
         };
         Fault {
@@ -358,6 +366,7 @@ pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
     if !script.is_empty() {
         let mut faults = script::faults(&mut random, &mut setup, &script);
         shards::adapt(seed, focus, &mut setup, &mut faults);
+        standbys::adapt(seed, focus, &mut setup, &mut faults);
         return (setup, faults);
     }
     let mut setup = operator::add_operators(seed, setup, &kinds);
@@ -378,5 +387,6 @@ pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
     if focus.is_empty() {
         verdict::add_faults(seed, &mut setup, &mut faults);
     }
+    standbys::adapt(seed, focus, &mut setup, &mut faults);
     (setup, faults)
 }

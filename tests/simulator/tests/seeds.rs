@@ -71,6 +71,19 @@ fn slots_move_under_faults() {
     }
 }
 
+#[test]
+fn standbys_answer_reads_and_leave_hidden_keys_to_the_master() {
+    let report = simulator(&["trace", "0", "--focus", "lag@standby-proxy", "--quiet"]);
+    for path in [
+        "a standby answers a read from its own server",
+        "a deadline is extended at the last moment",
+        "a standby's clock hides a key",
+        "a standby passes a read to the master",
+    ] {
+        assert!(report.contains(path), "{report}");
+    }
+}
+
 /// Two removed members go on running. The replays and the archiver must leave them, and read from the remaining members.
 #[test]
 fn readers_leave_former_members() {

@@ -83,6 +83,10 @@ impl Facts {
                 } else {
                     opened[0]
                 };
+                let mut cells = cluster.journals.get().into_iter().flat_map(|it| it.cells.get());
+                if cells.any(|it| it.is_read_replica && it.name == cell) {
+                    return Err(format!("a read replica takes over: {cell} gets epoch {epoch}"));
+                }
                 let grants = self.grants.entry(journal).or_default();
                 if grants.range(epoch.get()..).next().is_some() {
                     return Ok(());

@@ -72,6 +72,8 @@ struct Read {
     list: List,
     /// `None` if the list was empty.
     last: Option<Token>,
+    /// Whether the read followed the previous read in one pipeline.
+    is_pipelined: bool,
     during: Range<Duration>,
 }
 
@@ -126,8 +128,17 @@ impl History {
     }
 
     pub(crate) fn note_read(&mut self, list: List, last: Option<&[u8]>, during: Range<Duration>) {
-        let last = last.map(Token::parse);
-        self.reads.push(Read { list, last, during });
+        self.note_reads(list, &[last], during);
+    }
+
+    /// Records the reads of one pipeline, in their order.
+    pub(crate) fn note_reads(&mut self, list: List, lasts: &[Option<&[u8]>], during: Range<Duration>) {
+        self.reads.extend(lasts.iter().enumerate().map(|(number, last)| Read {
+            list,
+            last: last.map(Token::parse),
+            is_pipelined: number > 0,
+            during: during.clone(),
+        }));
     }
 
     pub(crate) fn note_message(&mut self, message: &[u8]) {
@@ -201,13 +212,23 @@ impl History {
                 });
             }
         }
-        for Read { list, last, during } in &self.reads {
+        let mut previous = 0;
+        for read in &self.reads {
+            let Read {
+                list, last, during, ..
+            } = read;
             let version = match last {
                 None => 0,
                 Some(token) => *versions.get(&(*list, *token)).ok_or_else(|| {
                     format!("a client saw a lost write: a read during {during:.6?} returned {token}")
                 })?,
             };
+            if read.is_pipelined && version < previous {
+                return Err(format!(
+                    "a pipeline's reads are out of order: during {during:.6?}, version {version} followed {previous}"
+                ));
+            }
+            previous = version;
             let (during, wrote) = (during.clone(), None);
             accesses.entry(*list).or_default().push(Access {
                 during,

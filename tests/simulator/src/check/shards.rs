@@ -1,7 +1,7 @@
 //! Checks a sharded dataset after its faults have ended.
 
 use super::history::List;
-use super::{SERVICE_BOUND, SETTLE_BOUND, bounds, copies, eventually};
+use super::{SERVICE_BOUND, SETTLE_BOUND, bounds, copies, eventually, wait_for_local_read};
 use crate::cluster::admin::DEADLINE;
 use crate::cluster::{Journal, Stage};
 use crate::machine::clock;
@@ -17,6 +17,7 @@ pub(super) async fn check(dataset: &ShardedDataset) {
     tracing::info!("every slot is served again");
     eventually(env, SETTLE_BOUND, || settled_map(dataset)).await;
     wait_for_service(dataset).await;
+    wait_for_local_read(cluster).await;
     cluster.stage.send_replace(Stage::Checks);
     // The clients stop at their next tick.
     env.sleep(Duration::from_millis(100)).await;

@@ -4,6 +4,7 @@
 
 use super::programs::BUSY_AFTER_MILLIS;
 use super::readers::Reader;
+use super::standby_clients::{self, Keys};
 use super::users::UserAdmin;
 use super::{Cell, Cluster, Journal, PROXY_PORT, Stage};
 use crate::check::durable;
@@ -53,6 +54,14 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
             }
             .run(subscribes)
         });
+    }
+    if cluster.setup.standbys.have_clients {
+        let keys = Keys {
+            journals: vec![journal],
+            history: &journal.history,
+            prefix: String::new(),
+        };
+        standby_clients::add(cluster, keys);
     }
 }
 

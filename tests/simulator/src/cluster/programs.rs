@@ -35,12 +35,13 @@ pub(crate) const BUSY_AFTER_MILLIS: u64 = 500;
 /// The scratch server of a replay.
 pub(crate) const SCRATCH_SERVER: ChildProgram = ChildProgram {
     version: "Redis server v=7.0.15",
-    main: |env, pid, args| run_server(new_server(env, pid, &args)),
+    main: |env, pid, args| run_server(new_server(env, pid, &args, true)),
 };
 
-fn new_server(env: Env, pid: u32, args: &[String]) -> Server {
-    let config = redoubt_server_model::Config::from_args(args, pid);
-    Server::new(env, config.expect("the model knows the arguments"))
+fn new_server(env: Env, pid: u32, args: &[String], is_brief: bool) -> Server {
+    let mut config = redoubt_server_model::Config::from_args(args, pid).expect("the model knows the arguments");
+    config.is_brief = is_brief;
+    Server::new(env, config)
 }
 
 fn run_server(server: Server) -> Main {
@@ -166,9 +167,9 @@ impl Cluster {
             memory_faults: Shared::default(),
             instance: Shared::default(),
         });
-        journal
-            .cells
-            .set((0..cells).map(|_| self.add_cell(journal)).collect());
+        let read_replicas = usize::from(self.setup.standbys.have_read_replica && cells > 0);
+        let all = (0..cells + read_replicas).map(|number| self.add_cell(journal, number >= cells));
+        journal.cells.set(all.collect());
         self.spawn(record::follow(self.env.clone(), journal));
         self.spawn(journal.follow_roles(self.env.clone()));
         if !self.setup.is_sharded {
@@ -190,7 +191,7 @@ impl Cluster {
         }
     }
 
-    fn add_cell(&'static self, journal: &'static Journal) -> &'static Cell {
+    fn add_cell(&'static self, journal: &'static Journal, is_read_replica: bool) -> &'static Cell {
         let (host, name) = self.new_host("cell");
         let (model, replayed) = (leak(Shared::default()), leak(Shared::new(journal)));
         let (named, cell_name) = (|program| name.replace("cell", program), name.clone());
@@ -206,7 +207,8 @@ impl Cluster {
                 "--port {SERVER_PORT} --bind {ip} {role} --dir {DIR} --repl-backlog-size {backlog} \
                  --save 3600 1 --busy-reply-threshold {BUSY_AFTER_MILLIS} {more}"
             );
-            let server = new_server(launch.env, launch.pid, &words(&args));
+            let is_brief = !self.setup.standbys.have_clients;
+            let server = new_server(launch.env, launch.pid, &words(&args), is_brief);
             (0..journal.memory_faults.get()).for_each(|_| server.begin_fault(Fault::OutOfMemory));
             model.set(Some(server.clone()));
             until_stopped(launch.stop, run_server(server))
@@ -217,20 +219,21 @@ impl Cluster {
                 self.run_replay(launch, replayed.get())
             }),
             proxy: self.add_service(named("proxy"), host, move |launch| {
-                self.run_proxy(launch, journal, &cell_name)
+                self.run_proxy(launch, journal, &cell_name, is_read_replica)
             }),
             name,
             host,
             model,
             replayed,
             strangers: Shared::default(),
+            is_read_replica,
         })
     }
 
     /// Starts a stock server, which is a master, at the address of a cell's proxy.
     pub(crate) fn add_stock_server(&self, host: Host) -> &'static Service {
         let args = words(&format!("--port {PROXY_PORT} --bind {}", host.ip()));
-        let main = move |launch: Launch| run_server(new_server(launch.env, launch.pid, &args));
+        let main = move |launch: Launch| run_server(new_server(launch.env, launch.pid, &args, true));
         self.add_service("stranger".to_owned(), host, main)
     }
 
@@ -257,14 +260,16 @@ impl Cluster {
                 tls: None,
             }),
         };
-        let replay = redoubt_replay::start(config, launch.env, Default::default());
+        let mut options = redoubt_replay::Options::default();
+        options.follow_leader = self.setup.standbys.follow_leader;
+        let replay = redoubt_replay::start(config, launch.env, options);
         until_stopped(
             launch.stop,
             Box::pin(async { replay.await.map_err(|error| error.to_string()) }),
         )
     }
 
-    fn run_proxy(&self, launch: Launch, journal: &Journal, name: &str) -> Main {
+    fn run_proxy(&self, launch: Launch, journal: &Journal, name: &str, is_read_replica: bool) -> Main {
         launch.make_dir();
         let (setup, ip) = (&self.setup, launch.service.host.ip());
         let inner = self.inner_ip(launch.service.host);
@@ -275,11 +280,18 @@ impl Cluster {
             journal.name,
             if setup.quorum_reads { "quorum" } else { "lease" },
         );
-        let mut arguments = redoubt_proxy::config::Arguments::parse_from(words(&args));
+        let has_current_reads = setup.standbys.have_clients && !setup.is_sharded;
+        let more = [
+            (has_current_reads, " --stale-reads-max-ms 0"),
+            (setup.standbys.forward, " --shard-standby forward"),
+            (is_read_replica, " --takeover never"),
+        ];
+        let more = String::from_iter(more.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)));
+        let mut arguments = redoubt_proxy::config::Arguments::parse_from(words(&format!("{args}{more}")));
         arguments.config = redoubt_proxy::config::Config {
             cluster: setup.pins_cluster.then_some(journal.id),
             threads: Some(setup.threads),
-            stale_reads: (setup.has_users && !setup.is_sharded)
+            stale_reads: (has_current_reads || (setup.has_users && !setup.is_sharded))
                 .then(|| format!("{ip}:{}", super::STALE_READS_PORT)),
             clean_reads: setup.clean_reads,
             shared_upstream: setup.shared_upstream,

@@ -18,7 +18,7 @@ impl Injection {
         self.change(links, change, undo).await;
     }
 
-    async fn change(&self, links: Vec<(Host, Host)>, change: impl Fn(&mut Link), undo: impl Fn(&mut Link)) {
+    pub(super) async fn change(&self, links: Vec<(Host, Host)>, change: impl Fn(&mut Link), undo: impl Fn(&mut Link)) {
         links
             .iter()
             .for_each(|(from, to)| network::change_link(*from, *to, &change));
@@ -65,7 +65,7 @@ impl Injection {
             .collect()
     }
 
-    fn nodes_and_cells(&self) -> Vec<Host> {
+    pub(super) fn nodes_and_cells(&self) -> Vec<Host> {
         let nodes = self.journal.members.get();
         nodes.iter().map(|node| node.host).chain(self.cells()).collect()
     }
@@ -108,6 +108,11 @@ impl Injection {
                     true => self.random.one_in(2),
                     false => pair.contains(host),
                 });
+        self.split(one, other).await;
+    }
+
+    /// Cuts all links between two groups of hosts.
+    pub(super) async fn split(&self, one: Vec<Host>, other: Vec<Host>) {
         let addresses = Vec::from_iter(one.iter().map(|host| host.ip()));
         self.begin(&format!("{addresses:?} are cut from the other nodes and cells"));
         let links = one

@@ -1,20 +1,24 @@
-//! Writes through each cell at a fixed pace, and records when a write was last acknowledged.
+//! Writes through each cell that may take over, at a fixed pace, and records when a write was last acknowledged.
 //!
 //! The other clients can't show how long a service has failed, because they pause, read and change cells. A writer stays at its cell, like
 //! a client that knows one address. It begins each write on time, on a new connection if an earlier write still waits.
 
 use crate::check::verdict;
 use crate::cluster::clients::connect;
-use crate::cluster::{Cell, Cluster, Journal, PROXY_PORT, Shared, leak};
+use crate::cluster::{Cell, Cluster, Journal, Shared, leak};
 use crate::machine::clock;
+use crate::machine::host::Host;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use redoubt_env::Env;
+use redoubt_resp::reply::Value;
 use redoubt_resp_client::Connection;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(crate) const WRITE_EVERY: Duration = Duration::from_millis(500);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const REDIRECTS_MAX: usize = 2;
 
 pub(crate) struct Writer {
     /// The journals that may own the key. Only a key that moves between shards has more than one.
@@ -25,7 +29,7 @@ pub(crate) struct Writer {
     pub(crate) clock_start: Shared<Duration>,
     /// When the newest acknowledged write began.
     pub(crate) acknowledged_write: Shared<Duration>,
-    idle: Shared<Option<Connection>>,
+    idle: Shared<BTreeMap<Host, Connection>>,
 }
 
 pub(super) async fn run(env: &Env, cluster: &Cluster) {
@@ -56,7 +60,7 @@ fn current_writers(cluster: &Cluster) -> Vec<&'static Writer> {
     for journal in cluster.journals.get() {
         if !writers.iter().any(|writer| writer.stays_in(journal)) {
             let key = || dataset.map_or("monitor".to_owned(), |dataset| dataset.fixed_key(journal));
-            let cells = journal.cells.get().into_iter();
+            let cells = journal.cells.get().into_iter().filter(|cell| !cell.is_read_replica);
             writers.extend(cells.map(|cell| Writer::new(vec![journal], cell, key())));
         }
     }
@@ -86,36 +90,40 @@ impl Writer {
         matches!(self.journals[..], [only] if only.id == journal.id)
     }
 
-    /// Writes once. Like a client library, it tries again if its idle connection was closed, or if the key has moved.
+    /// Writes once, and follows `MOVED`. Only the writer of a key that moves stays at the cell that it was sent to.
     async fn write(&self, env: &Env) -> Option<()> {
-        let began = clock::now();
+        let (began, mut cell) = (clock::now(), self.cell.get());
+        for _ in 0..=REDIRECTS_MAX {
+            let reply = self.send(env, cell).await?;
+            let Some(error) = reply.as_error() else {
+                self.restart_clock();
+                self.acknowledged_write
+                    .set(began.max(self.acknowledged_write.get()));
+                return Some(());
+            };
+            tracing::debug!("{} refuses a write: {error}", cell.name);
+            let mut cells = self.journals.iter().flat_map(|journal| journal.cells.get());
+            cell = cells.find(|cell| cell.is_named_by(error))?;
+            if self.journals.len() > 1 {
+                self.cell.set(cell);
+            }
+        }
+        None
+    }
+
+    /// Like a client library, it tries again if its idle connection was closed.
+    async fn send(&self, env: &Env, cell: &Cell) -> Option<Value> {
         for _ in 0..2 {
-            let (cell, idle) = (self.cell.get(), self.idle.lock().take());
+            let idle = self.idle.lock().remove(&cell.host);
             let mut connection = match idle {
                 Some(connection) => connection,
                 None => connect(env, cell).await?,
             };
-            let Ok(reply) = connection.call(&["SET", self.key.as_str(), "1"]).await else {
-                continue;
-            };
-            match reply.as_error() {
-                Some(error) if error.starts_with("MOVED") && self.journals.len() > 1 => {
-                    let mut cells = self.journals.iter().flat_map(|journal| journal.cells.get());
-                    let is_named =
-                        |cell: &&Cell| error.ends_with(&format!(" {}:{PROXY_PORT}", cell.host.ip()));
-                    self.cell.set(cells.find(is_named)?);
-                    continue;
-                }
-                Some(error) => tracing::debug!("{} refuses a write: {error}", cell.name),
-                None => {
-                    self.restart_clock();
-                    self.acknowledged_write
-                        .set(began.max(self.acknowledged_write.get()));
-                }
+            if let Ok(reply) = connection.call(&["SET", self.key.as_str(), "1"]).await {
+                self.idle.lock().insert(cell.host, connection);
+                return Some(reply);
             }
-            self.idle.set(Some(connection));
-            break;
         }
-        Some(())
+        None
     }
 }

@@ -38,6 +38,7 @@ pub(crate) enum Setting {
     Shards,
     LoseCell,
     Users,
+    StandbyReads,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {
@@ -74,7 +75,7 @@ impl Focus {
     /// Changes the configuration so that the faults in focus are not left out, and have an effect.
     pub(super) fn adapt(self, setup: &mut Setup) {
         use Kind::*;
-        if matches!(self, Focus::Kind(DiskError | Rot | WipeDisk | Partition)) {
+        if matches!(self, Focus::Kind(DiskError | Rot | WipeDisk | Partition | Strand)) {
             setup.nodes = setup.nodes.max(3);
         }
         if matches!(
@@ -85,6 +86,13 @@ impl Focus {
         ) {
             setup.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells));
         }
+        if matches!(
+            self,
+            Focus::Kind(Lag | Strand | PauseDuringMove) | Focus::Setting(Setting::StandbyReads)
+        ) {
+            setup.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells));
+            setup.standbys.have_clients = true;
+        }
         setup.pins_cluster |= matches!(self, Focus::Kind(CreateAgain | Recover | Stranger));
         match self {
             Focus::Kind(WrongJournal | CreateAgain) => setup.cells.resize(2, 2),
@@ -93,7 +101,9 @@ impl Focus {
             Focus::Setting(Setting::Archiver) => setup.has_archiver = true,
             Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,
             Focus::Setting(Setting::DedicatedConnections) => setup.shared_upstream = false,
-            Focus::Setting(Setting::Shards) | Focus::Kind(LateCopies | ResetLinks) => setup.is_sharded = true,
+            Focus::Setting(Setting::Shards) | Focus::Kind(LateCopies | ResetLinks | PauseDuringMove) => {
+                setup.is_sharded = true;
+            }
             Focus::Setting(Setting::LoseCell) => setup.loses_cell = true,
             Focus::Setting(Setting::Users) => setup.has_users = true,
             Focus::Kind(Corrupt) => setup.value_bytes_max = setup.value_bytes_max.max(100 * KIB),

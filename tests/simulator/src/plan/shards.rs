@@ -4,8 +4,8 @@ use super::{Fault, Focus, KIB, Kind, Place, Setup};
 use crate::machine::random::Random;
 
 const SALT: u64 = 0x7368_6172_6473_0000;
-/// A lower seed has shards only with the focus `shards`. Tests name such seeds, and a search begins far above them.
-const UNFOCUSED_SEED_MIN: u64 = 1_000_000;
+/// A lower seed has shards or reads at standbys only with a focus. Tests name such seeds, and a search begins far above them.
+pub(super) const UNFOCUSED_SEED_MIN: u64 = 1_000_000;
 
 /// Gives the plan two or three shards, and spreads its faults over them. Without a focus, one in eight of the plans without operators gets shards.
 pub(super) fn adapt(seed: u64, focus: &[Focus], setup: &mut Setup, faults: &mut [Fault]) {

@@ -1,6 +1,7 @@
 //! Runs many seeds on all cores, and sums up their reports.
 
 use super::Run;
+use crate::check::LOCAL_READ;
 use crate::faults::INJECTED;
 use crate::plan::Focus;
 use crate::simulation::{ANSWERED, Report};
@@ -11,12 +12,13 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The paths that some seed of a long run must reach. The real programs mark their paths with `redoubt_env::simulation::reached`.
-const RARE_PATHS: [&str; 39] = [
+const RARE_PATHS: [&str; 45] = [
     "a base is compared",
     "a cell hands over",
     "a cell is lost while another fault lasts",
     "a client gets -BUSY",
     "a client follows MOVED",
+    "a deadline is extended at the last moment",
     "a failover drops a fragment",
     "a follower stands for election early",
     "a former master is saved",
@@ -36,6 +38,11 @@ const RARE_PATHS: [&str; 39] = [
     "a node gets a snapshot",
     "a node is recovered",
     "a node repairs its log",
+    "a slot leaves while its standby is paused",
+    "a slot record changes during a standby's read",
+    LOCAL_READ,
+    "a standby passes a read to the master",
+    "a standby's clock hides a key",
     "a trim overtakes a replica's sync",
     "a value is corrupted on its way",
     "a write comes after its slot has moved",

@@ -74,6 +74,14 @@ impl ShardedDataset {
         }
     }
 
+    /// Waits until the next move is opened, and returns its source. Returns `None` if no move begins soon.
+    pub(crate) async fn next_source(&self) -> Option<&'static Journal> {
+        let mut opened = self.opened.subscribe();
+        let changed = self.cluster.env.timeout(2 * DEADLINE, opened.changed()).await;
+        changed.ok()?.ok()?;
+        opened.borrow().first().copied()
+    }
+
     /// Returns during the shard's next move, and most often during its freeze. Also returns if no move begins soon.
     pub(crate) async fn reach_a_move(&self, shard: &Journal, random: &mut Random) {
         let mut opened = self.opened.subscribe();

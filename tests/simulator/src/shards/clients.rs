@@ -6,6 +6,7 @@ use crate::check::durable;
 use crate::check::history::{LISTS_PER_DB, List, Outcome, Token};
 use crate::cluster::clients::{CHANNEL, connect, start};
 use crate::cluster::programs::BUSY_AFTER_MILLIS;
+use crate::cluster::standby_clients::{self, Keys};
 use crate::cluster::{Cell, PROXY_PORT};
 use crate::machine::random::{self, Random};
 use crate::machine::{self, clock};
@@ -19,7 +20,8 @@ use std::time::Duration;
 /// A time in the year 2100.
 const LATE: &str = "4102444800000";
 
-/// Starts two clients for each slot. One of them may still use the old owner when the other has found the new one.
+/// Starts two clients for each slot. One of them may still use the old owner when the other has found the new one. Other clients read
+/// each slot at standbys.
 pub(super) fn add(dataset: &'static ShardedDataset) {
     for slot in dataset.slots.iter().flat_map(|slot| [slot; 2]) {
         let random = Random(random::draw(Random::next));
@@ -34,6 +36,14 @@ pub(super) fn add(dataset: &'static ShardedDataset) {
             }
             .run()
         });
+    }
+    for slot in &dataset.slots {
+        let keys = Keys {
+            journals: dataset.shards.clone(),
+            history: &slot.history,
+            prefix: slot.key(""),
+        };
+        standby_clients::add(dataset.cluster, keys);
     }
     for shard in 0..dataset.shards.len() {
         start(dataset.cluster, "reader", |env| async move {
@@ -82,7 +92,8 @@ impl Client {
     async fn run(mut self) {
         let cluster = self.dataset.cluster;
         loop {
-            if self.redirected_to.is_none() {
+            // During a takeover, two cells may name each other.
+            if self.redirected_to.is_none() || self.random.one_in(4) {
                 self.env.sleep(self.random.millis(16..=255)).await;
             }
             let cells = self.cells();

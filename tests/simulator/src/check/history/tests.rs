@@ -79,6 +79,18 @@ fn a_read_may_miss_a_write_only_while_they_overlap() {
 }
 
 #[test]
+fn the_reads_of_a_pipeline_keep_their_order() {
+    let mut history = History::default();
+    let token = write(&mut history, A, 1, 1);
+    let text = token.to_string();
+    history.note_reads(A, &[None, Some(text.as_bytes())], at(0)..at(3));
+    history.note_read(A, None, at(0)..at(3));
+    assert_eq!(verdict(&history, &[token]), "");
+    history.note_reads(A, &[Some(text.as_bytes()), None], at(0)..at(3));
+    assert_eq!(verdict(&history, &[token]), "a pipeline's reads are out of order");
+}
+
+#[test]
 fn a_transaction_is_whole_and_a_refused_write_is_absent() {
     let mut history = History::default();
     let transaction = history.begin_write(&[A, B], at(0));

@@ -18,12 +18,14 @@ mod route;
 pub(crate) mod thread_choice;
 pub(crate) mod thread_state;
 
+pub(crate) use listeners::PortKind;
 pub use thread_state::Options;
 
 use crate::forward::shared::run_workers;
 use crate::service::remedy::MORE_OPEN_FILES;
 use crate::session::Session;
 use crate::shard::ShardCell;
+use crate::standby::replica::Replica;
 use crate::standby::serving_cell::WriterLocation;
 use client_limit::ClientLimit;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -56,12 +58,13 @@ pub async fn serve(
     env: Env,
     draining: watch::Receiver<bool>,
 ) {
-    serve_cell(listener, cell, options, client_limit, env, draining, None).await;
+    let listeners = vec![(listener, PortKind::Plain)];
+    serve_cell(listeners, cell, options, client_limit, env, draining, (None, None)).await;
 }
 
-/// Works like [`serve`], for a cell that may belong to a shard.
+/// Works like [`serve`], for a cell that may belong to a shard. `replica` serves the clients of a shard's standby.
 pub(crate) async fn serve_cell(
-    mut listener: Box<dyn Listener>,
+    mut listeners: Vec<listeners::ClientPort>,
     (serving, writer_location): (
         watch::Receiver<Option<Arc<Session>>>,
         watch::Receiver<WriterLocation>,
@@ -70,7 +73,7 @@ pub(crate) async fn serve_cell(
     client_limit: ClientLimit,
     env: Env,
     draining: watch::Receiver<bool>,
-    shard: Option<Arc<ShardCell>>,
+    (shard, replica): (Option<Arc<ShardCell>>, Option<Arc<Replica>>),
 ) {
     let nonce = u128::from_le_bytes(env.random_bytes());
     let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
@@ -105,14 +108,15 @@ pub(crate) async fn serve_cell(
             biased;
             Some(_) = clients.next() => {}
             () = &mut stops => break,
-            accepted = listener.accept() => match accepted {
+            (accepted, port) = listeners::accept(&mut listeners) => match accepted {
                 Ok((conn, peer)) => {
                     retry.succeeded();
                     let thread_slot = thread_loads.assign();
                     let thread = thread_slot.thread();
                     if let Some(permit) = client_limit.try_admit(thread_slot) {
-                        let arrival = IncomingClient::new(conn, peer, permit);
-                        clients.push(env.spawn_on(thread, serve_client(Arc::clone(&threads[thread]), arrival)));
+                        let arrival = IncomingClient { port, ..IncomingClient::new(conn, peer, permit) };
+                        let replica = replica.clone().map(|replica| (replica, thread));
+                        clients.push(env.spawn_on(thread, serve_client(Arc::clone(&threads[thread]), replica, arrival)));
                     } else {
                         log.warn(format!("too many clients, so one was refused: {} are connected (--clients-max)", client_limit.taken()));
                         reject_client(&env, conn, TOO_MANY_CLIENTS).await;
@@ -127,7 +131,7 @@ pub(crate) async fn serve_cell(
             }
         }
     }
-    // Close the listener, so that the operating system refuses new clients and they connect elsewhere.
-    drop(listener);
+    // Close the listeners, so that the operating system refuses new clients and they connect elsewhere.
+    drop(listeners);
     client_limit.wait_until_empty().await;
 }

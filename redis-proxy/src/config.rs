@@ -4,10 +4,11 @@ mod announced;
 mod arguments;
 mod open_files;
 
-pub use arguments::Arguments;
+pub use arguments::{Arguments, ShardStandby, TakeoverPolicy};
 
 use crate::upstream::{DEFAULT_USER, Login, Upstream};
 use clap::Parser;
+use clap::builder::TypedValueParser;
 use redoubt_client::{parse_address, parse_listed_address, refuse_url};
 use redoubt_config::{bytes, milliseconds};
 use redoubt_env::Env;
@@ -170,8 +171,9 @@ pub struct Config {
     #[arg(long, value_name = "HOST:PORT", requires = "tls_listen", value_parser = parse_address)]
     pub stale_reads_tls_listen: Option<String>,
 
-    /// Refuse a stale read if the server may be further behind than this.
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = milliseconds(clap::value_parser!(u64).range(50..=60_000)), env = "REDOUBT_STALE_READS_MAX_MS")]
+    /// Refuse a stale read if the server may be further behind than this: 50 ms to a minute. With 0, every read shows all writes that were
+    /// acknowledged before it (docs/setup/reads.md).
+    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = milliseconds(clap::value_parser!(u64).range(..=60_000).try_map(check_age)), env = "REDOUBT_STALE_READS_MAX_MS")]
     pub stale_reads_max_ms: u64,
 
     /// The journal's name.
@@ -264,6 +266,14 @@ fn parse_upstream(text: &str) -> Result<String, String> {
         return Err("the address must not contain a user or password; use --upstream-user and --upstream-password-file".to_owned());
     }
     Ok(address)
+}
+
+/// The proxy can't poll the journal often enough for a lower bound than 50 ms.
+fn check_age(ms: u64) -> Result<u64, &'static str> {
+    match ms {
+        1..50 => Err("use 0 for current reads, or at least 50 ms"),
+        _ => Ok(ms),
+    }
 }
 
 /// Refuses a name that contains control characters. Names are printed on terminals. The journal also uses a control character to separate a

@@ -14,7 +14,7 @@
 //! 7. [`hold`] keeps the reply until the effects are committed.
 //!
 //! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
-//! tracks which cell serves, relays clients to that cell, and serves stale reads. `sentinel` answers Sentinel clients in every cell.
+//! tracks which cell serves, relays clients to that cell, and serves reads. `sentinel` answers Sentinel clients in every cell.
 //! `service` measures whether clients are served. `settings` keeps the server's users and parameters in the journal.
 //! `shard` has everything that only the cells of a sharded dataset need.
 
@@ -59,7 +59,7 @@ mod test_support;
 
 use accept::Options;
 use accept::client_limit::ClientLimit;
-use config::Arguments;
+use config::{Arguments, ShardStandby, TakeoverPolicy};
 use metrics::MetricSources;
 use reader_ports::ReaderPorts;
 use redoubt_client::{Client, ClientConfig};
@@ -74,6 +74,7 @@ use session::Session;
 use shard::ShardCell;
 use standby::health::Health;
 use standby::peer_tls::PeerPort;
+use standby::replica::{Replica, ReplicaCell};
 use standby::stale_reads;
 use std::sync::Arc;
 use takeover::Cell;
@@ -101,6 +102,8 @@ async fn run_until(
         mut config,
         zone,
         shard_bus,
+        shard_standby,
+        takeover,
     }: Arguments,
     env: Env,
     stop: BoxFuture<'static, ()>,
@@ -118,7 +121,7 @@ async fn run_until(
         .map(|at| PeerPort::new(&env, at, &config.cluster_tls, config.journal.clone()))
         .transpose();
     let peer_port = peer_port.map_err(|e| Error::Config(format!("--peer-listen: {e}")))?;
-    let listener = accept::listeners::listen(&config, tls.as_ref(), peer_port.as_ref(), &env)
+    let listeners = accept::listeners::open_ports(&config, tls.as_ref(), peer_port.as_ref(), &env)
         .await
         .map_err(|(address, source)| Error::Listen { address, source })?;
     let readers = ReaderPorts::open(&env, &config, tls.as_ref()).await?;
@@ -128,9 +131,9 @@ async fn run_until(
         reloads,
     };
     // Limit only the connection rate here. `ClientLimit` limits the number of clients.
-    let limits = ports.limits(usize::MAX, 0);
-    let listener = Limited::wrap(&env, listener, "client", Protocol::Resp, limits);
-    let address = listener.local_addr();
+    let limited = |listener| Limited::wrap(&env, listener, "client", Protocol::Resp, ports.limits(usize::MAX, 0));
+    let listeners = Vec::from_iter(listeners.into_iter().map(|(listener, kind)| (limited(listener), kind)));
+    let address = listeners.first().map(|(listener, _)| listener.local_addr()).unwrap_or_default();
     tracing::info!(
         upstream = upstream.address(),
         user = upstream.own_user(),
@@ -153,6 +156,15 @@ async fn run_until(
     };
     let mut journal = Client::new(env.clone(), nodes).in_zone(zone);
     let stale_readers = readers.stale_reads.is_some().then(|| config.take_stale_readers());
+    let reads_are_current = stale_readers.is_some() && config.stale_reads_max_ms == 0;
+    let links_max = match stale_readers.filter(|_| reads_are_current) {
+        // Each such reader may also need a connection to the master.
+        Some(readers) => {
+            config.own_max -= readers;
+            2 * readers
+        }
+        None => config.own_max,
+    };
     let options = Options {
         peer_port,
         ..Options::from(&config)
@@ -161,11 +173,11 @@ async fn run_until(
     config
         .check_tls_sentinel(reached_at.as_deref())
         .map_err(Error::Config)?;
-    let mut shard = None;
+    let (mut shard, forwards) = (None, shard_standby == ShardStandby::Forward);
     if let Some(bus) = shard_bus {
         journal = journal.as_shard_writer();
         let (reached_at, peer_port) = (reached_at.as_deref(), options.peer_port.clone());
-        shard = Some(ShardCell::open(&env, &config, bus, &journal, reached_at, peer_port).await?);
+        shard = Some(ShardCell::open(&env, &config, bus, &journal, reached_at, peer_port, forwards).await?);
     }
     if reached_at.is_none() {
         tracing::warn!(
@@ -186,7 +198,8 @@ async fn run_until(
         serving,
         Arc::clone(&sessions),
     )
-    .with_shard(shard.clone());
+    .with_shard(shard.clone())
+    .as_read_replica(takeover == TakeoverPolicy::Never);
     let context = || Arc::clone(&cell.context);
     let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone(), client_limit.clone());
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
@@ -194,9 +207,17 @@ async fn run_until(
         let sentinel = sentinel::run(context(), readers.sentinel, ports.clone(), location);
         env.spawn(sentinel)
     });
+    let _slot_map = shard.clone().map(|shard| env.spawn(async move { shard.follow_map().await }));
+    let replica = (reads_are_current || (shard.is_some() && !forwards)).then(|| {
+        let (cell, limit) = ((context(), cell_status.clone()), client_limit.clone());
+        Replica::start(ReplicaCell::new(cell, shard.clone(), options.clone(), limit, links_max))
+    });
     let _stale_reads = readers.stale_reads.map(|listener| {
         let limits = ports.limits(stale_readers.unwrap_or_default(), 0);
-        env.spawn(stale_reads::run(context(), cell_status.clone(), listener, limits))
+        match replica.clone() {
+            Some(replica) => env.spawn(replica.serve_port(listener, limits)),
+            None => env.spawn(stale_reads::run(context(), cell_status.clone(), listener, limits)),
+        }
     });
     let health = Health {
         context: context(),
@@ -209,6 +230,7 @@ async fn run_until(
         client_limit: client_limit.clone(),
         sessions,
         durations: cell.durations.clone(),
+        replica: replica.as_ref().map(|replica| Arc::clone(&replica.cell)),
     };
     let _metrics = match &metrics {
         None => None,
@@ -216,13 +238,13 @@ async fn run_until(
     };
     let (drain, draining) = watch::channel(false);
     let mut clients = env.spawn(accept::serve_cell(
-        listener,
+        listeners,
         (current_session, cell_status.writer_location),
         options,
         client_limit,
         env.clone(),
         draining,
-        shard,
+        (shard, replica),
     ));
     let _status_task = env.spawn(report_service_status(env.clone(), cell_status.serving));
     env.notify_service_manager(ServiceState::Ready);

@@ -6,6 +6,7 @@ use crate::service::fault::Refusal;
 use crate::service::refusals::RefusalTotals;
 use crate::session::Session;
 use crate::standby::CellStatus;
+use crate::standby::replica::ReplicaCell;
 use redoubt_metrics::Page;
 use redoubt_types::Histogram;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub(crate) struct MetricSources {
     /// How many sessions have begun.
     pub(crate) sessions: Arc<AtomicU64>,
     pub(crate) durations: Durations,
+    pub(crate) replica: Option<Arc<ReplicaCell>>,
 }
 
 impl MetricSources {
@@ -98,6 +100,17 @@ impl MetricSources {
             "takeover_duration_seconds",
             "Time from the successful request for the lease to serving",
             &self.durations.takeovers,
+        );
+        let [here, at_master, rounds] = self.replica.as_ref().map_or([0; 3], |replica| replica.counts());
+        page.counters(
+            "standby_reads",
+            "Current reads that this cell got as a standby",
+            [("standby", here), ("master", at_master)].map(|(by, count)| (vec![("answered_by", by.to_owned())], count)),
+        );
+        page.counter(
+            "standby_read_rounds",
+            "Requests to a quorum for the journal's tail, each of which serves all waiting reads",
+            rounds,
         );
         if let Some(session) = session {
             self.add_session_metrics(&mut page, &session);

@@ -3,7 +3,7 @@
 use crate::accept::listeners::prepared;
 use crate::config::Config;
 use crate::error::Error;
-use crate::sentinel::PortKind;
+use crate::accept::PortKind;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{Listener, Listeners};

@@ -35,7 +35,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, watch};
 use topology::Topology;
 
-pub(crate) use view::PortKind;
+use view::PortKind;
 
 /// The maximum number of connections to each port. An application's Sentinel client keeps one or two connections open.
 const CONNECTIONS_MAX: usize = 4096;
@@ -91,7 +91,7 @@ pub(crate) async fn run(
     let limits = options.limits(CONNECTIONS_MAX, CONNECTIONS_MAX / 4);
     let serving = listeners.into_iter().map(|(listener, ports)| {
         let common = Arc::clone(&common);
-        let serve_connection = move |conn| serve(Arc::clone(&common), ports, conn);
+        let serve_connection = move |conn, _| serve(Arc::clone(&common), ports, conn);
         port::serve(env, listener, limits, "sentinel", serve_connection)
     });
     join_all(serving).await;

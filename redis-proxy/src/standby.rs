@@ -7,9 +7,11 @@ mod fitness;
 pub(crate) mod health;
 pub(crate) mod holder;
 pub(crate) mod observe;
+mod own_server;
 pub mod peer_tls;
 pub(crate) mod relay;
 pub(crate) mod replay_check;
+pub(crate) mod replica;
 pub(crate) mod report;
 pub mod serving_cell;
 pub(crate) mod stale_reads;
@@ -47,4 +49,6 @@ pub(crate) struct CellStatus {
     pub(crate) leader: watch::Receiver<CellResponse>,
     /// The users and parameters that a standby's server has.
     pub(crate) settings: watch::Receiver<crate::settings::apply::ApplyStatus>,
+    /// Whether this cell never takes over.
+    pub(crate) is_read_replica: bool,
 }

@@ -72,8 +72,13 @@ impl ClientLimit {
             _slot: slot,
             _thread_slot: thread_slot,
             session_guard: None,
-            charge: BudgetShare::new(Arc::clone(&self.budget)),
+            charge: self.share(),
         })
+    }
+
+    /// Returns a new client's share of the memory for replies.
+    pub(crate) fn share(&self) -> BudgetShare {
+        BudgetShare::new(Arc::clone(&self.budget))
     }
 
     /// Waits until every client is gone.

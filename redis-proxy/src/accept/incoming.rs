@@ -1,6 +1,7 @@
 //! Defines the value that passes a client to the task that serves it. Also refuses clients that can't be served.
 
 use super::client_limit::ClientPermit;
+use super::listeners::PortKind;
 use crate::forward::resp_version::Protocol;
 use crate::forward::shared::{Anchor, ClientNames};
 use bytes::BytesMut;
@@ -17,6 +18,7 @@ pub(crate) struct IncomingClient {
     pub(crate) conn: Box<dyn Conn>,
     /// The client's address.
     pub(crate) peer: String,
+    pub(crate) port: PortKind,
     /// The bytes that were read from the client and not forwarded.
     pub(crate) input: BytesMut,
     pub(crate) names: ClientNames,
@@ -31,6 +33,7 @@ impl IncomingClient {
         IncomingClient {
             conn,
             peer,
+            port: PortKind::Plain,
             input: BytesMut::new(),
             names: ClientNames::default(),
             protocol: Protocol::default(),

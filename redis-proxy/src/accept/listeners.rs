@@ -3,11 +3,23 @@
 use super::proxy_protocol::read_header;
 use crate::config::Config;
 use crate::standby::peer_tls::PeerPort;
+use futures_util::future::select_all;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
-use redoubt_env::net::{Listener, Listeners, Prepare, Prepared};
+use redoubt_env::net::{Conn, Listener, Listeners, Prepare, Prepared};
 use redoubt_security::{PacedLog, PortRoles, Role};
 use std::io;
+
+/// The kind of port at which a client has connected. The client is told the addresses of that kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum PortKind {
+    Plain,
+    #[default]
+    Tls,
+}
+
+/// A listener for clients.
+pub(crate) type ClientPort = (Box<dyn Listener>, PortKind);
 
 /// Listens at the addresses in `config`, with the certificate in `tls` on the TLS port. The returned listener yields clients that are ready
 /// for their first command.
@@ -20,16 +32,28 @@ pub async fn listen(
     peer_port: Option<&PeerPort>,
     env: &Env,
 ) -> Result<Box<dyn Listener>, (String, io::Error)> {
+    let ports = open_ports(config, tls, peer_port, env).await?;
+    Ok(Box::new(Listeners::new(ports.into_iter().map(|(listener, _)| listener).collect())))
+}
+
+/// Works like [`listen`], but returns each port's listener.
+pub(crate) async fn open_ports(
+    config: &Config,
+    tls: Option<&TlsServer>,
+    peer_port: Option<&PeerPort>,
+    env: &Env,
+) -> Result<Vec<ClientPort>, (String, io::Error)> {
     let plain = config.listens_plainly().then_some((&config.listen, None));
     let secure = config.tls_listen.as_ref().zip(tls);
     let secure = secure.map(|(at, tls)| (at, Some(tls)));
-    let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
+    let mut listeners: Vec<ClientPort> = Vec::new();
     for (at, tls) in plain.into_iter().chain(secure) {
         let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
         tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
         // A client of this port can write, so the role that it needs is `Writer`.
         let listener = prepared(env, config, listener, config.proxy_protocol, tls, Role::Writer);
-        listeners.push(listener.map_err(|e| (at.clone(), e))?);
+        let kind = if tls.is_some() { PortKind::Tls } else { PortKind::Plain };
+        listeners.push((listener.map_err(|e| (at.clone(), e))?, kind));
     }
     if let Some(port) = peer_port {
         let at = &port.address;
@@ -38,9 +62,18 @@ pub async fn listen(
             address = listener.local_addr(),
             "listening for the clients that other cells forward over TLS"
         );
-        listeners.push(Box::new(Prepared::new(env.clone(), listener, port.prepare())));
+        listeners.push((Box::new(Prepared::new(env.clone(), listener, port.prepare())), PortKind::Tls));
     }
-    Ok(Box::new(Listeners::new(listeners)))
+    Ok(listeners)
+}
+
+/// Waits for a connection at any of `ports`. Cancel-safe.
+pub(super) async fn accept(ports: &mut [ClientPort]) -> (io::Result<(Box<dyn Conn>, String)>, PortKind) {
+    // A busy port must not starve the others.
+    ports.rotate_left(1);
+    let (accepted, position, others) = select_all(ports.iter_mut().map(|(listener, _)| listener.accept())).await;
+    drop(others);
+    (accepted, ports[position].1)
 }
 
 /// Wraps `listener` so that each new connection is prepared before its first command. The wrapper reads the load balancer's PROXY header if

@@ -6,13 +6,14 @@ use redoubt_security::limits::{Limited, PortLimits, Protocol};
 use redoubt_types::limits::ACCEPT_PAUSE;
 use std::io;
 
-/// Runs `serve_connection` on each connection that `limits` allows. This function never returns. `port` is the port's name in log messages.
+/// Runs `serve_connection` on each connection that `limits` allows, with the peer's address. This function never returns. `port` is the
+/// port's name in log messages.
 pub(crate) async fn serve<F>(
     env: &Env,
     listener: Box<dyn Listener>,
     limits: PortLimits,
     port: &'static str,
-    serve_connection: impl Fn(Box<dyn Conn>) -> F,
+    serve_connection: impl Fn(Box<dyn Conn>, String) -> F,
 ) where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
@@ -20,9 +21,9 @@ pub(crate) async fn serve<F>(
     let mut tasks: Vec<Task<()>> = Vec::new();
     loop {
         match listener.accept().await {
-            Ok((conn, _)) => {
+            Ok((conn, peer)) => {
                 tasks.retain(|task| !task.is_finished());
-                let serving = serve_connection(conn);
+                let serving = serve_connection(conn, peer);
                 tasks.push(env.spawn(async move {
                     if let Err(error) = serving.await {
                         tracing::debug!(%error, port, "a client's connection to this port has failed");

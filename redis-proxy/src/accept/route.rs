@@ -1,15 +1,21 @@
-//! Routes an accepted client to this thread's worker, to a dedicated connection, or to the cell that serves.
+//! Routes an accepted client to this thread's worker, to a dedicated connection, to this cell's replica, or to the cell that serves.
 
 use super::incoming::IncomingClient;
+use super::listeners::PortKind;
 use super::thread_state::{ThreadContext, drain_requested, other_serving_cell, wait_for_session};
 use crate::forward::dedicated::serve_dedicated_only;
 use crate::shard::serve_if_link;
 use crate::standby::relay;
+use crate::standby::replica::{Replica, ReplicaClient};
 use crate::standby::serving_cell::ServingCell;
 use std::sync::Arc;
 
-/// Serves a client here, or forwards it to the serving cell.
-pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: IncomingClient) {
+/// Serves a client here, or forwards it to the serving cell. A shard's standby has a `replica`, which comes with this thread's number.
+pub(crate) async fn serve_client(
+    common: Arc<ThreadContext>,
+    replica: Option<(Arc<Replica>, usize)>,
+    mut arrival: IncomingClient,
+) {
     tokio::select! {
         biased; // Input that has already arrived from the client takes priority over a request to drain.
         read = relay::confirm_introduction(&common, &mut arrival) => if read.is_none() { return },
@@ -20,7 +26,21 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
             return;
         };
         arrival = client;
-        arrival.conn = shard.redirecting(arrival.conn);
+        tokio::select! {
+            biased;
+            is_forwarded = relay::is_forwarded(&mut arrival) => match is_forwarded {
+                // The client may have reached the other cell over TLS.
+                Some(true) => arrival.port = PortKind::Tls,
+                Some(false) => {}
+                None => return,
+            },
+            () = drain_requested(&common) => return,
+        }
+        arrival.conn = shard.redirecting(arrival.conn, arrival.port);
+        if let Some((replica, thread)) = replica {
+            Box::pin(serve_in_shard(&common, &replica, thread, arrival)).await;
+            return;
+        }
     }
     let mut until = common.env.now().plus(common.options.release_deadline);
     let (mut has_first_bytes, mut retry) = (false, common.env.retry());
@@ -59,6 +79,31 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
         arrival.peer,
         "closing a client: no serving cell was found within --release-deadline-ms"
     );
+}
+
+/// Serves a shard's client as the master, or else as a replica.
+async fn serve_in_shard(common: &ThreadContext, replica: &Replica, thread: usize, mut arrival: IncomingClient) -> Option<()> {
+    let mut serving = common.serving.clone();
+    loop {
+        tokio::select! {
+            biased;
+            _ = wait_for_session(&mut serving) => {}
+            () = replica.cell.wait_until_standby() => break,
+            () = drain_requested(common) => return None,
+            () = common.env.sleep(common.options.release_deadline) => return None,
+        }
+        arrival = serve_here(common, arrival).await?;
+    }
+    relay::read_first_bytes(common, &mut arrival).await?;
+    let client = ReplicaClient {
+        conn: arrival.conn,
+        input: arrival.input,
+        peer: arrival.peer,
+        port: arrival.port,
+        thread,
+    };
+    replica.serve(client, drain_requested(common)).await;
+    Some(())
 }
 
 /// Waits until some cell serves. Returns `Some(None)` if this cell serves, and `Some(Some(cell))` if another cell serves. Returns `None` if

@@ -23,6 +23,34 @@ pub struct Arguments {
     /// Serve a shard (docs/setup/shards.md), and listen at this loopback address for the cluster bus of the cell's server.
     #[arg(long, value_name = "IP:PORT", value_parser = parse_bus, help_heading = None)]
     pub shard_bus: Option<SocketAddr>,
+
+    /// How the standby of a shard treats its clients.
+    #[arg(long, value_enum, default_value = "replica", help_heading = None)]
+    pub shard_standby: ShardStandby,
+
+    /// Whether this cell may become the master.
+    #[arg(long, value_enum, default_value = "auto", help_heading = None)]
+    pub takeover: TakeoverPolicy,
+}
+
+/// How the standby of a shard treats its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum ShardStandby {
+    /// Answer as a stock replica does: redirect writes, and serve current reads after READONLY.
+    Replica,
+    /// Pass every command on to the master, for clients that don't follow MOVED.
+    Forward,
+}
+
+/// Whether a cell may become the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum TakeoverPolicy {
+    /// Take over when no other cell serves.
+    Auto,
+    /// Be a read replica, which counts as no standby.
+    Never,
 }
 
 /// The bus has no authentication, and the server remembers its port.
@@ -39,6 +67,8 @@ impl Arguments {
             config,
             zone: None,
             shard_bus: None,
+            shard_standby: ShardStandby::Replica,
+            takeover: TakeoverPolicy::Auto,
         }
     }
 

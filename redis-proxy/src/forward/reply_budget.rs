@@ -138,8 +138,20 @@ impl BudgetShare {
 
     /// Records the size of the client's replies. `largest` is the size that the largest reply may have. An eviction wakes `waker`.
     pub(crate) fn set(&mut self, replies: &Outbox, largest: usize, env: &Env, waker: impl FnOnce() -> Waker) {
-        let bytes = replies.len() - replies.len() % STEP_BYTES;
-        let state = (bytes, bytes > 0 && replies.has_unread());
+        let has_unread = replies.len() >= STEP_BYTES && replies.has_unread();
+        self.set_bytes((replies.len(), has_unread), largest, env, waker);
+    }
+
+    /// Works like [`BudgetShare::set`], for the number of buffered bytes, and whether the client could read any of them.
+    pub(crate) fn set_bytes(
+        &mut self,
+        (bytes, has_unread): (usize, bool),
+        largest: usize,
+        env: &Env,
+        waker: impl FnOnce() -> Waker,
+    ) {
+        let bytes = bytes - bytes % STEP_BYTES;
+        let state = (bytes, bytes > 0 && has_unread);
         if state != (self.bytes, self.has_unread) {
             self.set_at(state, largest, env.now(), waker());
         }

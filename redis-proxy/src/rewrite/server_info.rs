@@ -79,9 +79,10 @@ impl Redacted {
     /// Returns the redacted `frame`, or `None` if it stays unchanged.
     pub(crate) fn show(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
         match self {
-            Redacted::Role => redact_role(frame, &peers.own()),
+            Redacted::Role => with_standbys(frame, redact_role(frame, &peers.own()), peers),
             Redacted::Info => {
-                text(frame, |text| redact_info(text, &peers.own())).or_else(|| peers.shard()?.describe(frame))
+                let shown = text(frame, |text| redact_info(text, &peers.own()));
+                with_standbys(frame, shown, peers).or_else(|| peers.shard()?.describe(frame))
             }
             Redacted::ClientList => text(frame, |text| redact_client_list(text, &peers.own())),
             Redacted::SlowLog(max) => {
@@ -105,6 +106,12 @@ impl Redacted {
             }
         }
     }
+}
+
+/// Lists a shard's standbys in a reply to `ROLE` or `INFO`. `shown` is that reply without the capture link, if it had the link.
+fn with_standbys(frame: &[u8], shown: Option<Vec<u8>>, peers: &Peers) -> Option<Vec<u8>> {
+    let listed = peers.shard().and_then(|view| view.describe_replication(shown.as_deref().unwrap_or(frame)));
+    listed.or(shown)
 }
 
 /// Parses the count of `SLOWLOG GET`. Returns `None` for a count that the server refuses.

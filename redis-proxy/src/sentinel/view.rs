@@ -1,5 +1,6 @@
 //! Describes the master, the replicas and the other Sentinels, with the addresses that are announced to one client.
 
+pub(super) use crate::accept::PortKind;
 use redoubt_client::Cell;
 use redoubt_types::BootTime;
 use std::fmt;
@@ -35,13 +36,6 @@ impl fmt::Display for Address {
             false => write!(f, "{}:{}", self.host, self.port),
         }
     }
-}
-
-/// The kind of ports that one listener announces to its clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PortKind {
-    Plain,
-    Tls,
 }
 
 impl PortKind {

@@ -17,14 +17,13 @@
 //! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
 
 use crate::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
-use crate::accept::thread_state::{ThreadContext, drain_requested};
+use crate::accept::thread_state::{Options, ThreadContext, drain_requested};
 use crate::standby::holder;
 use crate::standby::serving_cell::{ServingCell, WriterLocation};
 use crate::watched::wait_until;
 use bytes::{Buf, BytesMut};
-use redoubt_env::Retry;
 use redoubt_env::net::Conn;
-use redoubt_env::planted;
+use redoubt_env::{Env, Retry, planted};
 use redoubt_resp::stream::encoded;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
 use redoubt_types::warning::{Topic, Warning};
@@ -55,12 +54,11 @@ const LAST_REPLIES_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
-fn introduction_for(common: &ThreadContext, writer: HolderId) -> Option<Vec<u8>> {
-    let cluster = common.writer_location.borrow().cluster();
+fn introduction_for(journal: &JournalName, cluster: Option<ClusterId>, writer: HolderId) -> Option<Vec<u8>> {
     match holder::confirms_itself(writer) {
         _ if planted::on("h26_forwards_to_any_server") => None,
         true => Some(introduction_of_holder(writer, cluster)),
-        false => introduction_of_journal(&common.options.journal),
+        false => introduction_of_journal(journal),
     }
 }
 
@@ -146,56 +144,87 @@ pub(crate) async fn relay_client(
     to: &ServingCell,
     retry: &mut Retry,
 ) -> Option<IncomingClient> {
-    if common.writer_location.borrow().may_be_gone(common.env.now()) {
-        common.env.sleep(RETRY_PAUSE).await;
-        return Some(arrival);
-    }
     // A forwarded client needs a second file descriptor, as a client with a dedicated connection does.
     let Ok(_permit) = Arc::clone(&common.dedicated_permits).try_acquire_owned() else {
         reject_client(&common.env, arrival.conn, TOO_MANY_CLIENTS).await;
         return None;
     };
-    let mut location = common.writer_location.clone();
+    let (env, location) = (&common.env, &common.writer_location);
     let reached = tokio::select! {
         biased;
-        reached = connect_to_cell(common, &arrival.peer, to) => reached.inspect_err(|error| {
-            common.log.warn(format!("can't forward clients to {} at {}: {error}. This is normal during a takeover. If it repeats, check the \
-                 firewall, --advertise and --peer-listen", to.cell, to.address));
-        }),
-        () = wait_until_replaced(&mut location, to) => Err(io::Error::other("another cell has taken over meanwhile")),
+        reached = reach(env, &common.options, location, &arrival.peer, to, retry) => reached,
         () = drain_requested(common) => return None,
     };
     let (mut remote, early) = match reached {
         Ok(reached) => reached,
         Err(error) => {
-            let cause = format!(
-                "this cell can't forward its clients to {} at {}: {error}",
-                to.cell, to.address
-            );
-            let remedy = "Restart the serving `redoubt-proxy` with an `--advertise HOST:PORT` that this host reaches, and give both \
-                          proxies a `--peer-listen` or neither.";
-            retry.failed(common.env.now(), Warning::new(Topic::Refusals, cause, remedy));
-            common.env.sleep(RETRY_PAUSE).await;
+            if error.kind() != io::ErrorKind::Interrupted {
+                common.log.warn(format!(
+                    "can't forward clients to {} at {}: {error}. This is normal during a takeover. If it repeats, check the firewall, \
+                     --advertise and --peer-listen",
+                    to.cell, to.address
+                ));
+            }
+            env.sleep(RETRY_PAUSE).await;
             return Some(arrival);
         }
     };
-    retry.succeeded();
     remote.write_all(&arrival.input).await.ok()?;
     arrival.conn.write_all(&early).await.ok()?;
-    let relay_end = async {
-        tokio::select! {
-            biased;
-            () = wait_until_replaced(&mut location, to) => {}
-            () = drain_requested(common) => {}
-        }
-        common.env.sleep(LAST_REPLIES_WAIT).await;
+    let drained = async {
+        drain_requested(common).await;
+        env.sleep(LAST_REPLIES_WAIT).await;
     };
     tokio::select! {
         biased;
         _ = tokio::io::copy_bidirectional(&mut arrival.conn, &mut remote) => {}
-        () = relay_end => {}
+        () = last_replies(env.clone(), location.clone(), to.clone()) => {}
+        () = drained => {}
     }
     None
+}
+
+/// Works like [`connect_to_cell`] while `to` serves, and tells `retry` the result. The error is `Interrupted` if `to` may no longer serve.
+pub(super) async fn reach(
+    env: &Env,
+    options: &Options,
+    location: &watch::Receiver<WriterLocation>,
+    peer: &str,
+    to: &ServingCell,
+    retry: &mut Retry,
+) -> io::Result<(Box<dyn Conn>, BytesMut)> {
+    if location.borrow().may_be_gone(env.now()) {
+        return Err(io::ErrorKind::Interrupted.into());
+    }
+    let mut changes = location.clone();
+    let reached = tokio::select! {
+        biased;
+        reached = connect_to_cell(env, options, location, peer, to) => reached,
+        () = wait_until_replaced(&mut changes, to) => {
+            Err(io::Error::new(io::ErrorKind::Interrupted, "another cell has taken over meanwhile"))
+        }
+    };
+    match &reached {
+        Ok(_) => retry.succeeded(),
+        Err(error) => {
+            let cause = format!("this cell can't forward its clients to {} at {}: {error}", to.cell, to.address);
+            let remedy = "Restart the serving `redoubt-proxy` with an `--advertise HOST:PORT` that this host reaches, and give both \
+                          proxies a `--peer-listen` or neither.";
+            retry.failed(env.now(), Warning::new(Topic::Refusals, cause, remedy));
+        }
+    }
+    reached
+}
+
+/// Waits until the process `to` no longer serves, and its last replies have had time to arrive.
+pub(super) async fn last_replies(env: Env, mut location: watch::Receiver<WriterLocation>, to: ServingCell) {
+    wait_until_replaced(&mut location, &to).await;
+    env.sleep(LAST_REPLIES_WAIT).await;
+}
+
+/// Whether another cell has forwarded this client. Call this after [`confirm_introduction`]. Returns `None` when the client is gone.
+pub(crate) async fn is_forwarded(arrival: &mut IncomingClient) -> Option<bool> {
+    begins_with(&mut arrival.conn, &mut arrival.input, FORWARD_MARKER).await
 }
 
 /// Waits until the process `to` no longer serves. If the same process begins a new epoch, this function keeps waiting, because that process
@@ -210,24 +239,27 @@ async fn wait_until_replaced(location: &mut watch::Receiver<WriterLocation>, to:
 
 /// Connects to the cell `to` and waits for its reply to `FORWARD_MARKER`. Returns the connection and the bytes that the client must get
 /// first.
-async fn connect_to_cell(
-    common: &ThreadContext,
+pub(super) async fn connect_to_cell(
+    env: &Env,
+    options: &Options,
+    location: &watch::Receiver<WriterLocation>,
     peer: &str,
     to: &ServingCell,
 ) -> io::Result<(Box<dyn Conn>, BytesMut)> {
-    let peer_port = common.options.peer_port.as_ref();
+    let peer_port = options.peer_port.as_ref();
     let connecting = async {
         match peer_port {
             Some(port) => port.connect(&to.address).await,
-            None => common.env.net().connect(&to.address).await,
+            None => env.net().connect(&to.address).await,
         }
     };
-    let connected = common.env.timeout(CONNECT_DEADLINE, connecting).await;
+    let connected = env.timeout(CONNECT_DEADLINE, connecting).await;
     let mut conn = connected.map_err(io::Error::other)??;
-    if common.options.proxy_protocol || peer_port.is_some() {
+    if options.proxy_protocol || peer_port.is_some() {
         conn.write_all(proxy_header(peer).as_bytes()).await?;
     }
-    let introduction = introduction_for(common, to.holder);
+    let cluster = location.borrow().cluster();
+    let introduction = introduction_for(&options.journal, cluster, to.holder);
     conn.write_all(&[introduction.as_deref().unwrap_or_default(), FORWARD_MARKER].concat())
         .await?;
     let mut reply = BytesMut::with_capacity(REPLY_BYTES_MAX);

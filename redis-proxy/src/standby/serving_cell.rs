@@ -43,6 +43,8 @@ pub struct WriterLocation {
     writer: Option<Writer>,
     /// The epoch whose renewal was last seen, and the end of that lease.
     renewed: (Option<Epoch>, BootTime),
+    /// Whether the nodes have said that the journal does not exist.
+    is_journal_gone: bool,
 }
 
 impl WriterLocation {
@@ -54,6 +56,7 @@ impl WriterLocation {
             journal: None,
             writer: None,
             renewed: (None, BootTime::default()),
+            is_journal_gone: false,
         }
     }
 
@@ -105,10 +108,15 @@ impl WriterLocation {
         })
     }
 
-    /// Forgets the writer after its journal was deleted, because a cell of another journal may take the writer's address. Returns whether a
-    /// writer was known.
+    /// Forgets the writer after its journal was deleted, because a cell of another journal may take the writer's address. Returns whether that
+    /// is news.
     pub(crate) fn forget(&mut self) -> bool {
-        self.writer.take().is_some()
+        self.writer.take().is_some() | !std::mem::replace(&mut self.is_journal_gone, true)
+    }
+
+    /// Whether the journal has existed and is deleted, or has another cluster id by now.
+    pub(crate) fn is_journal_gone(&self) -> bool {
+        self.is_journal_gone && self.cluster().is_some()
     }
 
     /// Records `writer` if it is newer than the known one. Returns whether it was.
@@ -121,7 +129,7 @@ impl WriterLocation {
         if old.is_some_and(|old| new <= old) {
             return false;
         }
-        self.writer = Some(writer);
+        (self.writer, self.is_journal_gone) = (Some(writer), false);
         true
     }
 }

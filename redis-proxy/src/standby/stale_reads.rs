@@ -3,7 +3,7 @@
 //! A replica holds only committed data, so no read is dirty. `commands` decides which commands may pass. `freshness` decides whether the
 //! server's data is recent enough, and `logins` whether its users are. `connection` serves one client, and `replies` picks that client's replies from the server's bytes.
 
-mod commands;
+pub(super) mod commands;
 mod connection;
 mod freshness;
 mod logins;
@@ -14,6 +14,7 @@ use super::CellStatus;
 use crate::accept::port;
 use crate::context::CellContext;
 use commands::fetch_read_commands;
+pub(super) use freshness::IS_MASTER;
 use freshness::{RecentTails, check_for_subscribers, follow_tails};
 use redoubt_env::net::Listener;
 use redoubt_security::limits::PortLimits;
@@ -46,6 +47,6 @@ pub(crate) async fn run(
         env.spawn(fetch_read_commands(Arc::clone(&context), reads_sender)),
         env.spawn(check_for_subscribers(Arc::clone(&common))),
     ];
-    let serve_connection = |conn| connection::serve(Arc::clone(&common), conn);
+    let serve_connection = |conn, _| connection::serve(Arc::clone(&common), conn);
     port::serve(env, listener, limits, "stale reads", serve_connection).await;
 }

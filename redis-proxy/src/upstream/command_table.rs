@@ -68,6 +68,12 @@ impl<'a> Command<'a> {
         usize::try_from(position).ok().filter(|position| *position > 0)
     }
 
+    /// Returns the positions of the first and the last key, and the distance between keys. A negative position counts from the end.
+    pub(crate) fn key_range(&self) -> Option<(usize, i64, usize)> {
+        let step = usize::try_from(self.fields.get(5)?.as_int()?).ok()?;
+        Some((self.fixed_first_key()?, self.fields.get(4)?.as_int()?, step.max(1)))
+    }
+
     /// Returns the command's key specifications.
     pub(crate) fn key_specifications(&self) -> &'a [Value] {
         self.fields.get(8).and_then(Value::as_array).unwrap_or_default()

@@ -67,6 +67,12 @@ impl Control {
         }
     }
 
+    /// Makes the first call log in as the proxy's user.
+    pub(crate) fn with_login_of(mut self, upstream: &Upstream) -> Self {
+        self.login = upstream.login().cloned();
+        self
+    }
+
     /// Allows replies of any size.
     pub(crate) fn without_reply_limit(mut self) -> Self {
         self.server = self.server.with_reply_limit(usize::MAX);

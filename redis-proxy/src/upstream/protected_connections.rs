@@ -8,6 +8,7 @@
 use super::DEFAULT_USER;
 use super::command_table::CommandMap;
 use super::server_bugs::Faults;
+use crate::accept::PortKind;
 use crate::shard::ClusterView;
 use redoubt_env::blocking::lock;
 use redoubt_resp::reply::Value;
@@ -69,6 +70,8 @@ pub(crate) trait UserSpace: std::fmt::Debug + Send + Sync {
 #[derive(Clone, Debug)]
 pub struct Peers {
     shared: Arc<Mutex<Shared>>,
+    /// The kind of port whose addresses the dataset's view shows.
+    port: PortKind,
 }
 
 #[derive(Debug, Default)]
@@ -130,6 +133,7 @@ impl Peers {
     pub fn new(own_user: &str) -> Self {
         let peers = Peers {
             shared: Arc::default(),
+            port: PortKind::default(),
         };
         peers.guard(own_user);
         peers
@@ -172,7 +176,12 @@ impl Peers {
 
     /// Returns the view of the dataset, if the server belongs to a shard.
     pub(crate) fn shard(&self) -> Option<ClusterView> {
-        lock(&self.shared).shard.clone()
+        lock(&self.shared).shard.as_ref().map(|view| view.for_port(self.port))
+    }
+
+    /// Returns the same registry, for a client that has connected at this kind of port.
+    pub(crate) fn for_port(&self, port: PortKind) -> Peers {
+        Peers { port, ..self.clone() }
     }
 
     /// Records the replication bugs that the server's version has. Returns `true` if nothing was recorded before.

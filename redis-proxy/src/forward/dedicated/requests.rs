@@ -122,7 +122,9 @@ struct WritePause {
 #[derive(Debug)]
 pub struct Requests {
     scanner: RequestScanner,
-    peers: Peers,
+    pub(super) peers: Peers,
+    /// Whether the next command describes the cluster, and the caller was told to refresh the slot map first.
+    has_asked_for_map: bool,
     /// The prefix of every marker's name.
     marker_prefix: Arc<str>,
     route: Route,
@@ -174,6 +176,7 @@ impl Requests {
         Requests {
             scanner: RequestScanner::new(),
             peers,
+            has_asked_for_map: false,
             marker_prefix,
             route: Route::Forward,
             body_due: false,
@@ -395,7 +398,7 @@ impl Requests {
                 Ok(Some(RequestEvent::Head(head))) => {
                     self.not_forwarded = self.why_not_forwarded(&head);
                     self.write_pause.stalled = self.not_forwarded.is_none() && self.is_held(&head);
-                    if self.not_forwarded.is_some() || self.write_pause.stalled {
+                    if self.not_forwarded.is_some() || self.write_pause.stalled || self.asks_for_map(&head) {
                         self.first = Some(head);
                         break;
                     }

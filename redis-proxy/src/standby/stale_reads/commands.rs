@@ -1,7 +1,7 @@
 //! Decides which commands the stale-reads port forwards.
 
 use crate::context::CellContext;
-use crate::upstream::command_table::commands;
+use crate::upstream::command_table::{Command, commands};
 use crate::upstream::{Control, fetch_command_table};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
@@ -61,6 +61,21 @@ impl Kind {
             .or_else(|| classify_name(&format!("{name}|{word}")))
             .unwrap_or(Kind::Refused)
     }
+}
+
+/// Whether the port takes this command while its reads are current. The master then runs the scripts.
+pub(in crate::standby) fn is_allowed(command: &Command<'_>) -> bool {
+    let name = &*command.name;
+    let is_listed = CONNECTION_COMMANDS.contains(&name) || STATUS_COMMANDS.contains(&name.split('|').next().unwrap_or(name));
+    let is_other = matches!(name, "readonly" | "readwrite" | "multi" | "exec" | "discard") || name.starts_with("command|");
+    is_listed || is_other || name.ends_with("subscribe") || command.has_any_flag(&["readonly"])
+}
+
+/// Returns the line that refuses a command on this port.
+pub(in crate::standby) fn refusal(head: &RequestHead) -> String {
+    // A line break in the name would turn the rest into a second reply.
+    let name = String::from_utf8_lossy(head.name()).replace(['\r', '\n'], " ");
+    format!("-ERR '{name}' is not a read command, and this port serves only reads from a replica")
 }
 
 /// Asks the server which commands are reads, and retries until it replies.

@@ -1,17 +1,18 @@
 //! Serves one client of the stale-reads port, one command at a time.
 
-use super::commands::Kind;
+use super::commands::{Kind, refusal};
 use super::freshness::{LACKS_USERS, SubscriberStatus};
 use super::logins;
 use super::replies::{Awaited, Replies};
-use super::state::{SharedState, connect_as_proxy};
+use super::state::SharedState;
+use crate::standby::own_server::{connect_as_proxy, connect_for_client};
 use bytes::BytesMut;
 use redoubt_env::net::Conn;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;
 use redoubt_security::limits::close_with;
 use redoubt_types::limits::{
-    CLIENT_READ_BYTES_MIN, PROVE_DEADLINE, RELEASE_DEADLINE, REQUEST_HOLD_BYTES_MAX,
+    CLIENT_READ_BYTES_MIN, RELEASE_DEADLINE, REQUEST_HOLD_BYTES_MAX,
 };
 use redoubt_types::{BootTime, RunId};
 use std::future::pending;
@@ -108,13 +109,7 @@ impl Connection<'_> {
     async fn begin_command(&mut self, head: &RequestHead) -> io::Result<Command> {
         let kind = Kind::classify(head, &self.common.read_commands.borrow());
         let own_reply = match kind {
-            Kind::Refused => {
-                // A line break in the name would turn the rest into a second reply.
-                let name = String::from_utf8_lossy(head.name()).replace(['\r', '\n'], " ");
-                Some(format!(
-                    "-ERR '{name}' is not a read command, and this port serves only reads from a replica"
-                ))
-            }
+            Kind::Refused => Some(refusal(head)),
             Kind::Mode => Some("+OK".to_owned()),
             Kind::Subscribe => self.wait_until_fresh().await.map(|why| format!("-{why}")),
             Kind::Read | Kind::Connection | Kind::Unsubscribe => None,
@@ -145,7 +140,7 @@ impl Connection<'_> {
         let run_id = match &self.server {
             Some(_) if !is_login => return Ok(None),
             Some(server) => server.run_id,
-            None => connect_as_proxy(common).await?.1,
+            None => connect_as_proxy(&common.context).await?.1.run_id,
         };
         if !logins::wait_for_users(common, run_id, is_login).await {
             let unfit = common.unfit_reason(run_id);
@@ -154,12 +149,7 @@ impl Connection<'_> {
         if self.server.is_none() {
             // The server logs a connection in as `default` when it accepts it. So this connection is opened after the wait.
             let round = logins::round(common, run_id);
-            let (mut control, reached) = connect_as_proxy(common).await?;
-            if common.context.upstream.login().is_some() {
-                // The client must not inherit the proxy's login.
-                control.reset(PROVE_DEADLINE).await?;
-            }
-            let (conn, input) = control.into_conn()?;
+            let ((conn, input), reached) = connect_for_client(&common.context).await?;
             if reached != run_id {
                 return Err(io::Error::other("the server has restarted"));
             }

@@ -8,7 +8,8 @@
 //! request, so the proxy polls the server while there are subscribers. A server that is catching up delivers old messages again, so no
 //! client may subscribe until the server has caught up.
 
-use super::state::{SharedState, connect_as_proxy};
+use super::state::SharedState;
+use crate::standby::own_server::connect_as_proxy;
 use crate::context::CellContext;
 use crate::settings::apply::{WATCH_WAIT, applied_on};
 use crate::upstream::BARRIER;
@@ -34,7 +35,7 @@ const STATUS_EVERY: Duration = Duration::from_millis(50);
 const SUBSCRIBER_GRACE: Duration = Duration::from_secs(5);
 /// How much older than its data the server's users may be. A change usually arrives at once, but the proxy notices a silent leader late.
 const USERS_GRACE: Duration = WATCH_WAIT.saturating_mul(4);
-const IS_MASTER: &str = "STALE this cell's server is the master: connect to the proxy's main client port";
+pub(in crate::standby) const IS_MASTER: &str = "STALE this cell's server is the master: connect to the proxy's main client port";
 
 pub(super) const LACKS_USERS: &str = "STALE this replica may lack a recent change of ACL users: try again";
 
@@ -147,11 +148,11 @@ pub(super) async fn check_for_subscribers(common: Arc<SharedState>) {
 }
 
 async fn check_while_subscribed(common: &SharedState) -> io::Result<()> {
-    let (mut control, run_id) = connect_as_proxy(common).await?;
+    let (mut control, server) = connect_as_proxy(&common.context).await?;
     let (mut fresh_at, mut offset) = (common.env.now(), Offset::ZERO);
     while !common.subscriber_status.is_closed() {
         let reply = control.call(BARRIER, SUBSCRIBER_GRACE).await?;
-        let refusal = common.refusal_reason(run_id, &reply);
+        let refusal = common.refusal_reason(server.run_id, &reply);
         if refusal.is_none() {
             fresh_at = common.env.now();
         }

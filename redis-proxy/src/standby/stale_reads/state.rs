@@ -3,13 +3,8 @@
 use super::freshness::{RecentTails, SubscriberStatus};
 use crate::context::CellContext;
 use crate::standby::CellStatus;
-use crate::upstream::Control;
 use redoubt_env::Env;
-use redoubt_resp::info::parse_server;
-use redoubt_types::RunId;
-use redoubt_types::limits::PROVE_DEADLINE;
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -27,12 +22,4 @@ pub(super) struct SharedState {
     pub(super) read_commands: watch::Receiver<BTreeSet<String>>,
     /// The name of a command that no server knows and no client can guess.
     pub(super) marker: String,
-}
-
-/// Connects to the cell's server as the proxy's user, and returns the server's run_id too.
-pub(super) async fn connect_as_proxy(common: &SharedState) -> io::Result<(Control, RunId)> {
-    let mut control = Control::connect(&common.env, &common.context.upstream, PROVE_DEADLINE).await?;
-    let reply = control.call(&[b"INFO", b"server"], PROVE_DEADLINE).await?;
-    let server = parse_server(reply.as_bytes().unwrap_or_default()).map_err(io::Error::other)?;
-    Ok((control, server.run_id))
 }

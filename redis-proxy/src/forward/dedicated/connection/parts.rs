@@ -14,7 +14,8 @@ pub(super) struct Pauses {
     /// The session's CLIENT PAUSE.
     pub(super) watcher: pause::Watcher,
     /// Delays this client's next requests. The timer is set when this client sends a WAIT that asks for more replicas than exist. It is
-    /// also set when this client sends a CLIENT PAUSE. In that case, the server's reply ends the delay early.
+    /// also set when this client sends a CLIENT PAUSE. In that case, the server's reply ends the delay early. In a shard, a request for the
+    /// slot map waits here during a move.
     pub(super) delay: Option<Timer>,
     /// Holds the reply to a CLIENT PAUSE, and the requests after it, until all threads obey the pause.
     pub(super) propagation: Option<BoxFuture<'static, ()>>,

@@ -236,7 +236,7 @@ impl Connection {
             self.replies.expect_monitor(own_logins);
         }
         self.replies
-            .expect_redacted(passed.redacted, passed.redacts_any, &self.session.peers);
+            .expect_redacted(passed.redacted, passed.redacts_any, &self.requests.peers);
         if let Some((tag, replies)) = self.requests.take_scans() {
             self.replies.expect_scans(tag, replies);
         }
@@ -246,6 +246,10 @@ impl Connection {
         }
         if let Some(requested_pause) = passed.pause {
             self.pauses.delay = Some(self.env.timer(requested_pause.min(self.release_deadline)));
+            return true;
+        }
+        if let Some(refresh) = self.requests.map_refresh() {
+            self.pauses.delay = refresh;
             return true;
         }
         match passed.error {

@@ -4,7 +4,9 @@
 use super::Requests;
 use crate::rewrite::cursors::{CursorTag, ScanReply, cursor_position};
 use crate::settings::passwords::with_repeatable_removals;
+use crate::shard::commands::describes_cluster;
 use bytes::Bytes;
+use redoubt_env::net::BoxFuture;
 use redoubt_resp::request::RequestHead;
 
 impl Requests {
@@ -12,6 +14,18 @@ impl Requests {
     pub(crate) fn take_scans(&mut self) -> Option<(CursorTag, Vec<ScanReply>)> {
         let tag = self.cursor_tag.filter(|_| !self.scans.is_empty())?;
         Some((tag, std::mem::take(&mut self.scans)))
+    }
+
+    /// Returns `true` once for each command that describes the cluster. The command must then wait for [`Requests::map_refresh`].
+    pub(super) fn asks_for_map(&mut self, head: &RequestHead) -> bool {
+        self.has_asked_for_map = !self.has_asked_for_map && describes_cluster(head) && self.peers.shard().is_some();
+        self.has_asked_for_map
+    }
+
+    /// Returns `Some` if the last pass has stopped at such a command. The future, if there is one, ends once the slot map is current.
+    pub(crate) fn map_refresh(&self) -> Option<Option<BoxFuture<'static, ()>>> {
+        let is_due = self.has_asked_for_map && self.not_forwarded.is_none() && !self.write_pause.stalled;
+        is_due.then(|| self.peers.shard()?.refresh())
     }
 
     /// Returns the arguments that the server gets in place of the client's. `number` is the command's number, if replies can be counted.

@@ -1,0 +1,259 @@
+//! Decides who answers each command at a replica. This module is pure.
+
+use super::expiry::Evidence;
+use super::keys::KeyPositions;
+use super::requests::{Request, encode};
+use crate::hold::clean_reads::command_keys::KeyedCommands;
+use crate::settings::names::{changed_by, parameter};
+use crate::standby::stale_reads::commands::{is_allowed, refusal};
+use crate::upstream::command_table::{Command, CommandMap};
+use bytes::Bytes;
+use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
+use redoubt_shards::slot_of;
+
+const READONLY: &str = "-READONLY You can't write against a read only replica.";
+pub(super) const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot";
+const MIXED_PARAMETERS: &str = "-ERR some of these parameters belong to this replica alone, and others to the whole shard: send a \
+                                CONFIG SET for each";
+
+/// A command about the shard's data, or a transaction of such commands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Query {
+    /// A transaction's bytes lack `MULTI` and `EXEC`.
+    pub(super) bytes: Bytes,
+    /// The number of a transaction's commands.
+    pub(super) transaction: Option<usize>,
+    pub(super) keys: Vec<Bytes>,
+    /// The slot of the keys, in a shard.
+    pub(super) slot: Option<u16>,
+    pub(super) kind: QueryKind,
+    pub(super) reads_fields: bool,
+}
+
+/// Who may answer a [`Query`]. Each kind asks for more than the kinds before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QueryKind {
+    /// The standby's server may answer.
+    Read(Evidence),
+    /// Only the master may answer. The reply depends on a cursor or on unknown keys, or the command could keep the server busy.
+    MasterRead,
+    /// The master may wait for a write before it answers.
+    BlockingRead,
+    /// The command has an effect on the master, so it must not be repeated.
+    Change,
+}
+
+/// The treatment of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    Query(Query),
+    /// The client gets this line.
+    Reply(String),
+    /// The client must ask the master of this slot.
+    Redirect(u16),
+    Other(Class),
+}
+
+/// The kinds of commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    Write,
+    Read,
+    /// A read that hides no expired key, or a command that reads nothing.
+    KeylessRead,
+    /// A script that may write.
+    Script,
+    Change,
+    /// The master keeps subscriptions, because a replica in cluster mode gets no messages in its stream.
+    Subscription,
+    /// The master tracks the keys of caching clients, so that they get invalidations before a writer gets its reply.
+    Tracking,
+    /// The command may change the login, the database, the RESP version or `READONLY`.
+    Identity,
+    /// The proxy keeps the state that the command changes.
+    State,
+    /// The master can answer while the standby's server can't.
+    AnyServer,
+    /// The command concerns the standby's server.
+    OwnServer,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    class: Class,
+    arity: i64,
+    keys: KeyPositions,
+    may_block: bool,
+    /// Whether this port accepts the command.
+    is_allowed: bool,
+}
+
+/// The commands of a server.
+#[derive(Debug)]
+pub(super) struct Commands {
+    entries: CommandMap<Entry>,
+    /// The commands that have subcommands.
+    containers: CommandMap<Entry>,
+    keyed: KeyedCommands,
+    is_shard: bool,
+}
+
+fn class_of(command: &Command<'_>, keys: KeyPositions) -> Class {
+    let (name, subcommand) = command.name.split_once('|').unwrap_or((&command.name, ""));
+    match (name, subcommand) {
+        ("auth" | "hello" | "select" | "readonly" | "readwrite", _) => Class::Identity,
+        ("multi" | "exec" | "discard" | "unwatch" | "asking" | "quit" | "reset", _) | ("client", "reply") => Class::State,
+        ("client", "tracking" | "trackinginfo" | "caching" | "getredir") => Class::Tracking,
+        ("dbsize", _) | ("cluster", "countkeysinslot" | "getkeysinslot") | ("function", "list" | "dump") => Class::KeylessRead,
+        ("ping" | "echo" | "time" | "command" | "cluster", _)
+        | ("client", "setname" | "setinfo" | "getname" | "id" | "info" | "capa" | "no-evict" | "no-touch") => Class::AnyServer,
+        ("subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe", _) => Class::Subscription,
+        ("publish" | "spublish" | "script", _) | ("function", "kill") => Class::Change,
+        ("eval" | "evalsha" | "fcall", _) => Class::Script,
+        ("eval_ro" | "evalsha_ro" | "fcall_ro", _) => Class::Read,
+        _ if command.has_any_flag(&["write"]) => Class::Write,
+        _ if command.has_any_flag(&["readonly"]) => Class::Read,
+        // `WATCH` is an example.
+        _ if keys != KeyPositions::None => Class::Write,
+        _ if command.has_any_flag(&["module"]) => Class::Change,
+        _ => Class::OwnServer,
+    }
+}
+
+/// Returns an argument for an error's line.
+fn quoted(arg: &[u8]) -> String {
+    format!("'{:.128}'", String::from_utf8_lossy(arg).replace(['\r', '\n'], " "))
+}
+
+impl Commands {
+    /// Builds the table from the reply to `COMMAND`. Without shards, it allows only the commands of the stale-reads port.
+    pub(super) fn of(reply: &Value, is_shard: bool) -> Self {
+        let entry = |command: &Command<'_>, is_container| {
+            let keys = KeyPositions::of(command);
+            (command.has_subcommands() == is_container).then(|| Entry {
+                class: class_of(command, keys),
+                arity: command.arity().unwrap_or(-1),
+                keys,
+                may_block: command.has_any_flag(&["blocking"]),
+                is_allowed: is_shard || is_allowed(command),
+            })
+        };
+        Commands {
+            entries: CommandMap::from_reply(reply, |command| entry(command, false)),
+            containers: CommandMap::from_reply(reply, |command| entry(command, true)),
+            keyed: KeyedCommands::of(reply),
+            is_shard,
+        }
+    }
+
+    /// Whether the fields of a hash can expire.
+    pub(super) fn has_field_deadlines(&self) -> bool {
+        self.entries.contains("hpexpireat")
+    }
+
+    /// Whether no server gets the command, so that its first arguments are enough.
+    pub(super) fn is_never_run(&self, head: &RequestHead) -> bool {
+        !self.find(head).is_ok_and(|entry| entry.class != Class::Write)
+    }
+
+    /// Returns the command's entry, or the line with which a server would refuse it.
+    fn find(&self, head: &RequestHead) -> Result<Entry, String> {
+        let entry = self.entries.get(head.name(), head.args.get(1).map(|word| &word[..]));
+        let container = || self.containers.get(head.name(), None);
+        let name = || quoted(head.name());
+        let count = head.arg_count as i64;
+        match entry.or_else(|| container().filter(|_| count == 1)) {
+            Some(entry) if entry.is_allowed && (count == entry.arity || (entry.arity < 0 && count >= -entry.arity)) => Ok(entry),
+            Some(entry) if entry.is_allowed => {
+                let words = if container().is_some() { 2 } else { 1 };
+                let name = quoted(&head.args[..words.min(head.args.len())].join(&b'|')).to_ascii_lowercase();
+                Err(format!("-ERR wrong number of arguments for {name} command"))
+            }
+            _ if !self.is_shard => Err(refusal(head)),
+            _ if container().is_some() => {
+                let name = name().trim_matches('\'').to_ascii_uppercase();
+                Err(format!("-ERR unknown subcommand {}. Try {name} HELP.", quoted(head.arg(1))))
+            }
+            _ => {
+                let args = String::from_iter(head.args.iter().skip(1).take(8).map(|arg| quoted(arg) + " "));
+                Err(format!("-ERR unknown command {}, with args beginning with: {args}", name()))
+            }
+        }
+    }
+
+    /// Decides about a command. `is_readonly` says whether the client has sent `READONLY`.
+    pub(super) fn route(&self, request: &Request, is_readonly: bool) -> Route {
+        let head = &request.head;
+        let entry = match self.find(head) {
+            Ok(entry) => entry,
+            Err(line) => return Route::Reply(line),
+        };
+        let keys = match entry.class {
+            Class::Write | Class::Read | Class::Script => entry.keys.keys(head),
+            _ => Vec::new(),
+        };
+        let mut slots = keys.iter().filter(|_| self.is_shard).map(|key| slot_of(key));
+        let slot = slots.next();
+        if slots.any(|other| Some(other) != slot) {
+            return Route::Reply(CROSSSLOT.to_owned());
+        }
+        let mut bytes = match (slot, entry.class, &request.bytes) {
+            (Some(slot), class, _) if class != Class::Read || !is_readonly => return Route::Redirect(slot),
+            (_, Class::Write, _) => return Route::Reply(READONLY.to_owned()),
+            (_, _, None) => return Route::Reply("-ERR this command is too large for a replica: send it to the master".to_owned()),
+            (_, _, Some(bytes)) => bytes.clone(),
+        };
+        let kind = match entry.class {
+            Class::Read => self.kind_of_read(head, entry, keys.len()),
+            Class::KeylessRead => QueryKind::Read(Evidence::NotNeeded),
+            Class::Script => {
+                let name = Bytes::from([head.name(), b"_RO"].concat());
+                bytes = encode(&[&[name], &head.args[1..]].concat());
+                QueryKind::MasterRead
+            }
+            Class::Change if head.is(0, "script") && head.is(1, "debug") => {
+                return Route::Reply("-ERR a replica runs no debugger: send SCRIPT DEBUG to the master".to_owned());
+            }
+            Class::Change => QueryKind::Change,
+            Class::OwnServer if !changed_by(head, || None).is_empty() => {
+                if head.is(0, "config") && head.args[2..].chunks(2).any(|pair| parameter(&pair[0]).is_none()) {
+                    return Route::Reply(MIXED_PARAMETERS.to_owned());
+                }
+                QueryKind::Change
+            }
+            class => return Route::Other(class),
+        };
+        Route::Query(Query {
+            bytes,
+            transaction: None,
+            keys,
+            slot,
+            kind,
+            reads_fields: head.name().first().is_some_and(|letter| letter.eq_ignore_ascii_case(&b'h')),
+        })
+    }
+
+    fn kind_of_read(&self, head: &RequestHead, entry: Entry, key_count: usize) -> QueryKind {
+        /// The reads whose keys are counted, and which run no script.
+        const COUNTED: [&str; 7] = ["sintercard", "sunioncard", "sdiffcard", "zdiff", "zinter", "zintercard", "zunion"];
+        let name = head.name();
+        // A cursor is valid in one server only.
+        let has_cursor = name[name.len().saturating_sub(4)..].eq_ignore_ascii_case(b"scan");
+        let names_all_keys = match entry.keys {
+            KeyPositions::Counted { .. } => COUNTED.iter().any(|name| head.is(0, name)),
+            _ => self.keyed.reads_only_named(head),
+        };
+        match key_count {
+            _ if entry.may_block => QueryKind::BlockingRead,
+            _ if has_cursor || !names_all_keys => QueryKind::MasterRead,
+            0 => QueryKind::MasterRead,
+            1 => QueryKind::Read(Evidence::AnyData),
+            _ if head.is(0, "mget") => QueryKind::Read(Evidence::NoNil),
+            _ => QueryKind::Read(Evidence::Probe),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

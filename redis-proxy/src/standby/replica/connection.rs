@@ -1,0 +1,281 @@
+//! Serves one client of a replica. Consecutive queries run together, and every other command runs alone.
+
+mod servers;
+
+use super::batch::Job;
+use super::cell::{ReplicaCell, ServerCommands};
+use super::client::Client;
+use super::commands::{Class, Route};
+use super::link::Link;
+use super::queries::Queries;
+use super::requests::{Request, Requests};
+use super::transaction::{Execution, Transaction};
+use crate::accept::PortKind;
+use crate::rewrite::monitor::Monitor;
+use crate::shard::ClusterView;
+use crate::standby::stale_reads::IS_MASTER;
+use redoubt_resp::reply::FrameEnd;
+use redoubt_resp::request::RequestHead;
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::sync::mpsc;
+
+/// How much the proxy keeps of a command that no server will get, and of any other command.
+const SMALL_REQUEST_BYTES_MAX: usize = 1024 * 1024;
+const REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
+const REMOVED: &str = "-CLUSTERDOWN this node's shard does not exist: ask another node of the cluster";
+
+/// One client.
+pub(super) struct Connection<'a> {
+    cell: &'a ReplicaCell,
+    queries: Queries<'a>,
+    requests: Requests,
+    /// The dataset, as this client sees it.
+    view: Option<ClusterView>,
+    transaction: Option<Transaction>,
+    /// The link on which the client has sent `MONITOR`.
+    monitor: Option<Box<(Link, Monitor)>>,
+    /// Whether the client gets replies again after its next command.
+    skips_one_reply: bool,
+    /// Whether the proxy takes no further command.
+    has_quit: bool,
+}
+
+impl<'a> Connection<'a> {
+    pub(super) fn new(cell: &'a ReplicaCell, reader: mpsc::Sender<Job>, client: Client, peer: &'a str, port: PortKind) -> Self {
+        Connection {
+            cell,
+            queries: Queries::new(cell, reader, client, peer),
+            requests: Requests::default(),
+            view: cell.shard.as_ref().map(|shard| shard.view().for_port(port)),
+            transaction: None,
+            monitor: None,
+            skips_one_reply: false,
+            has_quit: false,
+        }
+    }
+
+    pub(super) async fn run(mut self, drains: impl Future<Output = ()>) -> io::Result<()> {
+        let ended = self.serve(pin!(drains)).await;
+        self.queries.client.close().await;
+        ended
+    }
+
+    async fn serve(&mut self, mut drains: Pin<&mut impl Future<Output = ()>>) -> io::Result<()> {
+        let mut is_draining = false;
+        loop {
+            let is_backed_up = self.run_input().await?;
+            let has_work = poll_fn(|cx| -> Poll<io::Result<bool>> {
+                self.pass_messages(cx)?;
+                let client = &mut self.queries.client;
+                client.write(cx)?;
+                let has_input = !is_draining && !self.has_quit && client.read(cx)?;
+                is_draining = is_draining || drains.as_mut().poll(cx).is_ready();
+                let has_ended = is_draining || self.has_quit || !client.is_sending;
+                match () {
+                    () if has_input || (is_backed_up && !client.is_full()) => Poll::Ready(Ok(true)),
+                    () if has_ended && !client.has_output() => Poll::Ready(Ok(false)),
+                    () => Poll::Pending,
+                }
+            });
+            if !has_work.await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Passes on the frames that no command has asked for, and notices the end of a link.
+    fn pass_messages(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let Queries { client, links, .. } = &mut self.queries;
+        if let Some(server) = links.server.as_mut().filter(|server| !server.is_out_of_step)
+            && server.link.poll_unrequested(cx).is_ready()
+        {
+            return Err(io::Error::other("the server has closed the client's connection"));
+        }
+        loop {
+            if client.is_full() {
+                client.write(cx)?;
+            }
+            if client.is_full() {
+                return Ok(());
+            } else if let Some(Poll::Ready(frame)) = links.master.as_mut().map(|master| master.poll_unrequested(cx)) {
+                match frame {
+                    Ok(frame) => {
+                        links.subscriptions.record(&frame);
+                        client.push(&frame);
+                    }
+                    Err(_) => links.lose_master()?,
+                }
+            } else if let Some((link, filter)) = self.monitor.as_deref_mut()
+                && let Poll::Ready(line) = link.poll_unrequested(cx)?
+            {
+                let (mut shown, end, kind) = (Default::default(), line.len(), line[0]);
+                filter.filter(&line, &[FrameEnd { end, kind }], &mut shown);
+                client.push(&shown);
+            } else {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Runs the commands that have arrived. Returns whether it has stopped early, because the client must read its replies first.
+    async fn run_input(&mut self) -> io::Result<bool> {
+        if self.queries.client.input.is_empty() || self.has_quit {
+            return Ok(false);
+        }
+        let known = self.cell.server_commands.borrow().clone();
+        let known = match known {
+            Some(known) => known,
+            None => Box::pin(self.wait_for_commands()).await?,
+        };
+        while !self.has_quit && !self.queries.client.is_full() {
+            let Queries { client, links, .. } = &mut self.queries;
+            let is_trusted = !links.needs_login && (links.server.is_some() || links.master.is_some());
+            let bytes_max = |head: &RequestHead| match is_trusted && !known.commands.is_never_run(head) {
+                true => REQUEST_BYTES_MAX,
+                false => SMALL_REQUEST_BYTES_MAX,
+            };
+            match self.requests.next(&mut client.input, bytes_max) {
+                Ok(Some(request)) => self.run_command(request, &known).await?,
+                Ok(None) => break,
+                Err(error) => {
+                    self.reply_after_queries(&format!("-ERR {error}")).await?;
+                    self.has_quit = true;
+                }
+            }
+        }
+        let is_backed_up = !self.has_quit && self.queries.client.is_full();
+        self.queries.answer_all().await?;
+        Ok(is_backed_up)
+    }
+
+    async fn wait_for_commands(&mut self) -> io::Result<Arc<ServerCommands>> {
+        let mut tables = self.cell.server_commands.subscribe();
+        let known = async { tables.wait_for(Option::is_some).await.ok()?.clone() };
+        let known = self.cell.context.env.timeout(self.cell.options.release_deadline, known).await;
+        known.ok().flatten().ok_or_else(|| {
+            let line = self.queries.unavailable();
+            self.queries.client.reply_line(&line);
+            io::Error::other("no server has answered COMMAND")
+        })
+    }
+
+    async fn reply_after_queries(&mut self, line: &str) -> io::Result<()> {
+        self.queries.answer_all().await?;
+        self.queries.client.reply_line(line);
+        Ok(())
+    }
+
+    async fn run_command(&mut self, request: Request, known: &ServerCommands) -> io::Result<()> {
+        let is_removed = self.cell.is_removed();
+        let links = &self.queries.links;
+        if links.server.is_none() && links.master.is_none() && !is_removed {
+            Box::pin(self.open_first_link()).await?;
+        }
+        let links = &self.queries.links;
+        let route = known.commands.route(&request, links.identity.is_readonly && !is_removed);
+        let is = |names: &[&str]| names.iter().any(|name| request.head.is(0, name));
+        let is_subscriber = !links.identity.is_resp3 && !links.subscriptions.is_empty();
+        let route = match route {
+            Route::Redirect(slot) if is_removed => Route::Redirect(slot),
+            _ if is_removed => Route::Reply(REMOVED.to_owned()),
+            _ if links.needs_login && !is(&["auth", "hello", "quit", "reset"]) => {
+                Route::Reply("-NOAUTH Authentication required.".to_owned())
+            }
+            _ if is_subscriber && is(&["ping"]) && request.head.arg_count <= 2 => Route::Other(Class::Subscription),
+            route if is_subscriber && route != Route::Other(Class::Subscription) && !is(&["quit", "reset"]) => {
+                Route::Reply(format!(
+                    "-ERR Can't execute '{:.64}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                    request.head.name().to_ascii_lowercase().escape_ascii().to_string()
+                ))
+            }
+            Route::Query(_) | Route::Other(Class::Subscription | Class::OwnServer)
+                if self.view.is_none() && self.cell.is_master() =>
+            {
+                Route::Reply(format!("-{IS_MASTER}"))
+            }
+            route => match &mut self.transaction {
+                Some(transaction) if route != Route::Other(Class::State) || is(&["unwatch", "asking", "client"]) => {
+                    let reply = transaction.queue(request.clone(), route);
+                    return Box::pin(self.follow_route(request, reply)).await;
+                }
+                _ => route,
+            },
+        };
+        match route {
+            Route::Query(query) if !self.queries.client.is_muted => {
+                self.queries.pending.push(query);
+                match self.queries.is_window_full() {
+                    true => self.queries.answer_all().await,
+                    false => Ok(()),
+                }
+            }
+            route => Box::pin(self.follow_route(request, route)).await,
+        }
+    }
+
+    /// Runs one command after all earlier ones.
+    async fn follow_route(&mut self, request: Request, route: Route) -> io::Result<()> {
+        self.queries.answer_all().await?;
+        let skips_this_reply = std::mem::take(&mut self.skips_one_reply);
+        match route {
+            Route::Query(query) => self.queries.pending.push(query),
+            Route::Reply(line) => self.queries.client.reply_line(&line),
+            Route::Redirect(slot) => self.queries.client.redirect(slot),
+            Route::Other(Class::State) => self.change_state(&request.head).await?,
+            Route::Other(class) => self.ask_server(&request, class).await?,
+        }
+        self.queries.answer_all().await?;
+        self.queries.client.is_muted &= !skips_this_reply || self.skips_one_reply;
+        Ok(())
+    }
+
+    /// Runs a command of [`Class::State`].
+    async fn change_state(&mut self, head: &RequestHead) -> io::Result<()> {
+        let client = &mut self.queries.client;
+        let name = head.name().to_ascii_lowercase();
+        let line = match (&name[..], self.transaction.take()) {
+            (b"multi", open) => {
+                let line = if open.is_some() { "-ERR MULTI calls can not be nested" } else { "+OK" };
+                self.transaction = Some(open.unwrap_or_default());
+                line
+            }
+            (b"exec", None) => "-ERR EXEC without MULTI",
+            (b"discard", None) => "-ERR DISCARD without MULTI",
+            (b"exec", Some(transaction)) => match transaction.execution() {
+                Execution::Refuse(line) => line,
+                Execution::Query(query) => {
+                    self.queries.pending.push(query);
+                    return Ok(());
+                }
+                Execution::Each(commands) => {
+                    client.reply_line(&format!("*{}", commands.len()));
+                    for (request, route) in commands {
+                        Box::pin(self.follow_route(request, route)).await?;
+                    }
+                    return Ok(());
+                }
+            },
+            (b"reset", _) => {
+                (self.monitor, client.is_muted) = (None, false);
+                self.queries.links.reset();
+                "+RESET"
+            }
+            (b"client", _) if ["on", "off", "skip"].iter().any(|mode| head.is(2, mode)) => {
+                self.skips_one_reply = head.is(2, "skip") && !client.is_muted;
+                client.is_muted = !head.is(2, "on");
+                "+OK"
+            }
+            (b"client", _) => "-ERR syntax error",
+            _ => {
+                self.has_quit = name == b"quit";
+                "+OK"
+            }
+        };
+        self.queries.client.reply_line(line);
+        Ok(())
+    }
+}

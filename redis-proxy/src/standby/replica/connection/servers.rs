@@ -1,0 +1,228 @@
+//! Runs the commands that are no queries, on the standby's server or on the master.
+
+use super::super::commands::Class;
+use super::super::expiry::is_error;
+use super::super::identity::login_in;
+use super::super::links::NoMaster;
+use super::super::queries::RETRY_PAUSE;
+use super::super::requests::Request;
+use super::Connection;
+use crate::inspect::{CommandAction, inspect};
+use crate::rewrite::monitor::Monitor;
+use crate::shard::commands::describes_cluster;
+use crate::upstream::protected_connections::Peers;
+use bytes::Bytes;
+use redoubt_resp::request::RequestHead;
+use redoubt_types::ServerCondition;
+use std::io;
+use std::time::Duration;
+
+/// How long a command about the standby's server waits for that server. A former master needs a moment to become a replica.
+const SERVER_WAIT_MAX: Duration = Duration::from_secs(3);
+const NO_SERVER: &str = "-LOADING this replica's server is down, or does not have the journal's data yet";
+const NO_REDIRECT: &str = "-ERR a replica can't redirect invalidations: use RESP3, or connect to the master";
+const NO_PAUSE: &str = "-ERR a replica can't pause its clients: send this command to the master";
+
+impl Connection<'_> {
+    /// Waits until the client has a link, and so until a server has said whether the client must log in.
+    pub(super) async fn open_first_link(&mut self) -> io::Result<()> {
+        self.queries.answer_all().await?;
+        match self.open_link(true).await? {
+            Ok(()) => Ok(()),
+            Err(line) => {
+                self.queries.client.reply_line(&line);
+                Err(io::Error::other(line))
+            }
+        }
+    }
+
+    /// Waits for a link to the master, or else to the standby's server if `takes_any` is set. The inner error is the client's reply.
+    async fn open_link(&mut self, takes_any: bool) -> io::Result<Result<(), String>> {
+        let (queries, env) = (&mut self.queries, &self.cell.context.env);
+        let until = queries.deadline();
+        while !(takes_any && queries.links.open_server().await?) {
+            match queries.client.during(false, queries.links.open_master(until)).await? {
+                Ok(()) => break,
+                Err(NoMaster::Refused(error)) => return Ok(Err(format!("-{error}"))),
+                Err(NoMaster::Unreachable) if env.now() >= until => return Ok(Err(queries.unavailable())),
+                Err(NoMaster::Unreachable) => queries.client.during(false, env.sleep(RETRY_PAUSE)).await?,
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// Runs a command, and gives the client the reply.
+    pub(super) async fn ask_server(&mut self, request: &Request, class: Class) -> io::Result<()> {
+        let (head, bytes) = (&request.head, request.bytes.as_deref().unwrap_or_default());
+        let reply = match class {
+            Class::Identity => self.change_identity(head, bytes).await?,
+            Class::Subscription => self.subscribe(head, bytes).await?,
+            Class::Tracking => self.track(head, bytes).await?,
+            _ => self.inspect_and_run(head, bytes, class).await?,
+        };
+        match reply {
+            Ok(reply) => self.queries.client.reply(&reply),
+            Err(line) => self.queries.client.reply_line(&line),
+        }
+        Ok(())
+    }
+
+    async fn call_server(&mut self, command: &[u8]) -> io::Result<Bytes> {
+        let (env, queries) = (&self.cell.context.env, &mut self.queries);
+        let server = queries.links.server.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+        server.used_at = env.now();
+        let call = async {
+            server.link.send(command).await?;
+            server.link.frame().await
+        };
+        // A command such as `SAVE` may take any time.
+        queries.client.during(false, call).await?
+    }
+
+    /// Sends a command to the master. Repeats it on a new link if that fails, unless the client depends on its link.
+    async fn call_master(&mut self, command: &[u8]) -> io::Result<Result<Bytes, String>> {
+        let until = self.queries.deadline();
+        while self.cell.context.env.now() < until {
+            if let Err(line) = self.open_link(false).await? {
+                return Ok(Err(line));
+            }
+            self.queries.send_to_master(command).await?;
+            if let Some(reply) = self.queries.reply_from_master(false).await? {
+                return Ok(Ok(reply));
+            }
+        }
+        Ok(Err(self.queries.unavailable()))
+    }
+
+    /// Runs a command of [`Class::Identity`] on one link. The other link is then outdated, and is opened again when it is needed.
+    async fn change_identity(&mut self, head: &RequestHead, bytes: &[u8]) -> io::Result<Result<Bytes, String>> {
+        if self.view.is_none() && (head.is(0, "readonly") || head.is(0, "readwrite")) {
+            // Clients send these commands to every replica, but Redis accepts them only in cluster mode.
+            return Ok(Err("+OK".to_owned()));
+        }
+        let (cell, links, is_login) = (self.cell, &mut self.queries.links, login_in(head).is_some());
+        let has_server = !links.is_listening() && links.open_server().await?;
+        let is_here = match links.server.as_ref().filter(|_| has_server).map(|server| server.run_id) {
+            Some(run_id) => !is_login || cell.is_master() || cell.has_current_settings(run_id).await,
+            None => false,
+        };
+        let reply = match is_here {
+            true => self.call_server(bytes).await?,
+            false => match self.call_master(bytes).await? {
+                Ok(reply) => as_replica(reply),
+                refusal => return Ok(refusal),
+            },
+        };
+        let links = &mut self.queries.links;
+        if !is_error(&reply) {
+            links.identity.record(head);
+            links.needs_login &= !is_login;
+            match links.server.as_mut().filter(|_| is_here) {
+                Some(server) => (server.identity, links.master) = (links.identity.clone(), None),
+                None => links.server = None,
+            }
+        } else if is_login && head.is(0, "hello") && (head.arg_count > 5 || !reply.starts_with(b"-WRONGPASS")) {
+            // Redis 7.0 logs the client in first, and may then refuse the rest of the same `HELLO` (H31).
+            links.lose_master()?;
+            links.server = None;
+        }
+        Ok(Ok(reply))
+    }
+
+    /// Runs a command of [`Class::Subscription`], or the `PING` of a subscriber in RESP2. Messages may come between the replies.
+    async fn subscribe(&mut self, head: &RequestHead, bytes: &[u8]) -> io::Result<Result<Bytes, String>> {
+        if let Err(line) = self.open_link(false).await? {
+            return Ok(Err(line));
+        }
+        let queries = &mut self.queries;
+        let mut due = queries.links.subscriptions.confirmations_for(head).max(1);
+        queries.send_to_master(bytes).await?;
+        while due > 0 {
+            let frame = queries.frame_from_master(false).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            if !matches!(frame.first(), Some(b'*' | b'>')) || frame.starts_with(b"*2\r\n$4\r\npong\r\n") {
+                return Ok(Ok(frame));
+            }
+            due -= u64::from(queries.links.subscriptions.record(&frame).is_some_and(|name| head.is(0, name)));
+            queries.client.push(&frame);
+        }
+        Ok(Ok(Bytes::new()))
+    }
+
+    /// Runs a command of [`Class::Tracking`].
+    async fn track(&mut self, head: &RequestHead, bytes: &[u8]) -> io::Result<Result<Bytes, String>> {
+        // The id would name a connection of the standby's server.
+        if (3..head.arg_count).any(|at| head.is(at, "redirect") && !head.is(at - 1, "prefix")) {
+            return Ok(Err(NO_REDIRECT.to_owned()));
+        }
+        let reply = self.call_master(bytes).await?;
+        if head.is(1, "tracking") && reply.as_ref().is_ok_and(|reply| !is_error(reply)) {
+            self.queries.links.is_tracking = head.is(2, "on");
+        }
+        Ok(reply)
+    }
+
+    /// Runs a command of [`Class::AnyServer`] or [`Class::OwnServer`], unless the master would refuse it too.
+    async fn inspect_and_run(&mut self, head: &RequestHead, bytes: &[u8], class: Class) -> io::Result<Result<Bytes, String>> {
+        let peers = Peers::new(self.cell.context.upstream.own_user());
+        if let Some(view) = &self.view {
+            peers.set_shard(view.clone());
+        }
+        let action = inspect(head, || Some(head.clone()), &peers);
+        match action {
+            CommandAction::Refuse(code) | CommandAction::ForwardUnlessSetRepl(code) => return Ok(Err(format!("-{}", code.text()))),
+            CommandAction::Pause(..) => return Ok(Err(NO_PAUSE.to_owned())),
+            _ => {}
+        }
+        if let Some(refresh) = self.view.as_ref().filter(|_| describes_cluster(head)).and_then(|view| view.refresh()) {
+            refresh.await;
+        }
+        let reply = match class {
+            Class::OwnServer if !self.wait_for_server(head).await? => return Ok(Err(NO_SERVER.to_owned())),
+            Class::OwnServer => self.call_server(bytes).await?,
+            _ => match self.open_link(true).await? {
+                Err(line) => return Ok(Err(line)),
+                Ok(()) if self.queries.links.server.is_some() => self.call_server(bytes).await?,
+                Ok(()) => match self.call_master(bytes).await? {
+                    Ok(reply) => reply,
+                    refusal => return Ok(refusal),
+                },
+            },
+        };
+        if action == CommandAction::ForwardMonitor && !is_error(&reply) {
+            let filter = Monitor::new(true, self.cell.context.upstream.login().is_some());
+            self.monitor = self.queries.links.server.take().map(|server| Box::new((server.link, filter)));
+        }
+        let shown = self.view.as_ref().and_then(|view| match head.is(0, "info") || head.is(0, "role") {
+            true => view.describe_replication(&reply),
+            false => view.answer(head, &reply),
+        });
+        Ok(Ok(shown.map_or(reply, Bytes::from)))
+    }
+
+    /// Returns whether the standby's server can answer the command.
+    async fn wait_for_server(&mut self, head: &RequestHead) -> io::Result<bool> {
+        let (cell, env, links) = (self.cell, &self.cell.context.env, &mut self.queries.links);
+        let until = env.now().plus(SERVER_WAIT_MAX);
+        while !links.open_server().await? {
+            if env.now() >= until || cell.status.server.borrow().condition == ServerCondition::Loading {
+                return Ok(false);
+            }
+            env.sleep(RETRY_PAUSE).await;
+        }
+        if let Some(run_id) = links.server.as_ref().map(|server| server.run_id)
+            && (head.is(0, "acl") || head.is(0, "config"))
+        {
+            // The reply should show an acknowledged change. Without a quorum, an administrator still needs the server's values.
+            cell.has_current_settings(run_id).await;
+        }
+        Ok(true)
+    }
+}
+
+/// Changes the role in the master's reply to `HELLO`.
+fn as_replica(reply: Bytes) -> Bytes {
+    match str::from_utf8(&reply) {
+        Ok(text) => text.replace("\r\nrole\r\n$6\r\nmaster\r\n", "\r\nrole\r\n$7\r\nreplica\r\n").into(),
+        Err(_) => reply,
+    }
+}

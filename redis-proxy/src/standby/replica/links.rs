@@ -1,0 +1,179 @@
+//! Opens a client's links to the standby's server and to the master, each when the client first needs it.
+//!
+//! One link has accepted the client's login, and the other repeats it. A server closes the connections of a deleted user. So the client
+//! is closed with its link to the standby's server, or with its link to the master if it has no other.
+
+use super::cell::ReplicaCell;
+use super::identity::Identity;
+use super::link::{Link, LoginResult, ServerLink};
+use super::subscriptions::Subscriptions;
+use crate::accept::incoming::TOO_MANY_CLIENTS;
+use crate::standby::own_server::connect_for_client;
+use crate::standby::relay;
+use redoubt_env::Retry;
+use redoubt_types::BootTime;
+use redoubt_types::limits::PROVE_DEADLINE;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// After the standby's server has failed or refused a client, the master serves that client for this long.
+const SERVER_PAUSE: Duration = Duration::from_secs(1);
+
+/// Why a client has no link to the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NoMaster {
+    /// A later try may succeed.
+    Unreachable,
+    /// The client gets this error.
+    Refused(&'static str),
+}
+
+/// The links of one client.
+pub(super) struct Links<'a> {
+    cell: &'a ReplicaCell,
+    peer: &'a str,
+    pub(super) server: Option<Box<ServerLink>>,
+    pub(super) master: Option<Link>,
+    pub(super) identity: Identity,
+    /// Whether a server has said that the client must log in.
+    pub(super) needs_login: bool,
+    pub(super) subscriptions: Subscriptions,
+    /// Whether the client has turned on client-side caching.
+    pub(super) is_tracking: bool,
+    server_due_at: BootTime,
+    retry: Option<Retry>,
+}
+
+impl<'a> Links<'a> {
+    pub(super) fn new(cell: &'a ReplicaCell, peer: &'a str) -> Self {
+        Links {
+            cell,
+            peer,
+            server: None,
+            master: None,
+            identity: Identity::default(),
+            needs_login: false,
+            subscriptions: Subscriptions::default(),
+            is_tracking: false,
+            server_due_at: BootTime::default(),
+            retry: None,
+        }
+    }
+
+    /// Forgets all state, as `RESET` does.
+    pub(super) fn reset(&mut self) {
+        *self = Links::new(self.cell, self.peer);
+    }
+
+    /// Whether the master pushes messages to the client.
+    pub(super) fn is_listening(&self) -> bool {
+        self.is_tracking || !self.subscriptions.is_empty()
+    }
+
+    /// Drops the link to the master after a failure.
+    ///
+    /// # Errors
+    /// When the client depends on that link, and must be closed.
+    pub(super) fn lose_master(&mut self) -> io::Result<()> {
+        self.master = None;
+        match self.is_listening() || (self.server.is_none() && self.identity.login.is_some()) {
+            true => Err(io::Error::other("the client's connection to the master has ended")),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether the client has a link to the standby's server now.
+    ///
+    /// # Errors
+    /// When the server has closed the link, or may have missed that the master has closed the user's connections (H32).
+    pub(super) async fn open_server(&mut self) -> io::Result<bool> {
+        let env = &self.cell.context.env;
+        self.server.take_if(|server| server.is_out_of_step && !server.link.is_closed);
+        if let Some(server) = &self.server {
+            let round = self.cell.settings_round(server.run_id);
+            return match server.link.is_closed || round.is_some_and(|round| Some(round) != server.settings_round) {
+                true => Err(io::Error::other("the client's connection to the server has ended")),
+                false => Ok(true),
+            };
+        }
+        if env.now() >= self.server_due_at {
+            match env.timeout(PROVE_DEADLINE, Box::pin(self.connect_to_server())).await {
+                Ok(Ok(server)) => self.server = server,
+                _ => self.server_due_at = env.now().plus(SERVER_PAUSE),
+            }
+        }
+        Ok(self.server.is_some())
+    }
+
+    async fn connect_to_server(&mut self) -> io::Result<Option<Box<ServerLink>>> {
+        let cell = self.cell;
+        let fit = cell.fit_server().map(|(run_id, _)| run_id);
+        // A server logs a connection in as `default` when it accepts it. So the connection is opened after this wait.
+        let has_users = match fit {
+            // The stale-reads port of a master refuses every read.
+            _ if cell.is_master() && cell.shard.is_none() => true,
+            Some(run_id) => cell.has_current_settings(run_id).await,
+            None => false,
+        };
+        let (true, Ok(permit)) = (has_users, Arc::clone(&cell.link_permits).try_acquire_owned()) else {
+            return Ok(None);
+        };
+        let settings_round = fit.and_then(|run_id| cell.settings_round(run_id));
+        let (conn, run_id) = connect_for_client(&cell.context).await?;
+        let mut link = Link::new(conn, permit);
+        let login = link.log_in(&self.identity).await?;
+        // The master has served this client without a login, which the server would not.
+        let is_demoted = login == LoginResult::NeedsLogin && self.master.is_some() && !self.needs_login;
+        if login == LoginResult::Refused || is_demoted || fit.is_some_and(|fit| fit != run_id) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        self.needs_login |= login == LoginResult::NeedsLogin;
+        Ok(Some(Box::new(ServerLink {
+            link,
+            identity: self.identity.clone(),
+            run_id,
+            settings_round: settings_round.or(cell.settings_round(run_id)),
+            used_at: cell.context.env.now(),
+            is_out_of_step: false,
+            refuses_probes: false,
+        })))
+    }
+
+    /// Makes one attempt to link the client to the master, unless it has a link. The attempt ends by `until`.
+    pub(super) async fn open_master(&mut self, until: BootTime) -> Result<(), NoMaster> {
+        if self.master.is_none() {
+            let env = &self.cell.context.env;
+            let connected = env.timeout(until.since(env.now()), Box::pin(self.connect_to_master())).await;
+            self.master = Some(connected.unwrap_or(Err(NoMaster::Unreachable))?);
+        }
+        Ok(())
+    }
+
+    async fn connect_to_master(&mut self) -> Result<Link, NoMaster> {
+        let cell = self.cell;
+        let (env, location) = (&cell.context.env, &cell.status.writer_location);
+        let master = location.borrow().other_serving_cell().ok_or(NoMaster::Unreachable)?;
+        let permit = Arc::clone(&cell.link_permits).try_acquire_owned();
+        let permit = permit.map_err(|_| NoMaster::Refused(TOO_MANY_CLIENTS))?;
+        let retry = self.retry.get_or_insert_with(|| env.retry());
+        let reached = relay::reach(env, &cell.options, location, self.peer, &master, retry).await;
+        let (conn, early) = reached.map_err(|_| NoMaster::Unreachable)?;
+        if !early.is_empty() {
+            return Err(NoMaster::Refused(TOO_MANY_CLIENTS));
+        }
+        let mut link = Link::new((conn, early), permit);
+        link.ended = Some(Box::pin(relay::last_replies(env.clone(), location.clone(), master)));
+        match link.log_in(&self.identity).await {
+            Err(_) => Err(NoMaster::Unreachable),
+            Ok(LoginResult::Accepted) => Ok(link),
+            Ok(LoginResult::NeedsLogin) if self.server.is_none() || self.needs_login => {
+                self.needs_login = true;
+                Ok(link)
+            }
+            Ok(_) => Err(NoMaster::Refused(
+                "ERR the master must answer this command, but it refuses this connection's login: connect again",
+            )),
+        }
+    }
+}

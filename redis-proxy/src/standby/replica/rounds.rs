@@ -1,0 +1,114 @@
+//! Asks a quorum for the journal's tail. One such request is a *round*.
+//!
+//! A read never uses a round that has begun before the read arrived, because that round's tail may lack an acknowledged write (H33). One
+//! round is in flight, and the next covers all reads that have arrived meanwhile. An idle replica needs no rounds.
+
+use crate::context::CellContext;
+use redoubt_client::ConfirmedTail;
+use redoubt_env::planted;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// After this time, the round's reads go to the master, which may still reach a quorum.
+const DEADLINE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A round that has ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Round {
+    /// The first round has the number 1.
+    pub(super) number: u64,
+    /// `None` if no quorum has answered.
+    pub(super) tail: Option<ConfirmedTail>,
+}
+
+/// The rounds of one cell.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    begun: AtomicU64,
+    /// The highest number that a caller waits for.
+    requested: AtomicU64,
+    has_request: Notify,
+    last: watch::Sender<Round>,
+}
+
+impl Rounds {
+    /// Returns the number of a round that begins after this call. Any later round serves the caller too.
+    pub(super) fn request(&self) -> u64 {
+        let begun = self.begun();
+        if planted::on("h33_read_joins_running_round") && self.last.borrow().number < begun {
+            return begun;
+        }
+        if self.requested.fetch_max(begun + 1, SeqCst) <= begun {
+            self.has_request.notify_one();
+        }
+        begun + 1
+    }
+
+    pub(super) fn begun(&self) -> u64 {
+        self.begun.load(SeqCst)
+    }
+
+    /// Returns the round `number` or a later round. While rounds fail, returns a failure at once.
+    pub(super) async fn wait_for(&self, number: u64) -> Round {
+        let has_failed = |round: &Round| round.number > 0 && round.tail.is_none();
+        let mut rounds = self.last.subscribe();
+        let round = rounds.wait_for(|round| round.number >= number || has_failed(round)).await;
+        let round = round.map(|round| *round).unwrap_or_default();
+        Round {
+            number: round.number.max(number),
+            ..round
+        }
+    }
+
+    /// Waits until a caller needs a new round, and returns its number.
+    async fn begin(&self) -> u64 {
+        while self.requested.load(SeqCst) <= self.begun() {
+            self.has_request.notified().await;
+        }
+        self.begun.fetch_add(1, SeqCst) + 1
+    }
+
+    /// Runs the rounds, for ever. The cell's report names the cause of a failure.
+    pub(super) async fn run(self: Arc<Self>, context: Arc<CellContext>) {
+        let mut confirmer = context.client.tail_confirmer();
+        loop {
+            let number = self.begin().await;
+            let tail = confirmer.confirm(DEADLINE).await.ok();
+            self.last.send_replace(Round { number, tail });
+            if tail.is_none() {
+                // The next read must not find an old failure.
+                self.request();
+                context.env.sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn a_read_never_joins_a_round_that_has_begun() {
+        let rounds = Rounds::default();
+        assert_eq!(rounds.begin().now_or_never(), None, "an idle replica needs no round");
+        assert_eq!([rounds.request(), rounds.request()], [1, 1]);
+        assert_eq!(rounds.begin().now_or_never(), Some(1));
+        assert_eq!([rounds.request(), rounds.request()], [2, 2]);
+        assert!(rounds.wait_for(1).now_or_never().is_none());
+        assert_eq!(rounds.begin().now_or_never(), Some(2));
+        assert_eq!(rounds.begin().now_or_never(), None);
+    }
+
+    #[test]
+    fn no_read_waits_while_rounds_fail() {
+        let rounds = Rounds::default();
+        rounds.last.send_replace(Round { number: 1, tail: None });
+        let round = rounds.wait_for(2).now_or_never().unwrap();
+        assert_eq!((round.number, round.tail), (2, None));
+    }
+}

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `takeover`, `server`, `nodes`, `bus` | Make a server in cluster mode a replica or the master, with the slots of the shard's record |
 //! | `adopted` | Keep a server of a stock cluster serving, and notice when that cluster moves its slots |
-//! | `records`, `routes` | Keep the slot map, and change the shard's record |
-//! | `commands`, `redirect`, `topology` | Show clients the dataset in place of the server's own cluster |
+//! | `records`, `routes` | Keep the slot map and the cells' health, and change the shard's record |
+//! | `commands`, `redirect`, `view`, `topology` | Show clients the dataset in place of the server's own cluster |
 //! | `guard`, `first_key`, `unanswered` | Keep writes out of the slots that the shard does not own |
 //! | `session`, `tasks` | Hold the state of a session, and start its tasks |
 //! | `link`, `incoming_link`, `publish`, `moves` | Talk to the masters of the other shards |
@@ -22,6 +22,7 @@ mod nodes;
 mod publish;
 mod records;
 mod redirect;
+pub(crate) mod replica_slots;
 mod routes;
 mod server;
 mod session;
@@ -29,13 +30,15 @@ mod takeover;
 mod tasks;
 mod topology;
 mod unanswered;
+mod view;
 
 pub(crate) use incoming_link::serve_if_link;
 pub(crate) use session::ShardSession;
 pub(crate) use takeover::{START_AGAIN, ShardTakeover};
-pub(crate) use topology::ClusterView;
 pub(crate) use unanswered::UnansweredCommands;
+pub(crate) use view::ClusterView;
 
+use crate::accept::listeners::PortKind;
 use crate::config::Config;
 use crate::error::Error;
 use crate::standby::peer_tls::PeerPort;
@@ -46,6 +49,7 @@ use redoubt_env::net::Conn;
 use redoubt_shards::{CellAddress, Dropped, Slots, split_shard_name};
 use redoubt_types::JournalName;
 use routes::Routes;
+use routes::health::Addresses;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -60,7 +64,10 @@ pub(crate) struct ShardCell {
     peer_port: Option<PeerPort>,
     proxy_protocol: bool,
     stand_in: bus::StandIn,
+    /// Whether the cell forwards its clients to the master while it has no session.
+    forwards: bool,
     routes: watch::Sender<Routes>,
+    refreshes: watch::Sender<view::Refreshes>,
 }
 
 /// Why a step failed.
@@ -116,6 +123,7 @@ impl ShardCell {
         client: &Client,
         reached_at: Option<&str>,
         peer_port: Option<PeerPort>,
+        forwards: bool,
     ) -> Result<Arc<Self>, Error> {
         let refusal = |needs: &str| Error::Config(format!("--shard-bus needs {needs}"));
         if split_shard_name(&config.journal).is_none() {
@@ -138,17 +146,23 @@ impl ShardCell {
         let reached_at =
             reached_at.ok_or_else(|| refusal("--advertise, the address at which clients reach this cell"))?;
         let stand_in = bus::StandIn::listen(env, replay, bus).await;
+        let addresses = Addresses {
+            plain: reached_at.to_owned(),
+            tls: config.tls_addresses().clients,
+        };
         Ok(Arc::new(ShardCell {
             env: env.clone(),
             client: client.clone(),
-            address: announced(&config.name, reached_at, &config.tls_addresses().clients),
+            address: announced(&config.name, &addresses.plain, &addresses.tls),
             link_address: peer_port
                 .as_ref()
                 .map_or(reached_at.to_owned(), |port| port.address_of(reached_at)),
             peer_port,
             proxy_protocol: config.proxy_protocol,
             stand_in: stand_in.map_err(|source| Error::listen(bus, source))?,
-            routes: watch::Sender::new(Routes::new(config.journal.clone())),
+            forwards,
+            routes: watch::Sender::new(Routes::new(config.journal.clone(), addresses)),
+            refreshes: watch::Sender::default(),
         }))
     }
 
@@ -156,14 +170,19 @@ impl ShardCell {
         self.client.journal()
     }
 
-    /// Wraps a client's connection, so that its `MOVED` replies name the dataset's shards.
-    pub(crate) fn redirecting(&self, conn: Box<dyn Conn>) -> Box<dyn Conn> {
-        let routes = self.routes.subscribe();
-        Box::new(redirect::Redirecting::new(conn, self.env.clone(), routes))
+    /// Returns the dataset as this cell's clients see it. The view names TLS ports where cells have them.
+    pub(crate) fn view(&self) -> ClusterView {
+        ClusterView::new(self.env.clone(), self.routes.subscribe(), self.refreshes.clone())
+    }
+
+    /// Wraps the connection of a client at `port`, so that its `MOVED` replies name the dataset's shards.
+    pub(crate) fn redirecting(&self, conn: Box<dyn Conn>, port: PortKind) -> Box<dyn Conn> {
+        let (env, routes) = (self.env.clone(), self.routes.subscribe());
+        Box::new(redirect::Redirecting::new(conn, env, routes, port, self.forwards))
     }
 }
 
-/// A cell has one address for cluster clients: its TLS port if it has one.
+/// A slot record has one address for each cell: its TLS port if it has one.
 fn announced(name: &str, plain: &str, tls: &str) -> CellAddress {
     CellAddress {
         name: name.to_owned(),

@@ -1,8 +1,10 @@
 //! Reads and changes the slot records of sharded datasets.
 
 mod copies;
+mod live;
 mod masters;
 
+pub use live::{LiveCell, LiveShard};
 pub use masters::JournalSpace;
 
 use crate::client::Client;

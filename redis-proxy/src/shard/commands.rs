@@ -1,29 +1,49 @@
 //! Recognizes the client commands that a shard treats differently. This module is pure.
 
+use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
 
 /// The subcommands of `CLUSTER` whose replies the proxy rewrites.
-const DESCRIBING: &[&str] = &["info", "myid", "nodes", "replicas", "shards", "slaves", "slots"];
+const DESCRIBING: &[&str] = &[
+    "count-failure-reports",
+    "info",
+    "links",
+    "myid",
+    "myshardid",
+    "nodes",
+    "replicas",
+    "shards",
+    "slaves",
+    "slots",
+];
 /// The other subcommands that change nothing. A subcommand of a later server is refused until it is listed here.
 const READING: &[&str] = &[
-    "count-failure-reports",
     "countkeysinslot",
     "getkeysinslot",
     "getslotmigrations",
     "help",
     "keyslot",
-    "links",
-    "myshardid",
     "slot-stats",
 ];
 
+/// Precedes the node id in a master's `CLUSTER COUNT-FAILURE-REPORTS`. The server repeats the unknown id in its error, which would otherwise
+/// equal its error for `CLUSTER REPLICAS`.
+pub(super) const FAILURE_REPORTS_MARK: &str = "failure-reports-of:";
 /// The command that the server gets in place of `ASKING`. It has the same reply and ACL categories, and no effect on a master.
 pub(crate) const ASKING_REPLACEMENT: &[&[u8]] = &[b"READWRITE"];
 
 /// Whether the reply describes the server's cluster.
 pub(crate) fn describes_cluster(head: &RequestHead) -> bool {
     head.is(0, "cluster") && DESCRIBING.iter().any(|word| head.is(1, word))
+}
+
+/// Returns the command that a master's server must get in place of `head`, so that the reply can be recognized by its content.
+pub(crate) fn marked(head: &RequestHead) -> Option<Vec<Bytes>> {
+    (head.is(0, "cluster") && head.is(1, "count-failure-reports") && head.arg_count == 3).then(|| {
+        let id = [FAILURE_REPORTS_MARK.as_bytes(), head.arg(2)].concat();
+        vec![Bytes::copy_from_slice(head.arg(0)), Bytes::copy_from_slice(head.arg(1)), id.into()]
+    })
 }
 
 /// Whether the command would let the client's next command use a moving slot (S6).

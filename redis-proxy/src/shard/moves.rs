@@ -70,14 +70,13 @@ pub(super) struct Mover {
 }
 
 impl Mover {
-    pub(super) fn new(session: Arc<Session>, shard: Arc<ShardSession>) -> Self {
+    pub(super) fn new(session: Arc<Session>, shard: Arc<ShardSession>, server_slots: (Slots, Slots)) -> Self {
         let cell = Arc::clone(&shard.cell);
-        let server_slots = Some(cell.routes.borrow().server_slots());
         Mover {
             session,
             shard,
             cell,
-            server_slots,
+            server_slots: Some(server_slots),
             tried: None,
             server: Mutex::new(None),
             hot_keys: BTreeSet::new(),

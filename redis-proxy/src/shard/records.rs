@@ -1,5 +1,7 @@
 //! Reads the dataset's slot records from the nodes, and changes the shard's own record.
 
+mod follow;
+
 use super::{Failure, ShardCell, announced};
 use crate::service::remedy::REACH_THE_NODES;
 use crate::service::standbys::REPORT_AGE_MAX;
@@ -113,23 +115,6 @@ impl ShardCell {
                 .then_some(Change::Disown(slots))
         })
         .await
-    }
-
-    /// Keeps the routes current, for ever.
-    pub(super) async fn follow_map(&self) {
-        let names = |map: &SlotMap| {
-            let shards = map.shards.iter().map(|shard| &shard.journal);
-            Vec::from_iter(shards.chain(&map.unavailable).cloned())
-        };
-        let mut before = names(self.routes.borrow().map());
-        let merge = |map: SlotMap| {
-            // A shard that only a fetch has shown may be newer than `map`.
-            let mut deleted = std::mem::replace(&mut before, names(&map));
-            deleted.retain(|journal| !before.contains(journal));
-            self.routes
-                .send_if_modified(|routes| routes.merge(&map, &deleted));
-        };
-        self.client.follow_slot_map(merge).await;
     }
 
     /// Keeps the record's list of standbys equal to the cells that report to the leader, for ever.

@@ -1,10 +1,17 @@
 //! Puts the real owner's address into the `MOVED` replies of one client, and delays them while their slot moves.
 //!
+//! A `sunsubscribe` waits too. The server sends it at the freeze, and a client that then asked for the slot's owner would be told the old
+//! one. If the slot stays after all, the connection closes, because a client that sees no new owner does not subscribe again.
+//!
 //! The filter wraps the client's connection. So it sees only released replies, and works for shared and dedicated connections alike.
 
+mod notice;
+
+use super::PortKind;
 use super::routes::{Route, Routes};
 use super::topology::endpoint;
 use bytes::{Buf, Bytes};
+use notice::{INVALIDATION_BYTES_MAX, Notice, has_invalidation, may_be_notice, parse_notice};
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_resp::reply::ReplyScanner;
@@ -17,27 +24,37 @@ use tokio::sync::watch;
 
 /// How long a reply waits for its slot's new owner. The time covers a failover of the target.
 const WAIT_MAX: Duration = Duration::from_secs(15);
+/// An unfinished frame that is longer than this passes without delay.
+const HELD_BYTES_MAX: usize = 64 * 1024;
 const NOT_SERVED: &str = "-CLUSTERDOWN Hash slot not served\r\n";
-
-/// Returns a reply, and the next value of [`Redirecting::timed_out_at`].
-type Replacement = BoxFuture<'static, (Bytes, Option<u64>)>;
 
 /// The treatment of the next bytes that the caller writes.
 enum Step {
     /// This many bytes are scanned, and pass unchanged.
     Pass(usize),
-    /// This many bytes are a `MOVED`, and the future returns their replacement.
-    Wait(usize, Replacement),
-    /// The same, with the unwritten rest of the replacement.
+    /// The first `len` bytes end a notice whose route is undecided. No invalidation begins between them and `searched`.
+    Wait {
+        len: usize,
+        searched: usize,
+        decided: BoxFuture<'static, ()>,
+    },
+    /// This many bytes are scanned, and the client gets these bytes in their place.
     Replace(usize, Bytes),
+    /// The connection must close, for this reason.
+    Close(&'static str),
 }
 
-/// A client's connection. After a partial or pending write, the caller MUST go on with the same bytes.
+/// A client's connection. After a partial or pending write, the caller MUST go on with the same bytes, and SHOULD add all that it has to send.
 pub(super) struct Redirecting {
     conn: Box<dyn Conn>,
     env: Env,
     routes: watch::Receiver<Routes>,
+    port: PortKind,
+    /// Whether the replies come from the master's proxy while this cell has no session.
+    forwards: bool,
     scanner: ReplyScanner,
+    /// The bytes so far of a frame that may be a notice.
+    held: Vec<u8>,
     step: Step,
     wait_max: Duration,
     /// The map's revisions at which a reply has waited in vain. Until they change, no reply waits, or a pipeline's waits
@@ -45,66 +62,89 @@ pub(super) struct Redirecting {
     timed_out_at: Option<u64>,
 }
 
-/// Returns the slot and the length of the `MOVED` with which `replies` begin.
-fn parse_moved(replies: &[u8]) -> Option<(u16, usize)> {
-    let rest = replies.strip_prefix(b"-MOVED ")?;
-    let slot = rest.split(|byte| *byte == b' ').next()?;
-    let slot = str::from_utf8(slot).ok()?.parse().ok()?;
-    Some((slot, replies.iter().position(|byte| *byte == b'\n')? + 1))
-}
-
 impl Redirecting {
-    pub(super) fn new(conn: Box<dyn Conn>, env: Env, routes: watch::Receiver<Routes>) -> Self {
+    pub(super) fn new(
+        conn: Box<dyn Conn>,
+        env: Env,
+        routes: watch::Receiver<Routes>,
+        port: PortKind,
+        forwards: bool,
+    ) -> Self {
         Redirecting {
             conn,
             env,
             routes,
+            port,
+            forwards,
             scanner: ReplyScanner::new(),
+            held: Vec::new(),
             step: Step::Pass(0),
             wait_max: WAIT_MAX,
             timed_out_at: None,
         }
     }
 
-    fn replacement(&self, slot: u16) -> Replacement {
-        let (env, mut routes) = (self.env.clone(), self.routes.clone());
-        let (wait_max, timed_out_at) = (self.wait_max, self.timed_out_at);
-        Box::pin(async move {
-            let is_decided = |routes: &Routes| {
-                routes.route(slot) != Route::Wait || Some(routes.map().revisions()) == timed_out_at
-            };
-            drop(env.timeout(wait_max, routes.wait_for(is_decided)).await);
-            let routes = routes.borrow();
-            match routes.route(slot) {
-                Route::To(address) => (
-                    format!("-MOVED {slot} {}\r\n", endpoint(address)).into(),
-                    timed_out_at,
-                ),
-                Route::Closed => (NOT_SERVED.into(), timed_out_at),
-                Route::Wait => (NOT_SERVED.into(), Some(routes.map().revisions())),
-            }
-        })
-    }
-
     fn next_step(&mut self, bytes: &[u8]) -> Step {
         let mut scanned = 0;
-        while scanned < bytes.len() {
-            // A standby forwards replies that the serving cell has rewritten.
-            if self.scanner.at_boundary()
-                && let Some((slot, len)) = parse_moved(&bytes[scanned..])
-                && self.routes.borrow().sessions > 0
-            {
-                return match scanned {
-                    0 => Step::Wait(len, self.replacement(slot)),
-                    _ => Step::Pass(scanned),
+        while self.held.is_empty() && !(self.scanner.at_boundary() && may_be_notice(&bytes[scanned..])) {
+            match self.scanner.next_frame(&bytes[scanned..]) {
+                Ok(Some(frame)) => scanned += frame.end,
+                _ => return Step::Pass(bytes.len()),
+            }
+        }
+        if scanned > 0 {
+            return Step::Pass(scanned);
+        }
+        let end = self.scanner.next_frame(bytes);
+        let len = end.ok().flatten().map_or(bytes.len(), |frame| frame.end);
+        self.held.extend_from_slice(&bytes[..len]);
+        // A client can't use a part of a frame, so it misses nothing while the part waits for its rest.
+        if end == Ok(None) && may_be_notice(&self.held) && self.held.len() <= HELD_BYTES_MAX {
+            return Step::Replace(len, Bytes::new());
+        }
+        self.decide(len, false)
+    }
+
+    /// Decides about the held frame, whose last `len` bytes the caller is writing.
+    fn decide(&mut self, len: usize, has_waited: bool) -> Step {
+        let routes = self.routes.borrow();
+        let is_forwarded = self.forwards && routes.sessions == 0 && !has_waited;
+        let Some((notice, slot)) = parse_notice(&self.held).filter(|_| !is_forwarded) else {
+            return Step::Replace(len, std::mem::take(&mut self.held).into());
+        };
+        let route = routes.route(slot);
+        if route == Route::Wait {
+            let revisions = Some(routes.map().revisions());
+            if !has_waited && self.timed_out_at != revisions {
+                return Step::Wait {
+                    len,
+                    searched: len,
+                    decided: self.wait_for_route(slot),
                 };
             }
-            let Ok(Some(frame)) = self.scanner.next_frame(&bytes[scanned..]) else {
-                break;
-            };
-            scanned += frame.end;
+            self.timed_out_at = revisions;
         }
-        Step::Pass(bytes.len())
+        let frame = std::mem::take(&mut self.held);
+        match (notice, route) {
+            (Notice::Moved, Route::To(recorded)) => {
+                let address = endpoint(routes.address_for(recorded, self.port));
+                Step::Replace(len, format!("-MOVED {slot} {address}\r\n").into())
+            }
+            (Notice::Moved, _) => Step::Replace(len, NOT_SERVED.into()),
+            (Notice::Unsubscribed, Route::Wait) => Step::Close("the slot of a subscribed channel has no owner"),
+            (Notice::Unsubscribed, Route::To(_)) if has_waited && routes.is_own(slot) => {
+                Step::Close("the slot of a subscribed channel has not moved after all")
+            }
+            (Notice::Unsubscribed, _) => Step::Replace(len, frame.into()),
+        }
+    }
+
+    fn wait_for_route(&self, slot: u16) -> BoxFuture<'static, ()> {
+        let (env, mut routes, wait_max) = (self.env.clone(), self.routes.clone(), self.wait_max);
+        Box::pin(async move {
+            let is_decided = |routes: &Routes| routes.route(slot) != Route::Wait;
+            drop(env.timeout(wait_max, routes.wait_for(is_decided)).await);
+        })
     }
 }
 
@@ -120,19 +160,34 @@ impl AsyncWrite for Redirecting {
                     *len -= written;
                     return Poll::Ready(Ok(written));
                 }
-                Step::Wait(len, line) => {
-                    let (line, timed_out_at) = ready!(line.as_mut().poll(cx));
-                    (this.step, this.timed_out_at) = (Step::Replace(*len, line), timed_out_at);
+                Step::Wait {
+                    len,
+                    searched,
+                    decided,
+                } => {
+                    let len = *len;
+                    if decided.as_mut().poll(cx).is_ready() {
+                        this.step = this.decide(len, true);
+                    } else if has_invalidation(bytes.get(*searched..).unwrap_or_default()) {
+                        // The client would keep using its cached value meanwhile (S13).
+                        this.step = Step::Close("an invalidation waits behind a slot that is moving");
+                    } else {
+                        *searched = len.max(bytes.len().saturating_sub(INVALIDATION_BYTES_MAX));
+                        return Poll::Pending;
+                    }
                 }
-                Step::Replace(len, line) if line.is_empty() => {
+                Step::Replace(len, rest) if rest.is_empty() => {
                     let written = bytes.len().min(*len);
                     this.step = Step::Pass(0);
                     return Poll::Ready(Ok(written));
                 }
-                Step::Replace(_, line) => match ready!(conn.poll_write(cx, line))? {
+                Step::Replace(_, rest) => match ready!(conn.poll_write(cx, rest))? {
                     0 => return Poll::Ready(Ok(0)),
-                    written => line.advance(written),
+                    written => rest.advance(written),
                 },
+                Step::Close(why) => {
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, *why)));
+                }
             }
         }
     }
@@ -157,52 +212,4 @@ impl AsyncRead for Redirecting {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::shard::routes::tests::two_shards;
-    use futures_util::FutureExt;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    #[tokio::test]
-    async fn a_pipeline_waits_only_once_for_a_stuck_move() {
-        let routes = watch::Sender::new(two_shards());
-        routes.send_modify(|routes| routes.frozen = (0..2).collect());
-        let (conn, mut client) = tokio::io::duplex(1000);
-        let mut conn = Redirecting::new(Box::new(conn), Env::real(), routes.subscribe());
-        conn.wait_max = Duration::ZERO;
-        conn.write_all(b"-MOVED 0 x:9\r\n").await.unwrap();
-        conn.wait_max = WAIT_MAX;
-        assert!(
-            conn.write_all(b"-MOVED 10 x:9\r\n-MOVED 1 x:9\r\n")
-                .now_or_never()
-                .is_some()
-        );
-        drop(conn);
-        let mut received = String::new();
-        client.read_to_string(&mut received).await.unwrap();
-        assert_eq!(received, format!("{NOT_SERVED}-MOVED 10 ::2:2\r\n{NOT_SERVED}"));
-    }
-
-    #[tokio::test]
-    async fn only_whole_replies_are_rewritten_however_slowly_the_client_reads() {
-        let routes = watch::Sender::new(two_shards());
-        for buffer_bytes in 1..100 {
-            let (conn, mut client) = tokio::io::duplex(buffer_bytes);
-            let mut conn = Redirecting::new(Box::new(conn), Env::real(), routes.subscribe());
-            let write = async move {
-                conn.write_all(b"+OK\r\n-MOVED 10 x:9\r\n-MOVED 20 x:9\r\n$13\r\n")
-                    .await
-                    .unwrap();
-                conn.write_all(b"-MOVED 10 x:9\r\n:1\r\n").await.unwrap();
-            };
-            let mut received = String::new();
-            tokio::join!(write, client.read_to_string(&mut received))
-                .1
-                .unwrap();
-            assert_eq!(
-                received,
-                "+OK\r\n-MOVED 10 ::2:2\r\n-CLUSTERDOWN Hash slot not served\r\n$13\r\n-MOVED 10 x:9\r\n:1\r\n"
-            );
-        }
-    }
-}
+mod tests;

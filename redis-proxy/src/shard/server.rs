@@ -3,11 +3,12 @@
 use super::Failure;
 use super::bus::STAND_IN;
 use super::nodes::Nodes;
+use super::routes::ServerFacts;
 use crate::upstream::cause::{Cause, Diagnosis};
 use crate::upstream::{Control, OWN};
 use bytes::Bytes;
 use redoubt_env::Env;
-use redoubt_resp::info::parse_info;
+use redoubt_resp::info::{Flavor, parse_info, parse_server};
 use redoubt_resp::reply::Value;
 use redoubt_shards::Slots;
 use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
@@ -102,6 +103,30 @@ impl ClusterServer {
         let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
         Ok(Nodes::parse(&text)
             .ok_or_else(|| io::Error::other(format!("can't parse CLUSTER NODES: {text:.200}")))?)
+    }
+
+    /// Returns the facts about the server, whose node id is `id`.
+    pub(super) async fn facts(&mut self, id: String) -> Result<ServerFacts, Failure> {
+        let info = parse_server(self.text("INFO").await?.as_bytes());
+        let (flavor, version) = info.map_or((Flavor::Other, (0, 0, 0)), |info| (info.flavor, info.version));
+        let mut shard_id = None;
+        if version >= (7, 2, 0) {
+            match self.text("CLUSTER MYSHARDID").await {
+                Ok(id) => shard_id = Some(id),
+                Err(Failure::ErrorReply(_)) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        let replica_fields = match flavor {
+            Flavor::Valkey if version >= (8, 0, 0) => ",type=replica",
+            Flavor::Redis if version >= (8, 6, 0) => ",io-thread=0",
+            _ => "",
+        };
+        Ok(ServerFacts {
+            id,
+            shard_id,
+            replica_fields,
+        })
     }
 
     /// Gives the server the slots `own`, and the stand-in all others. Of those, `importing` stay open to commands after `ASKING`.

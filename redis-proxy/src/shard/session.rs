@@ -31,6 +31,8 @@ pub(super) struct Prepared {
     pub(super) commands: Value,
     /// The server's offset once it had the record's slots, and no client.
     pub(super) start: Offset,
+    /// The own and the importing slots that the server has got. The routes may have changed since.
+    pub(super) slots: (Slots, Slots),
 }
 
 /// Work that others ask of the mover.

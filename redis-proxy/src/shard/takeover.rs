@@ -194,7 +194,8 @@ impl ShardTakeover {
             .epoch
             .ok_or_else(|| Failure::Interrupted("this cell can't take over without the lease".to_owned()))?;
         let secret = cell.begin(epoch).await?;
-        let (mut own, mut importing) = cell.routes.borrow().server_slots();
+        let slots = cell.routes.borrow().server_slots();
+        let (mut own, mut importing) = slots.clone();
         let (mut server, nodes) = self.inspect(run_id).await?;
         let mut bus = None;
         if !nodes.is_stock() {
@@ -231,15 +232,17 @@ impl ShardTakeover {
         if let Some(error) = commands.as_error() {
             return Err(Failure::Refused(refusal("COMMAND", error)));
         }
+        let facts = server.facts(nodes.own_id).await?;
         let [start] = server.numbers(["master_repl_offset"]).await?;
         cell.routes
-            .send_modify(|routes| (routes.open, routes.server_id) = (own, nodes.own_id));
+            .send_modify(|routes| (routes.open, routes.server) = (own, facts));
         self.prepared = Some(Prepared {
             secret,
             bus,
             control: server.control,
             commands,
             start: Offset::new(start),
+            slots,
         });
         Ok(())
     }

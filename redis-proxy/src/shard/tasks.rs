@@ -3,7 +3,6 @@
 use super::bus::Mode;
 use super::moves::{Mover, relay_questions};
 use super::session::{Prepared, ShardSession};
-use super::topology::ClusterView;
 use super::{ShardCell, publish};
 use crate::session::Session;
 use redoubt_env::Task;
@@ -28,7 +27,7 @@ pub(super) fn start(cell: Arc<ShardCell>, session: &Arc<Session>, prepared: Prep
     let shard = Arc::new(shard);
     session.learn_commands(&prepared.commands);
     session.services.shard.get_or_init(|| Arc::clone(&shard));
-    session.peers.set_shard(ClusterView(cell.routes.subscribe()));
+    session.peers.set_shard(cell.view());
     cell.stand_in.mode.send_replace(Mode::Relaying(publications));
     cell.routes.send_modify(|routes| {
         routes.sessions += 1;
@@ -38,12 +37,12 @@ pub(super) fn start(cell: Arc<ShardCell>, session: &Arc<Session>, prepared: Prep
         ServingGuard(Arc::clone(&cell)),
         session.end_with_guard("the proxy's task that manages the shard's slots has ended"),
     );
-    let (mover, session) = (Mover::new(Arc::clone(session), shard), Arc::clone(session));
+    let mover = Mover::new(Arc::clone(session), shard, prepared.slots.clone());
+    let session = Arc::clone(session);
     cell.env.clone().spawn(async move {
         let _guards = guards;
         let others = async {
             tokio::join!(
-                cell.follow_map(),
                 cell.list_standbys(session.epoch),
                 relay_questions(&cell, session.epoch, &jobs),
                 publish::send(&cell, &session, published),

@@ -2,12 +2,51 @@
 
 use super::shards::WAIT_MAX;
 use super::{Router, RpcResult};
+use crate::host::OpenCopy;
 use crate::server::request::check_leader;
 use crate::server::responses::refusal;
 use crate::value_and_refusal;
 use redoubt_proto::v1::{self, Reason, shard_masters_server};
 use redoubt_shards::{Question, wire};
+use redoubt_types::{CellDetails, HolderId, ServerCondition};
 use tonic::{Request, Response};
+
+/// Returns the present state of a shard that this node leads.
+fn live_shard(open: &OpenCopy) -> v1::LiveShard {
+    let mut shard = v1::LiveShard::default();
+    shard.journal = open.copy.journal().to_string();
+    // This call also drops the reports of an earlier term, so it comes first.
+    shard.is_collecting = open.is_new_leader();
+    let (now, details) = (open.copy.env().now(), open.cells.details());
+    let writer = {
+        let state = open.copy.state();
+        let writer = state.admission.writer().filter(|writer| !writer.released);
+        let writer = writer.filter(|writer| !state.lease.remaining(writer, now).is_zero());
+        writer.map(|writer| writer.holder)
+    };
+    for status in open.cells.all(now) {
+        let Some(report) = status.cell else { continue };
+        let holder = HolderId::new(report.holder);
+        let server = match holder.and_then(|holder| details.get(&holder)) {
+            Some(details) => details.server,
+            None => CellDetails::of_older_cell(&report.unfit).server,
+        };
+        let mut cell = v1::LiveCell::default();
+        (cell.name, cell.address, cell.tls_address) = (report.name, report.address, report.tls_address);
+        (cell.age_ms, cell.offset) = (status.age_ms, report.offset);
+        cell.is_silent = server == ServerCondition::Silent;
+        cell.is_loading = server == ServerCondition::Loading;
+        cell.is_writer = writer.is_some() && holder == writer;
+        shard.cells.push(cell);
+    }
+    shard.is_served = match writer {
+        None => Some(false),
+        // A new leader restarts the lease, even for a dead writer.
+        Some(_) if shard.is_collecting && !shard.cells.iter().any(|cell| cell.is_writer) => None,
+        Some(writer) => Some(open.cells.outage_of(writer).is_none()),
+    };
+    shard
+}
 
 #[tonic::async_trait]
 impl shard_masters_server::ShardMasters for Router {
@@ -16,13 +55,20 @@ impl shard_masters_server::ShardMasters for Router {
         request: Request<v1::ListShardsRequest>,
     ) -> RpcResult<v1::ListCopiesResponse> {
         let listed = self.list(&request, |_| Ok(())).await?;
-        let leads = |journal: &&String| {
-            let open = self.0.copy_by_name(journal).open_copy();
-            open.is_ok_and(|open| open.copy.journal().as_str() == *journal && open.copy.leads().is_ok())
-        };
-        let journals = listed.shards.iter().map(|shard| &shard.journal);
         let mut response = v1::ListCopiesResponse::default();
-        response.led = journals.filter(leads).cloned().collect();
+        for journal in listed.shards.iter().map(|shard| &shard.journal) {
+            let open = self.0.copy_by_name(journal).open_copy().ok();
+            match open.filter(|open| open.copy.journal().as_str() == journal.as_str()) {
+                Some(open) if open.copy.leads().is_ok() => {
+                    response.led.push(journal.clone());
+                    response.live.push(live_shard(&open));
+                }
+                Some(open) => response.other_leaders.extend(open.copy.leader()),
+                None => {}
+            }
+        }
+        response.other_leaders.sort();
+        response.other_leaders.dedup();
         response.listed = Some(listed);
         Ok(Response::new(response))
     }

@@ -1,9 +1,11 @@
 //! Reads the slot records from all nodes. One node's copy of another shard's journal can be outdated for any length of time, for example
 //! while that node is cut off from the journal's leader.
 
+use super::live::{LiveShard, most_current};
 use super::{Freshness, map_from};
 use crate::client::Client;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use redoubt_proto::v1;
 use redoubt_shards::SlotMap;
 use redoubt_types::JournalName;
 use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
@@ -14,6 +16,9 @@ struct Copies {
     map: SlotMap,
     /// The journals that the node leads.
     led: Vec<String>,
+    live: Vec<LiveShard>,
+    /// The addresses of the other journals' leaders.
+    other_leaders: Vec<String>,
 }
 
 impl Copies {
@@ -48,6 +53,18 @@ impl Client {
     /// Calls `on_map` with the newest records of this shard's dataset whenever they may have changed, for ever. The client MUST know its
     /// cluster.
     pub async fn follow_slot_map(&self, mut on_map: impl FnMut(SlotMap)) {
+        let on_answer = |map: Option<SlotMap>, _: Vec<LiveShard>| {
+            if let Some(map) = map {
+                on_map(map);
+            }
+        };
+        self.follow_shards(on_answer).await;
+    }
+
+    /// Works like [`Client::follow_slot_map`], but also passes the present state of each shard whose journal has a leader. The map is `None`
+    /// while this shard's journal has no leader. `on_answer` is called whenever a node answers or fails to, so about once a second for each
+    /// node.
+    pub async fn follow_shards(&self, mut on_answer: impl FnMut(Option<SlotMap>, Vec<LiveShard>)) {
         let poll = |node, known: Option<u64>| async move {
             let freshness = known.map_or(Freshness::Any, Freshness::ChangedFrom);
             let copies = self.list_copies(node, freshness).await;
@@ -66,8 +83,23 @@ impl Client {
             };
             polls.push(poll(node, copies.as_ref().map(|it: &Copies| it.map.revisions())));
             nodes.insert(node, copies);
-            if let Some(map) = newest(self.journal(), nodes.values().flatten()) {
-                on_map(map);
+            let live = most_current(nodes.values().flatten().flat_map(|copies| &copies.live));
+            if nodes.len() == polls.len()
+                && let Some(Some(copies)) = nodes.get(&node)
+            {
+                self.learn_leaders(copies, &live);
+            }
+            on_answer(newest(self.journal(), nodes.values().flatten()), live);
+        }
+    }
+
+    /// Adds the leaders that `copies` names to the known nodes, if no known node leads one of its shards. That shard's leader may have joined
+    /// after this client has started.
+    fn learn_leaders(&self, copies: &Copies, live: &[LiveShard]) {
+        let mut shards = copies.map.shards.iter();
+        if shards.any(|shard| live.iter().all(|led| led.journal != shard.journal)) {
+            for address in &copies.other_leaders {
+                self.inner.nodes.find_or_learn(address);
             }
         }
     }
@@ -99,18 +131,40 @@ impl Client {
         let request = self.list_request(self.inner.cluster_id(), freshness);
         let mut service = nodes.shard_masters(node).ok()?;
         let rpc = service.list_copies(request.clone());
-        let (listed, led) = match nodes.call_if_known(RPC_DEADLINE, rpc).await.ok()? {
-            Some(response) => (response.listed?, response.led),
-            // A node of an earlier release answers only as this journal's leader.
-            None => {
-                let mut service = nodes.shards(node).ok()?;
-                let listed = nodes.call(RPC_DEADLINE, service.list_shards(request)).await;
-                (listed.ok()?, vec![self.journal().to_string()])
-            }
+        let Some(response) = nodes.call_if_known(RPC_DEADLINE, rpc).await.ok()? else {
+            // A node of an earlier release answers only as this journal's leader, and knows nothing about the other leaders.
+            let mut service = nodes.shards(node).ok()?;
+            let listed = nodes.call(RPC_DEADLINE, service.list_shards(request)).await;
+            let map = accepted_map(listed.ok()?)?;
+            let journals = map.shards.iter().map(|shard| shard.journal.clone());
+            let live = journals.map(LiveShard::unknown).collect();
+            return Some(Copies {
+                map,
+                led: vec![self.journal().to_string()],
+                live,
+                other_leaders: Vec::new(),
+            });
         };
-        let map = map_from(Some(listed).filter(|listed| listed.refused.is_none())?).ok()?;
-        Some(Copies { map, led })
+        let state_of = |name: &String| {
+            let journal = JournalName::parse(name).ok()?;
+            Some(match response.live.iter().find(|live| live.journal == *name) {
+                Some(live) => LiveShard::from_wire(journal, live),
+                None => LiveShard::unknown(journal),
+            })
+        };
+        let live = response.led.iter().filter_map(state_of).collect();
+        Some(Copies {
+            map: accepted_map(response.listed?)?,
+            led: response.led,
+            live,
+            other_leaders: response.other_leaders,
+        })
     }
+}
+
+/// Returns `None` if the node has refused.
+fn accepted_map(listed: v1::ListShardsResponse) -> Option<SlotMap> {
+    map_from(Some(listed).filter(|listed| listed.refused.is_none())?).ok()
 }
 
 #[cfg(test)]
@@ -137,6 +191,8 @@ mod tests {
                 unavailable: Vec::new(),
             },
             led: led.iter().map(ToString::to_string).collect(),
+            live: Vec::new(),
+            other_leaders: Vec::new(),
         }
     }
 

@@ -1,0 +1,164 @@
+//! Decides which cells of a shard are well, and whether the shard is down. This module is pure.
+//!
+//! The facts come from the leader of the shard's journal. Unknown is not down: while a new leader collects reports, each cell stays as it was.
+//! No guarantee depends on this module.
+
+use crate::shard::PortKind;
+use redoubt_client::{LiveCell, LiveShard};
+use redoubt_shards::Shard;
+use redoubt_types::{BootTime, Epoch, Offset};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A cell reports twice a second. It has failed after this time without a report.
+const SILENCE_MAX: Duration = Duration::from_millis(2500);
+/// A shard is down after this time without service or without a leader. A handover and an election take less.
+const DOWN_AFTER: Duration = Duration::from_secs(3);
+
+/// A cell's addresses for clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::shard) struct Addresses {
+    pub(in crate::shard) plain: String,
+    /// Empty if the cell has no TLS port.
+    pub(in crate::shard) tls: String,
+}
+
+impl Addresses {
+    /// Returns the addresses of a cell that is known only from a record. All clients are told that address.
+    pub(in crate::shard) fn recorded(address: &str) -> Self {
+        Addresses {
+            plain: address.to_owned(),
+            tls: String::new(),
+        }
+    }
+
+    pub(in crate::shard) fn for_port(&self, port: PortKind) -> &str {
+        match port {
+            PortKind::Tls if !self.tls.is_empty() => &self.tls,
+            _ => &self.plain,
+        }
+    }
+
+    /// Returns the address that a record has for the cell.
+    pub(in crate::shard) fn announced(&self) -> &str {
+        self.for_port(PortKind::Tls)
+    }
+
+    pub(in crate::shard) fn contains(&self, address: &str) -> bool {
+        address == self.plain || address == self.announced()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::shard) enum Health {
+    Online,
+    Loading,
+    Failed,
+}
+
+/// The last knowledge about a cell.
+#[derive(Clone, Debug)]
+pub(in crate::shard) struct KnownCell {
+    pub(in crate::shard) addresses: Addresses,
+    pub(in crate::shard) health: Health,
+    pub(in crate::shard) offset: Offset,
+    /// The age of its last report.
+    pub(in crate::shard) age: Duration,
+    /// When the leader last listed the cell, or else when the record first named it.
+    listed_at: BootTime,
+}
+
+impl KnownCell {
+    /// Returns a cell without a report. It counts as well.
+    pub(in crate::shard) fn recorded(address: &str, tail: Offset) -> Self {
+        KnownCell {
+            addresses: Addresses::recorded(address),
+            health: Health::Online,
+            offset: tail,
+            age: Duration::ZERO,
+            listed_at: BootTime::default(),
+        }
+    }
+
+    fn reported(report: &LiveCell, now: BootTime) -> Self {
+        let health = if report.is_silent || report.age > SILENCE_MAX {
+            Health::Failed
+        } else if report.is_loading {
+            Health::Loading
+        } else {
+            Health::Online
+        };
+        KnownCell {
+            addresses: Addresses {
+                plain: report.address.clone(),
+                tls: report.tls_address.clone(),
+            },
+            health,
+            offset: report.offset,
+            age: report.age,
+            listed_at: now,
+        }
+    }
+}
+
+/// The health of one shard.
+#[derive(Default)]
+pub(in crate::shard) struct ShardHealth {
+    /// The cells that the leader lists or the record names, by their announced addresses.
+    pub(in crate::shard) cells: BTreeMap<String, KnownCell>,
+    /// The epoch of a master that does not serve, and when that was first seen.
+    unserved: Option<(Epoch, BootTime)>,
+    /// The epoch of a master that has not served for too long. The next master is well until shown otherwise.
+    pub(in crate::shard) down_in: Option<Epoch>,
+}
+
+impl ShardHealth {
+    /// `live` is `None` if the shard's journal has no leader.
+    pub(super) fn update(&mut self, shard: &Shard, live: Option<&LiveShard>, now: BootTime) {
+        let is_unserved = live.is_none_or(|live| live.is_served == Some(false));
+        let master = shard.record.master.as_ref().filter(|_| is_unserved);
+        self.unserved = master.map(|master| match self.unserved {
+            Some((epoch, since)) if epoch == master.epoch => (epoch, since),
+            _ => (master.epoch, now),
+        });
+        let overdue = self.unserved.filter(|(_, since)| now.since(*since) >= DOWN_AFTER);
+        self.down_in = overdue.map(|(epoch, _)| epoch);
+        if let Some(live) = live {
+            self.update_cells(shard, live, now);
+        }
+    }
+
+    fn update_cells(&mut self, shard: &Shard, live: &LiveShard, now: BootTime) {
+        let mut before = match live.is_collecting {
+            true => self.cells.clone(),
+            false => std::mem::take(&mut self.cells),
+        };
+        let master = shard.record.master.iter().map(|master| &master.cell);
+        for named in master.chain(&shard.record.standbys) {
+            let mut cell = before.remove(&named.address).unwrap_or_else(|| KnownCell {
+                listed_at: now,
+                ..KnownCell::recorded(&named.address, shard.tail)
+            });
+            match live.is_served {
+                _ if live.is_collecting => {}
+                // A leader of an earlier release passes on no reports.
+                None => (cell.health, cell.listed_at) = (Health::Online, now),
+                // The record may be a moment newer than the reports.
+                Some(_) if now.since(cell.listed_at) <= SILENCE_MAX => {}
+                Some(_) => cell.health = Health::Failed,
+            }
+            self.cells.insert(named.address.clone(), cell);
+        }
+        // A renamed cell has two reports, and the younger one counts.
+        let mut reports = Vec::from_iter(live.cells.iter().filter(|report| !report.address.is_empty()));
+        reports.sort_by_key(|report| Reverse(report.age));
+        for report in reports {
+            let cell = KnownCell::reported(report, now);
+            self.cells.insert(cell.addresses.announced().to_owned(), cell);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(in crate::shard) mod tests;

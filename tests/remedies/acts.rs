@@ -1,20 +1,20 @@
 //! The things that a client or an administrator does to a cell.
 
 use crate::deployment::{Deployment, Mode, SOON};
-use redoubt_tests::sharded::{CellOptions, ShardCell};
-use redoubt_tests::{NodeSet, ensure, eventually, try_connect, try_exec, words_of};
+use redoubt_tests::sharded::{CellOptions, ClusterClient, ShardCell};
+use redoubt_tests::{NodeSet, ensure, eventually, words_of};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Sends a command on a new connection. `""` stands for an empty argument, and `_` for a space.
+/// Sends a command on a new connection, and follows `MOVED` in a shard. `""` stands for an empty argument, and `_` for a space.
 pub(crate) async fn try_send(port: u16, line: &str) -> Result<(), String> {
     let words = Vec::from_iter(
         line.split(' ')
             .map(|word| word.trim_matches('"').replace('_', " ")),
     );
-    let reply = async { try_exec(&mut try_connect(port).await?, words).await };
-    match tokio::time::timeout(Duration::from_secs(2), reply).await {
+    let mut client = ClusterClient::new([port]);
+    match tokio::time::timeout(Duration::from_secs(2), client.try_query::<()>(words)).await {
         Ok(reply) => reply.map_err(|error| error.to_string()),
         Err(_) => Err("no reply".to_owned()),
     }

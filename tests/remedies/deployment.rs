@@ -75,10 +75,7 @@ impl Deployment {
         for _ in 0..2 {
             let cell = dataset.add_cell(1);
             if mode == Mode::Plain {
-                cell.proxy.remove_flag("--shard-bus");
-                cell.server.set_flag("--cluster-enabled", "no");
-                let replicaof = format!("--replicaof 127.0.0.1 {}", cell.replay_port);
-                cell.server.args.extend(replicaof.split(' ').map(str::to_owned));
+                cell.turn_off_cluster_mode();
             }
         }
         let Sharded { cells, nodes, .. } = dataset;

@@ -2,7 +2,7 @@
 
 use crate::acts::{SmallDisk, large_write, save_by_default, send, start_with, try_send, wait_for_status};
 use crate::deployment::{Deployment, Mode, SOON};
-use redoubt_tests::sharded::CellOptions;
+use redoubt_tests::sharded::{CellOptions, ClusterClient};
 use redoubt_tests::{
     RawClient, Scrape, connect, ensure, eventually, exec, free_port, info_field, isolated, master_offset,
     query,
@@ -84,10 +84,8 @@ async fn a_cell_with_a_failing_append_only_file_gives_way(mode: Mode) {
     problem.advises(&format!("127.0.0.1:{}", cell.server_port));
     send(cell.server_port, problem.quoted("CONFIG SET")).await;
     deployment.wait_until_well().await;
-    assert_eq!(
-        query::<usize>(&mut connect(cell.port).await, ("STRLEN", "large")).await,
-        20_000
-    );
+    let mut client = ClusterClient::new([cell.port]);
+    assert_eq!(client.query::<usize>(("STRLEN", "large")).await, 20_000);
 }
 
 #[tokio::test]
@@ -213,7 +211,10 @@ async fn a_small_output_limit_survives_a_handover() {
         send(port, "CONFIG SET client-output-buffer-limit normal_64kb_0_0").await;
         deployment.run("redoubt failover --journal data-1").await;
         send(port, "SET k v").await;
-        assert_eq!(query::<String>(&mut connect(port).await, ("GET", "k")).await, "v");
+        assert_eq!(
+            ClusterClient::new([port]).query::<String>(("GET", "k")).await,
+            "v"
+        );
         deployment.wait_until_well().await;
         let log = deployment.cells[deployment.serving().await].proxy.log();
         assert!(!log.contains("COMMAND lists no commands"), "{log}");

@@ -1,8 +1,9 @@
 //! Service resumes automatically after a master is killed, alone or with its proxy. The restarted server receives the journal up to its
 //! tail and is promoted under a new epoch. No write that was acknowledged or read is lost.
 //!
-//! The modules below this file test further failovers: two cells, Sentinel, HAProxy, stale reads and the length of outages.
+//! The modules below this file test further failovers: two cells, Sentinel, HAProxy, reads from standbys and the length of outages.
 
+mod current_reads;
 mod haproxy;
 mod lost_zone;
 mod no_acked_write_lost;

@@ -8,6 +8,7 @@ mod life;
 mod limits;
 mod nodes;
 mod repeats;
+mod replicas;
 mod security;
 mod servers;
 

@@ -139,6 +139,34 @@ impl RawClient {
         self.expect(wanted, timeout).await;
     }
 
+    /// Sends inline commands, separated by `|`, as one pipeline. Returns all replies that are due, whose end an `ECHO` marks.
+    ///
+    /// # Panics
+    /// When the connection closes, or nothing arrives in time.
+    pub async fn replies_to(&mut self, commands: &str, timeout: Duration) -> String {
+        const END: &[u8] = b"$10\r\nend-marker\r\n";
+        let lines = commands.split_terminator('|').chain(["ECHO end-marker"]);
+        let pipeline = String::from_iter(lines.flat_map(|line| [line, "\r\n"]));
+        self.send_bytes(pipeline.as_bytes()).await;
+        let mut received = Vec::new();
+        while !received.ends_with(END) {
+            match self.read(timeout).await {
+                Some(bytes) if !bytes.is_empty() => received.extend_from_slice(&bytes),
+                other => panic!(
+                    "{commands}: got {:.1000} and then {other:?}",
+                    String::from_utf8_lossy(&received)
+                ),
+            }
+        }
+        String::from_utf8_lossy(&received[..received.len() - END.len()]).into_owned()
+    }
+
+    /// Asserts that [`RawClient::replies_to`] returns `wanted`, in which `|` stands for the end of a line.
+    pub async fn assert_replies(&mut self, commands: &str, wanted: &str, timeout: Duration) {
+        let replies = self.replies_to(commands, timeout).await;
+        assert_eq!(replies, wanted.replace('|', "\r\n"), "{commands}");
+    }
+
     /// Subscribes to a first channel over RESP2, and expects the confirmation.
     pub async fn subscribe(&mut self, channel: &str, timeout: Duration) {
         let len = channel.len();

@@ -13,9 +13,11 @@ pub use process::Process;
 pub use stock::StockCluster;
 
 use crate::{NodeSet, ensure, eventually, redoubt, try_connect, try_query};
+use redis::Value;
 use redis::aio::MultiplexedConnection;
 use redoubt_client::Client;
 use redoubt_shards::{Change, Dropped, SLOT_COUNT, SlotRecord, Slots};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// The name of the dataset that [`Sharded::start`] creates.
@@ -98,7 +100,7 @@ impl Sharded {
         self.cells.last_mut().expect("the new cell")
     }
 
-    /// Waits until every running proxy of the dataset answers, and lists all these proxies in `CLUSTER NODES`.
+    /// Waits until every running proxy of the dataset lists all these proxies in `CLUSTER NODES`, and their shards have masters.
     pub async fn wait_until_serving(&self) {
         let cells = Vec::from_iter(self.running_cells());
         for cell in &cells {
@@ -107,6 +109,11 @@ impl Sharded {
                 ensure(cells.iter().all(|cell| nodes.contains(&cell.address())), nodes)
             })
             .await;
+        }
+        // A standby answers without its master.
+        let shard_of = |cell: &ShardCell| cell.journal.rsplit_once('-')?.1.parse::<usize>().ok();
+        for shard in BTreeSet::from_iter(cells.into_iter().filter_map(shard_of)) {
+            self.serving_index(shard).await;
         }
     }
 
@@ -180,9 +187,14 @@ impl Sharded {
             let before = master().await?;
             let index = self.cells.iter().position(|cell| cell.name == before.cell.name);
             let index = index.ok_or("the master is an unknown cell")?;
-            ask::<()>(self.cells[index].port, &["DBSIZE"]).await?;
-            // A former master answers too, because it forwards its clients.
-            ensure(master().await? == before, "the master changes".to_owned()).map(|()| index)
+            let port = self.cells[index].port;
+            ask::<()>(port, &["DBSIZE"]).await?;
+            // A former master answers too. If it has passed the read on, the record names its successor by now.
+            ensure(master().await? == before, "the master changes".to_owned())?;
+            // It can also answer from its own server, before its successor has begun.
+            let role: Vec<Value> = ask(port, &["ROLE"]).await?;
+            let is_master = role.first() == Some(&Value::BulkString(b"master".to_vec()));
+            ensure(is_master, format!("its role is {role:?}")).map(|()| index)
         })
         .await
     }

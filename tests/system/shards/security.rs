@@ -40,7 +40,7 @@ async fn slots_move_over_the_peer_port_and_readers_get_no_secret() {
         .flags("proxy", "--upstream-user redoubt");
     let (tls, mut cells) = (cluster.certificate("cell"), Vec::new());
     for journal in ["data-1", "data-2"] {
-        let (mut cell, tls_port) = (
+        let (mut cell, plain_port) = (
             ShardCell::new(&cluster.endpoints().join(","), journal, journal, &options),
             free_port(),
         );
@@ -51,9 +51,9 @@ async fn slots_move_over_the_peer_port_and_readers_get_no_secret() {
             .push(("REDOUBT_UPSTREAM_PASSWORD", "secret".to_owned()));
         // Nothing listens at the advertised address.
         for (flag, port) in [
-            ("--advertise", free_port()),
+            ("--advertise", plain_port),
             ("--peer-listen", free_port()),
-            ("--tls-listen", tls_port),
+            ("--tls-listen", free_port()),
         ] {
             cell.proxy.set_flag(flag, format!("127.0.0.1:{port}"));
         }
@@ -62,9 +62,9 @@ async fn slots_move_over_the_peer_port_and_readers_get_no_secret() {
         }
         cell.start().await;
         wait_for_log("serving epoch", SOON, || cell.proxy.log()).await;
-        cells.push((RawClient::connect(cell.port).await, tls_port, cell));
+        cells.push((RawClient::connect(cell.port).await, plain_port, cell));
     }
-    let [(source, ..), (target, tls_port, _)] = &mut cells[..] else {
+    let [(source, ..), (target, plain_port, _)] = &mut cells[..] else {
         unreachable!()
     };
     let library = b"#!lua name=l\nredis.register_function('read', function(keys) return redis.call('get', keys[1]) end)";
@@ -76,7 +76,7 @@ async fn slots_move_over_the_peer_port_and_readers_get_no_secret() {
     source
         .exchange(
             &[b"GET", b"b"],
-            &format!("-MOVED 3300 127.0.0.1:{tls_port}\r\n"),
+            &format!("-MOVED 3300 127.0.0.1:{plain_port}\r\n"),
             SOON,
         )
         .await;

@@ -2,8 +2,10 @@
 
 use super::{Process, SOON, ask};
 use crate::program::{kill, scratch_servers};
-use crate::{REDIS_SERVER, eventually, free_port, on_path};
+use crate::{REDIS_SERVER, Scrape, ensure, eventually, free_port, on_path};
+use redoubt_types::JournalName;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// The settings of a cell.
@@ -134,6 +136,14 @@ impl ShardCell {
         }
     }
 
+    /// Turns a cell that has not started into a cell without shards.
+    pub fn turn_off_cluster_mode(&mut self) {
+        self.proxy.remove_flag("--shard-bus");
+        self.server.set_flag("--cluster-enabled", "no");
+        let replica_of = ["--replicaof", "127.0.0.1", &self.replay_port.to_string()].map(str::to_owned);
+        self.server.args.extend(replica_of);
+    }
+
     /// Starts those processes that don't run. The cell does not serve at once.
     pub async fn start(&mut self) {
         self.replay.start();
@@ -151,9 +161,42 @@ impl ShardCell {
         self.proxy.start();
     }
 
-    /// Waits until the proxy answers a read, as the master or by forwarding.
+    /// Waits until the proxy answers a read, as the master or as a standby.
     pub async fn wait_until_answering(&self) {
         eventually("a cell that answers", SOON, || ask::<()>(self.port, &["DBSIZE"])).await;
+    }
+
+    /// Counts the current reads that this cell got as a standby: first those that its own server has answered, then the master's.
+    pub async fn standby_reads(&self) -> [u64; 2] {
+        let address = format!("127.0.0.1:{}", self.metrics_port);
+        let scrape = eventually("the proxy's metrics", SOON, || Scrape::fetch(&address)).await;
+        let journal = match self.journal == JournalName::DEFAULT {
+            true => String::new(),
+            false => format!("journal=\"{}\",", self.journal),
+        };
+        ["standby", "master"].map(|by| {
+            let name = format!("redoubt_proxy_standby_reads_total{{{journal}answered_by=\"{by}\"}}");
+            scrape.value(&name) as u64
+        })
+    }
+
+    /// Repeats `reads` until this standby's server has answered all of them. On a busy machine, the master may answer any read.
+    pub async fn wait_until_answered_here(&self, reads: impl AsyncFn()) {
+        eventually("the standby's own answer", Duration::from_secs(10), || async {
+            let before = self.standby_reads().await;
+            reads().await;
+            let after = self.standby_reads().await;
+            let counts =
+                format!("the counts of the standby and the master went from {before:?} to {after:?}");
+            ensure(after[0] > before[0] && after[1] == before[1], counts)
+        })
+        .await;
+    }
+
+    /// Waits until this standby's server answers the reads at `port`.
+    pub async fn wait_until_reading(&self, port: u16) {
+        let read = async || drop(ask::<()>(port, &["DBSIZE"]).await);
+        self.wait_until_answered_here(read).await;
     }
 
     /// Kills all three processes at the same moment.

@@ -11,6 +11,7 @@ mod repeats;
 mod replicas;
 mod security;
 mod servers;
+mod stock_comparison;
 
 use redoubt_tests::sharded::Sharded;
 use redoubt_tests::{assert_contains, ensure, eventually, succeeded, try_connect, try_query, words_of};

@@ -114,6 +114,7 @@ help:
 	@echo 'make journals  $(JOURNALS) journals under load while their nodes are killed and replaced (JOURNALS=N, JOURNALS_ROUNDS=N, JOURNALS_SEED=S)'
 	@echo 'make shards  $(SHARD_MOVES) moves of slots under load and faults, on three servers and a stock Redis Cluster (SHARD_MOVES=N, SHARD_SEED=S)'
 	@echo 'make cluster-clients  run the cluster client of go-redis against shards; needs Go'
+	@echo 'make rolling-clients  seven cluster clients through a rolling restart and a rebalance, beside a stock cluster; needs Go, a JDK and Maven'
 	@echo 'make operator  $(OPERATOR_ROUNDS) rounds of faults in two data centres, in network namespaces (OPERATOR_ROUNDS=N, OPERATOR_SEED=S)'
 	@echo 'make members  $(MEMBER_EDITS) edits of the members file with crashes, for the journal and for etcd (MEMBER_EDITS=N, MEMBER_SEED=S)'
 	@echo 'make handovers  $(VIP_HANDOVERS) handovers of a virtual IP under load, with the longest pause of a client (VIP_HANDOVERS=N)'
@@ -196,6 +197,15 @@ cluster-clients: servers versions nextest test-build
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/cluster" ./cluster
 	CLUSTER_CLIENTS='go/cluster.go,2 go/cluster.go,3' \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(shards::clients::cluster_clients_)'
+
+# The output ends with a table of what each library noticed, on Redoubt and on a stock cluster.
+.PHONY: rolling-clients
+rolling-clients: servers clients nextest test-build
+	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/rolling" ./rolling
+	rm -rf $(CLIENTS)/java
+	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
+		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E 'test(shards::clients::rolling::)'
 
 examples: servers clients nextest test-build
 	@$(FETCH) protoc

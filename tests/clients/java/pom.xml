@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The Java client libraries that `make sentinel-clients` runs. -->
+<!-- The Java client libraries that `make sentinel-clients` and `make rolling-clients` run. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>redoubt</groupId>

@@ -90,7 +90,7 @@ impl ClientProgram {
     ///
     /// # Panics
     /// When no line arrives in time.
-    async fn next_line(&mut self, timeout: Duration) -> Option<String> {
+    pub async fn next_line(&mut self, timeout: Duration) -> Option<String> {
         let line = tokio::time::timeout(timeout, self.output_lines.next_line()).await;
         let line = line.unwrap_or_else(|_| panic!("{} says nothing for {timeout:?}", self.name));
         let line = line.expect("what it says is text");

@@ -1,6 +1,7 @@
 //! Tests that cluster clients work unchanged.
 
 mod libraries;
+mod rolling;
 mod shapes;
 mod tools;
 

@@ -197,6 +197,7 @@ cluster-clients: servers versions nextest test-build
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/cluster" ./cluster
 	CLUSTER_CLIENTS='go/cluster.go,2 go/cluster.go,3' \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(shards::clients::cluster_clients_)'
+	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored only -E 'test(shards::stock_comparison::)'
 
 # The output ends with a table of what each library noticed, on Redoubt and on a stock cluster.
 .PHONY: rolling-clients

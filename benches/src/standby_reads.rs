@@ -62,7 +62,9 @@ impl StandbyReadsArgs {
     /// Returns those of `systems` that the arguments select.
     fn selected(&self, systems: &[System]) -> Vec<System> {
         let systems = systems.iter().copied();
-        systems.filter(|system| is_selected(&self.system, system)).collect()
+        systems
+            .filter(|system| is_selected(&self.system, system))
+            .collect()
     }
 
     fn timing(&self, factor: u32) -> Timing {

@@ -50,5 +50,10 @@ async fn a_read_replica_serves_current_reads_and_leaves_without_a_restart_of_the
     wait_for("the removal of the read replica", is_removed).await;
     let count: u32 = writer.get("count").await.unwrap();
     assert_eq!(count, 20);
-    assert!(lab.events().await.iter().all(|event| event.subject != "orders" || event.kind != "restart"));
+    assert!(
+        lab.events()
+            .await
+            .iter()
+            .all(|event| event.subject != "orders" || event.kind != "restart")
+    );
 }

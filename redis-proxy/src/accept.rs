@@ -18,7 +18,6 @@ mod route;
 pub(crate) mod thread_choice;
 pub(crate) mod thread_state;
 
-pub(crate) use listeners::PortKind;
 pub use thread_state::Options;
 
 use crate::forward::shared::run_workers;
@@ -58,8 +57,17 @@ pub async fn serve(
     env: Env,
     draining: watch::Receiver<bool>,
 ) {
-    let listeners = vec![(listener, PortKind::Plain)];
-    serve_cell(listeners, cell, options, client_limit, env, draining, (None, None)).await;
+    let listeners = vec![(listener, listeners::PortKind::Plain)];
+    serve_cell(
+        listeners,
+        cell,
+        options,
+        client_limit,
+        env,
+        draining,
+        (None, None),
+    )
+    .await;
 }
 
 /// Works like [`serve`], for a cell that may belong to a shard. `replica` serves the clients of a shard's standby.

@@ -131,9 +131,24 @@ async fn run_until(
         reloads,
     };
     // Limit only the connection rate here. `ClientLimit` limits the number of clients.
-    let limited = |listener| Limited::wrap(&env, listener, "client", Protocol::Resp, ports.limits(usize::MAX, 0));
-    let listeners = Vec::from_iter(listeners.into_iter().map(|(listener, kind)| (limited(listener), kind)));
-    let address = listeners.first().map(|(listener, _)| listener.local_addr()).unwrap_or_default();
+    let limited = |listener| {
+        Limited::wrap(
+            &env,
+            listener,
+            "client",
+            Protocol::Resp,
+            ports.limits(usize::MAX, 0),
+        )
+    };
+    let listeners = Vec::from_iter(
+        listeners
+            .into_iter()
+            .map(|(listener, kind)| (limited(listener), kind)),
+    );
+    let address = listeners
+        .first()
+        .map(|(listener, _)| listener.local_addr())
+        .unwrap_or_default();
     tracing::info!(
         upstream = upstream.address(),
         user = upstream.own_user(),
@@ -199,7 +214,7 @@ async fn run_until(
         Arc::clone(&sessions),
     )
     .with_shard(shard.clone())
-    .as_read_replica(takeover == TakeoverPolicy::Never);
+    .with_read_replica(takeover == TakeoverPolicy::Never);
     let context = || Arc::clone(&cell.context);
     let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone(), client_limit.clone());
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
@@ -207,10 +222,18 @@ async fn run_until(
         let sentinel = sentinel::run(context(), readers.sentinel, ports.clone(), location);
         env.spawn(sentinel)
     });
-    let _slot_map = shard.clone().map(|shard| env.spawn(async move { shard.follow_map().await }));
+    let _slot_map = shard
+        .clone()
+        .map(|shard| env.spawn(async move { shard.follow_map().await }));
     let replica = (reads_are_current || (shard.is_some() && !forwards)).then(|| {
         let (cell, limit) = ((context(), cell_status.clone()), client_limit.clone());
-        Replica::start(ReplicaCell::new(cell, shard.clone(), options.clone(), limit, links_max))
+        Replica::start(ReplicaCell::new(
+            cell,
+            shard.clone(),
+            options.clone(),
+            limit,
+            links_max,
+        ))
     });
     let _stale_reads = readers.stale_reads.map(|listener| {
         let limits = ports.limits(stale_readers.unwrap_or_default(), 0);

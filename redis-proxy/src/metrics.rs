@@ -105,7 +105,8 @@ impl MetricSources {
         page.counters(
             "standby_reads",
             "Current reads that this cell got as a standby",
-            [("standby", here), ("master", at_master)].map(|(by, count)| (vec![("answered_by", by.to_owned())], count)),
+            [("standby", here), ("master", at_master)]
+                .map(|(by, count)| (vec![("answered_by", by.to_owned())], count)),
         );
         page.counter(
             "standby_read_rounds",

@@ -1,9 +1,9 @@
 //! Opens the Sentinel ports and the ports for stale reads. Each kind has a plain port and a TLS port.
 
+use crate::accept::listeners::PortKind;
 use crate::accept::listeners::prepared;
 use crate::config::Config;
 use crate::error::Error;
-use crate::accept::PortKind;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{Listener, Listeners};

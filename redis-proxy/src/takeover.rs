@@ -107,7 +107,7 @@ impl Cell {
     }
 
     /// Makes the cell a read replica, which never takes over.
-    pub(crate) fn as_read_replica(mut self, is_read_replica: bool) -> Self {
+    pub(crate) fn with_read_replica(mut self, is_read_replica: bool) -> Self {
         self.is_read_replica = is_read_replica;
         self
     }

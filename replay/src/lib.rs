@@ -56,7 +56,7 @@ pub struct Options {
 /// # Errors
 /// When the replay can't start, for example because no endpoint is configured or the listen address can't be bound.
 pub fn start(config: Config, env: Env, options: Options) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(async {
+    Box::pin(async move {
         let replay = Replay::bind(config, env).await?;
         if let Some(file) = options.replica_password_file {
             replay.set_password_file(file);

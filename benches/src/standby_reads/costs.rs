@@ -89,7 +89,12 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
-    async fn add_system(&mut self, system: System, mut pair: Pair, processes: &Processes) -> Result<(), String> {
+    async fn add_system(
+        &mut self,
+        system: System,
+        mut pair: Pair,
+        processes: &Processes,
+    ) -> Result<(), String> {
         eprintln!("measuring CPU time: {}", system.name());
         let round = self.median_round(pair, NO_WRITES, processes).await?;
         self.add_round(system, "no writes", &round);
@@ -141,7 +146,10 @@ impl Report<'_> {
             .add_row(row([system.name(), load, "master"], &round.at_master.reads))
             .add_row(at_standby);
         if system != System::Stock {
-            let label = format!("{}, {load}: CPU time of a standby's read, × master", system.name());
+            let label = format!(
+                "{}, {load}: CPU time of a standby's read, × master",
+                system.name()
+            );
             self.goals.main.at_most(&label, round.ratio(), CPU_RATIO_MAX);
         }
     }
@@ -171,7 +179,10 @@ fn cpu_us(run: &Run, prefix: &str) -> f64 {
 
 /// Like [`cpu_us`], for the busiest thread of those processes.
 fn busiest_us(run: &Run, prefix: &str) -> f64 {
-    let busiest = run.threads.iter().find(|thread| thread.process.starts_with(prefix));
+    let busiest = run
+        .threads
+        .iter()
+        .find(|thread| thread.process.starts_with(prefix));
     busiest.map_or(0.0, |thread| thread.cpu_us)
 }
 

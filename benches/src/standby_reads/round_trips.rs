@@ -82,7 +82,8 @@ async fn add_rows(
             let round_trips = median / round_trip_ms;
             let rate = format!("{:.0}", measured.writes.per_second());
             if system == System::Cells {
-                let label = format!("without shards, {rate} SETs/s, the replay follows {followed}: round trips");
+                let label =
+                    format!("without shards, {rate} SETs/s, the replay follows {followed}: round trips");
                 goals.main.at_most(&label, round_trips, ROUND_TRIPS_MAX);
             }
             let [share, _] = measured.standby_figures();

@@ -125,7 +125,12 @@ impl HealthChecker {
     async fn shard_proxy_health(&self, part: &ComponentSpec) -> Health {
         let nodes =
             redis::send_command(&self.env, &part.address(), &["CLUSTER", "NODES"], QUERY_TIMEOUT).await?;
-        let count = nodes.as_str().unwrap_or_default().lines().count();
+        let is_up = |line: &&str| {
+            line.split(' ')
+                .nth(2)
+                .is_some_and(|flags| !flags.contains("fail"))
+        };
+        let count = nodes.as_str().unwrap_or_default().lines().filter(is_up).count();
         match shard_proxies(&self.parts).count() {
             all if count < all => Err(format!("lists only {count} of {all} cells in CLUSTER NODES")),
             _ => Ok(format!("answers for shard {}", part.journal)),

@@ -208,7 +208,11 @@ impl Layout {
                 self.cells
             ));
         }
-        Layout { read_replicas, ..self }.with_masters(self.masters)
+        Layout {
+            read_replicas,
+            ..self
+        }
+        .with_masters(self.masters)
     }
 
     /// Returns this layout with several masters, each with its own journal, cells and replicas.

@@ -105,7 +105,8 @@ pub(super) fn hints(parts: &[ComponentSpec], program: &str, nodes: &str) -> Opti
         format!("  {program} shards rebalance {DATASET}        # also after a restart with more --shards"),
         format!("  {program} status --journal {last}"),
     ];
-    let is_standby = |p: &ComponentSpec| p.journal == first.journal && p.cell != first.cell && !p.is_read_replica;
+    let is_standby =
+        |p: &ComponentSpec| p.journal == first.journal && p.cell != first.cell && !p.is_read_replica;
     if shard_proxies(parts).any(is_standby) {
         lines.push(format!("  {program} failover --journal {last}"));
     }

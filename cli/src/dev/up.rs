@@ -298,7 +298,11 @@ mod tests {
         assert_eq!(decide(r#","read_replicas":2"#, Some(0)), Ok(0));
         let sharded = r#","read_replicas":2,"dataset":{"shards":3,"cells":1}"#;
         assert_eq!(decide(sharded, None), Ok(2));
-        assert!(decide(sharded, Some(1)).unwrap_err().contains("--read-replicas 2"));
+        assert!(
+            decide(sharded, Some(1))
+                .unwrap_err()
+                .contains("--read-replicas 2")
+        );
     }
 
     #[test]

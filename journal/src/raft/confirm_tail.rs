@@ -35,7 +35,10 @@ impl QuorumReads {
         let raft = self.consensus.raft()?;
         let noted = read_raft_state(&raft, move |state| {
             let vote = state.vote_ref();
-            let (term, leads) = (vote.leader_id.term, vote.committed && vote.leader_id.voted_for == me);
+            let (term, leads) = (
+                vote.leader_id.term,
+                vote.committed && vote.leader_id.voted_for == me,
+            );
             let committed = state.cluster_committed().copied();
             let committed = committed.filter(|id| leads && id.leader_id.term == term);
             let voters = state.membership_state.effective().membership().get_joint_config();

@@ -237,7 +237,10 @@ impl Cells {
                 .iter()
                 .map(|(cell, at)| match now.since(*at) < REPORT_FRESH_FOR {
                     _ if reports.is_read_replica(cell) => {
-                        format!("{} is a read replica: its proxy runs with `--takeover never`", cell.name)
+                        format!(
+                            "{} is a read replica: its proxy runs with `--takeover never`",
+                            cell.name
+                        )
                     }
                     true => format!("{}: {}", cell.name, cell.unfit),
                     false => format!("{} last reported {:.0?} ago", cell.name, now.since(*at)),

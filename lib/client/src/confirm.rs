@@ -160,7 +160,8 @@ impl TailConfirmer {
         let all = 0..self.inner.nodes.known_count();
         match step {
             Step::AskPrevious(previous) => {
-                (round.unasked, round.is_delegated) = (BTreeSet::from_iter(previous.nodes), previous.is_delegated);
+                (round.unasked, round.is_delegated) =
+                    (BTreeSet::from_iter(previous.nodes), previous.is_delegated);
                 (patience + PREVIOUS_NODES_MARGIN, Step::AskAll)
             }
             Step::AskAll => {
@@ -186,7 +187,9 @@ impl TailConfirmer {
     async fn collect(&mut self, round: &mut Round, is_last_step: bool) -> Result<Option<Decision>, Refusal> {
         loop {
             let is_delegated = round.is_delegated;
-            round.unasked.retain(|node| !self.send_if_idle(*node, is_delegated));
+            round
+                .unasked
+                .retain(|node| !self.send_if_idle(*node, is_delegated));
             let is_waiting = self.busy.values().any(|number| *number == self.round_number);
             if !is_waiting && round.unasked.is_empty() && !is_last_step {
                 return Ok(None);
@@ -223,7 +226,12 @@ impl TailConfirmer {
 
 impl Round {
     /// Records the reply to a request of this round. Returns the decision if the reply completes it.
-    fn record(&mut self, inner: &ClientShared, node: usize, reply: Reply) -> Result<Option<Decision>, NodeError> {
+    fn record(
+        &mut self,
+        inner: &ClientShared,
+        node: usize,
+        reply: Reply,
+    ) -> Result<Option<Decision>, NodeError> {
         let Some(response) = reply? else {
             self.lacks_method.insert(node);
             let why = "the node does not confirm reads: upgrade it, or check this program's certificate";

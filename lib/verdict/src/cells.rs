@@ -82,7 +82,10 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             problems.extend(differing_settings(facts, cell, serving, details.is_read_replica));
         }
     }
-    if let Some(no_writer) = problems.iter_mut().find(|it| it.kind == Kind::NoWriter && fit == 0) {
+    if let Some(no_writer) = problems
+        .iter_mut()
+        .find(|it| it.kind == Kind::NoWriter && fit == 0)
+    {
         mention_read_replicas(no_writer, &read_replicas);
     }
     if !has_serving_cell || vitals.is_some_and(|vitals| vitals.is_new_leader) {
@@ -125,7 +128,8 @@ fn few_standbys(facts: &Facts<'_>, fit: usize, unfit: usize) -> Problem {
 fn mention_read_replicas(problem: &mut Problem, names: &[&str]) {
     if !names.is_empty() {
         problem.message += &format!(" Read replicas never take over: {}.", names.join(", "));
-        problem.remedy += " To let a read replica take over, restart its `redoubt-proxy` with `--takeover auto`.";
+        problem.remedy +=
+            " To let a read replica take over, restart its `redoubt-proxy` with `--takeover auto`.";
     }
 }
 
@@ -196,7 +200,12 @@ fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<
     })
 }
 
-fn differing_settings(facts: &Facts<'_>, cell: &Cell, serving: &Cell, is_read_replica: bool) -> Option<Problem> {
+fn differing_settings(
+    facts: &Facts<'_>,
+    cell: &Cell,
+    serving: &Cell,
+    is_read_replica: bool,
+) -> Option<Problem> {
     // A cell reports no settings until it has read them from its server, and just after a change.
     let differs = |setting: &&String| !serving.settings.is_empty() && !serving.settings.contains(setting);
     // The other settings take effect only on a master.

@@ -180,7 +180,9 @@ fn read_replicas(observed: &ObservedInstance) -> Vec<ReadReplica> {
         name: container.name().to_owned(),
         address: container.report.address.clone(),
     };
-    all.filter(|container| container.is_read_replica).map(describe).collect()
+    all.filter(|container| container.is_read_replica)
+        .map(describe)
+        .collect()
 }
 
 /// Returns a record for each declared instance that is new. Adds the plans of the datasets to `report`.
@@ -256,7 +258,10 @@ impl Report {
         for instance in &self.instances {
             lines.extend(instance.read_replicas.iter().filter_map(|replica| {
                 let (name, address) = (&replica.name, replica.address.as_ref()?);
-                Some(format!("{}: the read replica {name} is at {address}", instance.name))
+                Some(format!(
+                    "{}: the read replica {name} is at {address}",
+                    instance.name
+                ))
             }));
         }
         for ChangedSetting { subject, change } in &self.changes {

@@ -33,7 +33,9 @@ pub async fn listen(
     env: &Env,
 ) -> Result<Box<dyn Listener>, (String, io::Error)> {
     let ports = open_ports(config, tls, peer_port, env).await?;
-    Ok(Box::new(Listeners::new(ports.into_iter().map(|(listener, _)| listener).collect())))
+    Ok(Box::new(Listeners::new(
+        ports.into_iter().map(|(listener, _)| listener).collect(),
+    )))
 }
 
 /// Works like [`listen`], but returns each port's listener.
@@ -52,7 +54,11 @@ pub(crate) async fn open_ports(
         tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
         // A client of this port can write, so the role that it needs is `Writer`.
         let listener = prepared(env, config, listener, config.proxy_protocol, tls, Role::Writer);
-        let kind = if tls.is_some() { PortKind::Tls } else { PortKind::Plain };
+        let kind = if tls.is_some() {
+            PortKind::Tls
+        } else {
+            PortKind::Plain
+        };
         listeners.push((listener.map_err(|e| (at.clone(), e))?, kind));
     }
     if let Some(port) = peer_port {
@@ -62,7 +68,10 @@ pub(crate) async fn open_ports(
             address = listener.local_addr(),
             "listening for the clients that other cells forward over TLS"
         );
-        listeners.push((Box::new(Prepared::new(env.clone(), listener, port.prepare())), PortKind::Tls));
+        listeners.push((
+            Box::new(Prepared::new(env.clone(), listener, port.prepare())),
+            PortKind::Tls,
+        ));
     }
     Ok(listeners)
 }
@@ -71,7 +80,8 @@ pub(crate) async fn open_ports(
 pub(super) async fn accept(ports: &mut [ClientPort]) -> (io::Result<(Box<dyn Conn>, String)>, PortKind) {
     // A busy port must not starve the others.
     ports.rotate_left(1);
-    let (accepted, position, others) = select_all(ports.iter_mut().map(|(listener, _)| listener.accept())).await;
+    let (accepted, position, others) =
+        select_all(ports.iter_mut().map(|(listener, _)| listener.accept())).await;
     drop(others);
     (accepted, ports[position].1)
 }

@@ -82,7 +82,12 @@ pub(crate) async fn serve_client(
 }
 
 /// Serves a shard's client as the master, or else as a replica.
-async fn serve_in_shard(common: &ThreadContext, replica: &Replica, thread: usize, mut arrival: IncomingClient) -> Option<()> {
+async fn serve_in_shard(
+    common: &ThreadContext,
+    replica: &Replica,
+    thread: usize,
+    mut arrival: IncomingClient,
+) -> Option<()> {
     let mut serving = common.serving.clone();
     loop {
         tokio::select! {

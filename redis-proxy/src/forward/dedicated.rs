@@ -175,7 +175,10 @@ async fn serve_proven(
     let shareable = Arc::clone(&moved.shareable);
     arrival.permit.enter(&session.clients);
     loop {
-        let requests = Requests::new(session.peers.for_port(arrival.port), Arc::clone(&common.marker_prefix));
+        let requests = Requests::new(
+            session.peers.for_port(arrival.port),
+            Arc::clone(&common.marker_prefix),
+        );
         let mut requests = requests.continue_from_shared(
             moved.scanner,
             moved.first,

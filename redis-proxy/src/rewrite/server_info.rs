@@ -66,6 +66,9 @@ impl Redacted {
     /// Returns the command to send in place of the client's command, if the proxy needs more data to redact the reply. For example,
     /// `SLOWLOG LEN` becomes `SLOWLOG GET -1`, so that the proxy can count only the clients' entries.
     pub fn question(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
+        if let Some(args) = crate::shard::commands::marked(head) {
+            return Some(args);
+        }
         if !matches!(self, Redacted::SlowLog(_) | Redacted::SlowLogLength) {
             return None;
         }
@@ -110,7 +113,9 @@ impl Redacted {
 
 /// Lists a shard's standbys in a reply to `ROLE` or `INFO`. `shown` is that reply without the capture link, if it had the link.
 fn with_standbys(frame: &[u8], shown: Option<Vec<u8>>, peers: &Peers) -> Option<Vec<u8>> {
-    let listed = peers.shard().and_then(|view| view.describe_replication(shown.as_deref().unwrap_or(frame)));
+    let listed = peers
+        .shard()
+        .and_then(|view| view.describe_replication(shown.as_deref().unwrap_or(frame)));
     listed.or(shown)
 }
 

@@ -125,7 +125,10 @@ impl Context<'_> {
             ("master-link-status", bulk(link_status)),
             ("master-host", bulk(master.map_or("?", |master| &master.host))),
             ("master-port", bulk(master.map_or(0, |master| master.port))),
-            ("slave-priority", bulk(if replica.is_read_replica { 0 } else { 100 })),
+            (
+                "slave-priority",
+                bulk(if replica.is_read_replica { 0 } else { 100 }),
+            ),
             ("slave-repl-offset", bulk(replica.offset)),
             ("replica-announced", bulk(1)),
         ]);

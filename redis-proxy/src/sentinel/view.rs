@@ -1,6 +1,6 @@
 //! Describes the master, the replicas and the other Sentinels, with the addresses that are announced to one client.
 
-pub(super) use crate::accept::PortKind;
+pub(super) use crate::accept::listeners::PortKind;
 use redoubt_client::Cell;
 use redoubt_types::BootTime;
 use std::fmt;

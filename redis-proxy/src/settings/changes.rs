@@ -127,7 +127,9 @@ impl Changes {
     pub(super) fn removable_passwords(&self, user: &[u8], now: BootTime) -> BTreeSet<Vec<u8>> {
         let name = SettingName::User(user.into());
         match self.known.get(&name) {
-            Some(listing) if !self.dropping_passwords.contains(&name) => self.lost_passwords.removable(user, listing, now),
+            Some(listing) if !self.dropping_passwords.contains(&name) => {
+                self.lost_passwords.removable(user, listing, now)
+            }
             _ => BTreeSet::new(),
         }
     }
@@ -136,7 +138,8 @@ impl Changes {
     pub(super) fn note_lost_passwords(&mut self, edit: &SettingsEdit, now: BootTime) {
         for entry in edit.entries.iter().filter(|entry| entry.name.is_user()) {
             if let Some(before) = self.known.get(&entry.name) {
-                self.lost_passwords.on_change(entry.name.as_bytes(), before, entry.value.as_deref(), now);
+                self.lost_passwords
+                    .on_change(entry.name.as_bytes(), before, entry.value.as_deref(), now);
             }
         }
     }
@@ -249,7 +252,9 @@ impl Changes {
         self.checking.clear();
         self.checking_closed.clear();
         self.dropping_passwords.retain(|name| {
-            self.in_flight.contains_key(name) || self.lingering.contains_key(name) || self.accepted.contains(name)
+            self.in_flight.contains_key(name)
+                || self.lingering.contains_key(name)
+                || self.accepted.contains(name)
         });
         for entry in edit.entries {
             match entry.value {

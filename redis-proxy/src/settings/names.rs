@@ -57,7 +57,11 @@ pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<Requ
         let events = events.map(|value| Change::UnlistedEvents(unlisted_events(value)));
         let is_password = pair[0].eq_ignore_ascii_case(b"requirepass");
         let dropped = is_password.then(|| Change::DropsPasswords(DEFAULT_USER.into()));
-        parameter(&pair[0]).map(Change::Value).into_iter().chain(events).chain(dropped)
+        parameter(&pair[0])
+            .map(Change::Value)
+            .into_iter()
+            .chain(events)
+            .chain(dropped)
     };
     let filter = |name: &str| {
         args.chunks_exact(2)
@@ -78,7 +82,11 @@ pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<Requ
             let has_unseen_rules = args.len() + 2 < head.arg_count;
             let may_drop = has_unseen_rules || args.iter().skip(1).any(|rule| is_rule(rule, "nopass"));
             let dropped = args.first().filter(|_| may_drop).map(drops_passwords);
-            changed.into_iter().chain(reset_channels(args)).chain(dropped).collect()
+            changed
+                .into_iter()
+                .chain(reset_channels(args))
+                .chain(dropped)
+                .collect()
         }
         () if head.is(1, "deluser") => args
             .iter()
@@ -144,7 +152,10 @@ mod tests {
     #[test]
     fn a_command_names_its_users_and_parameters() {
         assert_eq!(changed("acl SETUSER Ann on >secret"), "user Ann");
-        assert_eq!(changed("ACL DELUSER a b"), "user a, closes a, drops a, user b, closes b, drops b");
+        assert_eq!(
+            changed("ACL DELUSER a b"),
+            "user a, closes a, drops a, user b, closes b, drops b"
+        );
         assert_eq!(changed("ACL SETUSER a on NOPASS"), "user a, drops a");
         assert_eq!(changed("ACL SETUSER a &x reset &y (&z)"), "user a, keeps &y&z");
         assert_eq!(changed("CLIENT KILL TYPE pubsub"), "closes all subscribers");
@@ -157,7 +168,10 @@ mod tests {
             changed("CONFIG SET MaxMemory 1 port 2 hz 3"),
             "parameter maxmemory, parameter hz"
         );
-        assert_eq!(changed("CONFIG SET requirepass secret"), "user default, drops default");
+        assert_eq!(
+            changed("CONFIG SET requirepass secret"),
+            "user default, drops default"
+        );
         for other in [
             "CONFIG GET hz",
             "ACL GETUSER a",

@@ -56,7 +56,10 @@ impl LostPasswords {
             return BTreeSet::new();
         }
         let user_hash = hash_of(user);
-        let lost = self.0.iter().filter(|lost| now < lost.until && lost.user_hash == user_hash);
+        let lost = self
+            .0
+            .iter()
+            .filter(|lost| now < lost.until && lost.user_hash == user_hash);
         let lost = lost.map(|lost| lost.hash.clone());
         hashes_in(listing).map(<[u8]>::to_vec).chain(lost).collect()
     }
@@ -80,7 +83,10 @@ pub(crate) fn with_repeatable_removals(
             _ => None,
         };
         // A removal that follows a reset or the same removal fails on any server, and must fail here too.
-        if ["reset", "resetpass", "nopass"].iter().any(|word| is_rule(rule, word)) {
+        if ["reset", "resetpass", "nopass"]
+            .iter()
+            .any(|word| is_rule(rule, word))
+        {
             removable.clear();
         }
         replacement.extend(removed.map(|hash| match removable.remove(&hash) {
@@ -101,7 +107,9 @@ pub(super) fn is_rule(rule: &[u8], word: &str) -> bool {
 }
 
 fn hashes_in(listing: &[u8]) -> impl Iterator<Item = &[u8]> {
-    listing.split(|b| *b == b' ').filter_map(|rule| rule.strip_prefix(b"#"))
+    listing
+        .split(|b| *b == b' ')
+        .filter_map(|rule| rule.strip_prefix(b"#"))
 }
 
 /// Returns the SHA-256 in hexadecimal digits, as a server lists it.
@@ -164,6 +172,9 @@ mod tests {
             lost.on_change(b"app", format!("#{n}").as_bytes(), Some(&b"on"[..]), at(0));
         }
         let removable = lost.removable(b"app", b"on", at(0));
-        assert_eq!((removable.len(), removable.contains(&b"0"[..])), (LOST_MAX, false));
+        assert_eq!(
+            (removable.len(), removable.contains(&b"0"[..])),
+            (LOST_MAX, false)
+        );
     }
 }

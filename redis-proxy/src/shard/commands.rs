@@ -42,7 +42,11 @@ pub(crate) fn describes_cluster(head: &RequestHead) -> bool {
 pub(crate) fn marked(head: &RequestHead) -> Option<Vec<Bytes>> {
     (head.is(0, "cluster") && head.is(1, "count-failure-reports") && head.arg_count == 3).then(|| {
         let id = [FAILURE_REPORTS_MARK.as_bytes(), head.arg(2)].concat();
-        vec![Bytes::copy_from_slice(head.arg(0)), Bytes::copy_from_slice(head.arg(1)), id.into()]
+        vec![
+            Bytes::copy_from_slice(head.arg(0)),
+            Bytes::copy_from_slice(head.arg(1)),
+            id.into(),
+        ]
     })
 }
 

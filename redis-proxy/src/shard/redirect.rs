@@ -131,7 +131,9 @@ impl Redirecting {
                 Step::Replace(len, format!("-MOVED {slot} {address}\r\n").into())
             }
             (Notice::Moved, _) => Step::Replace(len, NOT_SERVED.into()),
-            (Notice::Unsubscribed, Route::Wait) => Step::Close("the slot of a subscribed channel has no owner"),
+            (Notice::Unsubscribed, Route::Wait) => {
+                Step::Close("the slot of a subscribed channel has no owner")
+            }
             (Notice::Unsubscribed, Route::To(_)) if has_waited && routes.is_own(slot) => {
                 Step::Close("the slot of a subscribed channel has not moved after all")
             }

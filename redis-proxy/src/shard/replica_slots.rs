@@ -10,16 +10,30 @@ impl ShardCell {
     /// Whether the newest known record gives this shard the slot.
     pub(crate) fn lists_slot(&self, slot: u16) -> bool {
         let routes = self.routes.borrow();
-        routes.map().record(self.journal()).is_none_or(|record| record.slots.contains(slot))
+        routes
+            .map()
+            .record(self.journal())
+            .is_none_or(|record| record.slots.contains(slot))
     }
 
     /// Returns the slots that the shard served at `tail`. Waits up to `wait` for that revision of the record. Returns `None` if only the
     /// master can tell.
     pub(crate) async fn readable_slots(&self, tail: &ConfirmedTail, wait: Duration) -> Option<Slots> {
-        let revision = |routes: &Routes| routes.map().record(self.journal()).map_or(0, |record| record.revision);
+        let revision = |routes: &Routes| {
+            routes
+                .map()
+                .record(self.journal())
+                .map_or(0, |record| record.revision)
+        };
         if revision(&self.routes.borrow()) < tail.shard_revision {
             let mut routes = self.routes.subscribe();
-            let known = async { drop(routes.wait_for(|routes| revision(routes) >= tail.shard_revision).await) };
+            let known = async {
+                drop(
+                    routes
+                        .wait_for(|routes| revision(routes) >= tail.shard_revision)
+                        .await,
+                )
+            };
             self.env.timeout(wait, known).await.ok()?;
         }
         let routes = self.routes.borrow();

@@ -286,7 +286,10 @@ pub(super) mod tests {
         // These two are left from the session.
         (routes.open, routes.frozen) = (Slots::default(), Slots::all());
         routes.sessions = 0;
-        assert_eq!([0, 10].map(|slot| routes.route(slot)), [Route::Wait, Route::To("[::2]:2")]);
+        assert_eq!(
+            [0, 10].map(|slot| routes.route(slot)),
+            [Route::Wait, Route::To("[::2]:2")]
+        );
         begin(&mut routes, 1, 2, "b:1");
         assert_eq!(routes.route(0), Route::To("b:1"));
     }
@@ -297,7 +300,10 @@ pub(super) mod tests {
         assert_eq!((new.route(0), new.unsettled().len()), (Route::Wait, 1));
         (new.is_gone, last.is_gone, last.sessions) = (true, true, 0);
         assert_eq!((new.route(0), new.unsettled().len()), (Route::Closed, 0));
-        assert_eq!([0, 10].map(|slot| last.route(slot)), [Route::Closed, Route::To("[::2]:2")]);
+        assert_eq!(
+            [0, 10].map(|slot| last.route(slot)),
+            [Route::Closed, Route::To("[::2]:2")]
+        );
     }
 
     #[test]

@@ -47,7 +47,10 @@ impl Node {
 impl Group {
     fn new(routes: &Routes, journal: &JournalName, slots: Slots, port: PortKind) -> Group {
         let shard = routes.map().shards.iter().find(|shard| shard.journal == *journal);
-        let (record, tail) = (shard.map(|it| &it.record), shard.map_or(Offset::ZERO, |it| it.tail));
+        let (record, tail) = (
+            shard.map(|it| &it.record),
+            shard.map_or(Offset::ZERO, |it| it.tail),
+        );
         let (health, is_own) = (routes.health(journal), *journal == routes.own);
         let own_address = Some(routes.own_addresses.announced()).filter(|_| is_own);
         let node = |announced: &str| {

@@ -47,7 +47,11 @@ impl Refreshes {
 }
 
 impl ClusterView {
-    pub(super) fn new(env: Env, routes: watch::Receiver<Routes>, refreshes: watch::Sender<Refreshes>) -> Self {
+    pub(super) fn new(
+        env: Env,
+        routes: watch::Receiver<Routes>,
+        refreshes: watch::Sender<Refreshes>,
+    ) -> Self {
         ClusterView {
             env,
             routes,
@@ -111,7 +115,10 @@ mod tests {
 
     #[tokio::test]
     async fn callers_share_the_first_round_that_begins_after_their_call() {
-        let (routes, refreshes) = (watch::Sender::new(two_shards()), watch::Sender::<Refreshes>::default());
+        let (routes, refreshes) = (
+            watch::Sender::new(two_shards()),
+            watch::Sender::<Refreshes>::default(),
+        );
         let view = ClusterView::new(Env::real(), routes.subscribe(), refreshes.clone());
         assert!(view.refresh().is_none() && !refreshes.borrow().is_due());
         let [(number, open), ..] = move_steps();

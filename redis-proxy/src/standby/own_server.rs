@@ -18,7 +18,9 @@ pub(super) async fn connect_as_proxy(context: &CellContext) -> io::Result<(Contr
 }
 
 /// Returns a connection without a login, with its unread input, and the process that it reaches.
-pub(super) async fn connect_for_client(context: &CellContext) -> io::Result<((Box<dyn Conn>, BytesMut), RunId)> {
+pub(super) async fn connect_for_client(
+    context: &CellContext,
+) -> io::Result<((Box<dyn Conn>, BytesMut), RunId)> {
     let (mut control, server) = connect_as_proxy(context).await?;
     if context.upstream.login().is_some() {
         control.reset(PROVE_DEADLINE).await?;

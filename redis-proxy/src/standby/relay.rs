@@ -207,7 +207,10 @@ pub(super) async fn reach(
     match &reached {
         Ok(_) => retry.succeeded(),
         Err(error) => {
-            let cause = format!("this cell can't forward its clients to {} at {}: {error}", to.cell, to.address);
+            let cause = format!(
+                "this cell can't forward its clients to {} at {}: {error}",
+                to.cell, to.address
+            );
             let remedy = "Restart the serving `redoubt-proxy` with an `--advertise HOST:PORT` that this host reaches, and give both \
                           proxies a `--peer-listen` or neither.";
             retry.failed(env.now(), Warning::new(Topic::Refusals, cause, remedy));

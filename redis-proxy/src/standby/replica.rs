@@ -33,8 +33,9 @@ mod subscriptions;
 mod transaction;
 mod watch_server;
 
+use crate::accept::listeners::PortKind;
+use crate::accept::port;
 use crate::accept::thread_choice::ThreadLoads;
-use crate::accept::{PortKind, port};
 use crate::accept::thread_state::wait_for_session;
 use bytes::BytesMut;
 pub(crate) use cell::ReplicaCell;
@@ -104,10 +105,13 @@ impl Replica {
                 port: PortKind::Plain,
                 thread: slot.thread(),
             };
-            let serving = env.spawn_on(slot.thread(), async move { replica.serve(arrival, pending()).await });
+            let serving = env.spawn_on(
+                slot.thread(),
+                async move { replica.serve(arrival, pending()).await },
+            );
             async move {
                 let _slot = slot;
-                drop(serving.await);
+                serving.await;
                 Ok(())
             }
         };

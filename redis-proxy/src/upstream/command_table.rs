@@ -71,7 +71,11 @@ impl<'a> Command<'a> {
     /// Returns the positions of the first and the last key, and the distance between keys. A negative position counts from the end.
     pub(crate) fn key_range(&self) -> Option<(usize, i64, usize)> {
         let step = usize::try_from(self.fields.get(5)?.as_int()?).ok()?;
-        Some((self.fixed_first_key()?, self.fields.get(4)?.as_int()?, step.max(1)))
+        Some((
+            self.fixed_first_key()?,
+            self.fields.get(4)?.as_int()?,
+            step.max(1),
+        ))
     }
 
     /// Returns the command's key specifications.

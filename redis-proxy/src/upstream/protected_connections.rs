@@ -8,7 +8,7 @@
 use super::DEFAULT_USER;
 use super::command_table::CommandMap;
 use super::server_bugs::Faults;
-use crate::accept::PortKind;
+use crate::accept::listeners::PortKind;
 use crate::shard::ClusterView;
 use redoubt_env::blocking::lock;
 use redoubt_resp::reply::Value;
@@ -167,7 +167,9 @@ impl Peers {
 
     pub(crate) fn removable_passwords(&self, name: &[u8]) -> BTreeSet<Vec<u8>> {
         let space = lock(&self.shared).user_space.clone();
-        space.map(|space| space.removable_passwords(name)).unwrap_or_default()
+        space
+            .map(|space| space.removable_passwords(name))
+            .unwrap_or_default()
     }
 
     pub(crate) fn set_shard(&self, shard: ClusterView) {
@@ -176,7 +178,10 @@ impl Peers {
 
     /// Returns the view of the dataset, if the server belongs to a shard.
     pub(crate) fn shard(&self) -> Option<ClusterView> {
-        lock(&self.shared).shard.as_ref().map(|view| view.for_port(self.port))
+        lock(&self.shared)
+            .shard
+            .as_ref()
+            .map(|view| view.for_port(self.port))
     }
 
     /// Returns the same registry, for a client that has connected at this kind of port.

@@ -105,7 +105,9 @@ impl Replay {
 
     /// Sets whether the links to replicas read from the journal's leader.
     pub(crate) fn set_follows_leader(&self, follows_leader: bool) {
-        self.shared.follows_leader.store(follows_leader, Ordering::Relaxed);
+        self.shared
+            .follows_leader
+            .store(follows_leader, Ordering::Relaxed);
     }
 
     /// Serves replicas for ever. To stop, drop the future, which is safe at any moment.

@@ -53,7 +53,8 @@ where
 async fn wait_for_local_read(cluster: &Cluster) {
     let has_standby = |journal: &&Journal| journal.instance.get().is_none() && journal.cells.lock().len() > 1;
     let standbys = cluster.setup.standbys;
-    let is_expected = standbys.have_clients && !standbys.forward && cluster.journals.get().iter().any(has_standby);
+    let is_expected =
+        standbys.have_clients && !standbys.forward && cluster.journals.get().iter().any(has_standby);
     let count = || machine::counts().get(LOCAL_READ).copied();
     let before = count();
     // A lasting fault may have taken the standby.

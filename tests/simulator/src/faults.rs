@@ -195,7 +195,10 @@ impl Injection {
         };
         match (self.fault.kind, self.target) {
             (Compact | ClockDrift | FailedSnapshot, _) => false,
-            (Partition | PowerCutEverywhere | HandOver | OutOfMemory | AddMember | CreateAgain | Strand, _) => true,
+            (
+                Partition | PowerCutEverywhere | HandOver | OutOfMemory | AddMember | CreateAgain | Strand,
+                _,
+            ) => true,
             (_, Target::Cell(cell)) => is_on_path(cell),
             (_, Target::Node(_)) => true,
             (_, Target::Operator(_)) => false,

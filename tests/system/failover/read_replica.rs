@@ -42,16 +42,24 @@ async fn a_read_replica_takes_over_neither_on_request_nor_when_the_master_dies()
     let flags = ["--takeover=never", &format!("--metrics=127.0.0.1:{metrics}")];
     // The helper calls its cell `standby`.
     let replica = Standby::start_with(&cluster, cluster.port("replica-1"), None, &flags).await;
-    replica.wait_for_log("is a read replica", "acquire the next epoch").await;
+    replica
+        .wait_for_log("is a read replica", "acquire the next epoch")
+        .await;
     wait_for_route(metrics, "/ready?caught-up", 200).await;
     wait_for_route(metrics, "/replica", 200).await;
     exec(&mut redoubt_tests::connect(replica.port).await, ("SET", "k", "v")).await;
 
     let endpoints = cluster.endpoints().join(",");
     redoubt_until_success(&["health", "--standbys", "0", "--endpoints", &endpoints], SOON).await;
-    wait_for_problem(&cluster, "few_standbys", "Read replicas never take over: standby.").await;
+    wait_for_problem(
+        &cluster,
+        "few_standbys",
+        "Read replicas never take over: standby.",
+    )
+    .await;
     let status = succeeded(cluster.admin(&["status"]).await);
-    let is_its_row = |line: &str| line.contains(&format!(":{} ", replica.port)) && line.contains("read replica");
+    let is_its_row =
+        |line: &str| line.contains(&format!(":{} ", replica.port)) && line.contains("read replica");
     assert!(status.lines().any(is_its_row), "{status}");
     let (code, _, err) = cluster.admin(&["failover", "--to", "standby"]).await;
     assert_eq!(code, 1, "{err}");

@@ -203,14 +203,24 @@ async fn check_redoubt(mut run: Run) {
     let module_kinds = ["vectors", "filter"]
         .into_iter()
         .filter(|_| run.load.jobs.has_modules);
-    for kind in ["writes", "reads", "READONLY reads", "deletions", "appends", "done"]
-        .into_iter()
-        .chain(module_kinds)
+    for kind in [
+        "writes",
+        "reads",
+        "READONLY reads",
+        "deletions",
+        "appends",
+        "done",
+    ]
+    .into_iter()
+    .chain(module_kinds)
     {
         assert!(run.load.outcomes()[kind] >= run.moves, "too few {kind}");
     }
     let reads_by_standbys = dataset::reads_by_standbys(&dataset).await;
-    println!("{}: standbys answered at least {reads_by_standbys} reads themselves", run.name);
+    println!(
+        "{}: standbys answered at least {reads_by_standbys} reads themselves",
+        run.name
+    );
     assert!(reads_by_standbys >= run.moves, "too few reads by standbys");
     for is_rebuilt in [false, true] {
         if is_rebuilt {

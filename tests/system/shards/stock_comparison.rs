@@ -28,7 +28,10 @@ use std::time::{Duration, Instant};
 use systems::{STEPS, Step, Systems};
 
 /// Observes both systems at once. Redoubt comes first in every pair.
-async fn on_both<'a, F: Future>(nodes: &'a [Vec<Node>; 2], observe: impl Fn(&'a [Node]) -> F) -> [F::Output; 2] {
+async fn on_both<'a, F: Future>(
+    nodes: &'a [Vec<Node>; 2],
+    observe: impl Fn(&'a [Node]) -> F,
+) -> [F::Output; 2] {
     let (ours, stock) = tokio::join!(observe(&nodes[0]), observe(&nodes[1]));
     [ours, stock]
 }
@@ -67,13 +70,22 @@ async fn compare(server: &Path) {
         let began = Instant::now();
         take_step(&mut systems, step, &mut differences).await;
         let nodes = &systems.nodes;
-        differences.record(step, settle(nodes, |nodes| survey(nodes, &probes.state, false)).await);
+        differences.record(
+            step,
+            settle(nodes, |nodes| survey(nodes, &probes.state, false)).await,
+        );
         let [ours, stock] = listeners;
-        let after_step = [ours.close(&nodes[0], step).await, stock.close(&nodes[1], step).await];
+        let after_step = [
+            ours.close(&nodes[0], step).await,
+            stock.close(&nodes[1], step).await,
+        ];
         differences.record(step, after_step);
 
         differences.record(step, on_both(nodes, check_with_redis_cli).await);
-        differences.record(step, on_both(nodes, |nodes| survey(nodes, &probes.cluster, false)).await);
+        differences.record(
+            step,
+            on_both(nodes, |nodes| survey(nodes, &probes.cluster, false)).await,
+        );
         for is_readonly in [false, true] {
             let replies = on_both(nodes, |nodes| survey(nodes, &probes.commands, is_readonly)).await;
             differences.record(step, replies);
@@ -81,8 +93,14 @@ async fn compare(server: &Path) {
 
         listeners = on_both(nodes, Listeners::open).await;
         differences.record(step, settle(nodes, count_subscribers).await);
-        differences.record(step, on_both(nodes, |nodes| survey(nodes, &probes.events, false)).await);
-        let received = [listeners[0].receive(&nodes[0]).await, listeners[1].receive(&nodes[1]).await];
+        differences.record(
+            step,
+            on_both(nodes, |nodes| survey(nodes, &probes.events, false)).await,
+        );
+        let received = [
+            listeners[0].receive(&nodes[0]).await,
+            listeners[1].receive(&nodes[1]).await,
+        ];
         differences.record(step, received);
         println!("{step:?} took {:.1?}", began.elapsed());
     }

@@ -40,7 +40,10 @@ impl LeaderWatch {
                 continue;
             };
             let now = inner.env.now();
-            if self.last_move.is_none_or(|(to, at)| to != leader || now.since(at) >= RETURN_AFTER) {
+            if self
+                .last_move
+                .is_none_or(|(to, at)| to != leader || now.since(at) >= RETURN_AFTER)
+            {
                 self.last_move = Some((leader, now));
                 return leader;
             }

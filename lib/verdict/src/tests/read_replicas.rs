@@ -31,9 +31,13 @@ fn a_read_replica_may_have_a_newer_server_and_less_memory_but_no_other_users() {
 
 #[test]
 fn a_broken_or_silent_read_replica_is_reported() {
-    assert_finds(&[Kind::CellUnfit], "r is a read replica, but can't serve reads: any reason.", |c| {
-        c.add_read_replica(false);
-    });
+    assert_finds(
+        &[Kind::CellUnfit],
+        "r is a read replica, but can't serve reads: any reason.",
+        |c| {
+            c.add_read_replica(false);
+        },
+    );
     assert_finds(&[Kind::CellSilent], "r has not reported", |c| {
         c.add_read_replica(true).1 = Duration::from_secs(9);
     });
@@ -46,10 +50,14 @@ fn a_read_replica_counts_as_no_standby() {
         c.leader().cells.truncate(1);
         c.add_read_replica(true);
     });
-    assert_finds(&[Kind::CellSilent, Kind::FewStandbys], "r has not reported", |c| {
-        c.leader().cells.truncate(1);
-        c.add_read_replica(true).1 = Duration::from_secs(9);
-    });
+    assert_finds(
+        &[Kind::CellSilent, Kind::FewStandbys],
+        "r has not reported",
+        |c| {
+            c.leader().cells.truncate(1);
+            c.add_read_replica(true).1 = Duration::from_secs(9);
+        },
+    );
 }
 
 #[test]

@@ -54,5 +54,8 @@ fn a_read_replica_also_needs_its_port_for_reads() {
     let others = [neighbour.try_into().unwrap()];
     let refusal = check(&tls_host(), &read_replica(&[]), &others).unwrap_err();
     assert!(refusal.contains("port 6384 belongs to carts"), "{refusal}");
-    assert_eq!(check(&tls_host(), &read_replica(&["read-port 7000"]), &others), Ok(()));
+    assert_eq!(
+        check(&tls_host(), &read_replica(&["read-port 7000"]), &others),
+        Ok(())
+    );
 }

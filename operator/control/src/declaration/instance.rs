@@ -198,8 +198,12 @@ pub(super) fn instance(
 
 /// Checks that the read replicas' port for reads is none of their other ports.
 fn check_read_port(instance: &Instance) -> Result<(), String> {
-    let (first, options) = (instance.server.port, instance.site_options(Counts::ONE_READ_REPLICA));
-    let is_taken = |port: &u16| (first..first + Cell::PORTS).contains(port) || options.sentinel_port == Some(*port);
+    let (first, options) = (
+        instance.server.port,
+        instance.site_options(Counts::ONE_READ_REPLICA),
+    );
+    let is_taken =
+        |port: &u16| (first..first + Cell::PORTS).contains(port) || options.sentinel_port == Some(*port);
     match options.stale_reads_port(first).filter(is_taken) {
         Some(port) if !instance.read_replicas.is_empty() => Err(format!(
             "its read replicas can't serve reads on port {port}, which its cells use: set `read-port` to a free port"
@@ -219,9 +223,10 @@ fn check_read_replicas(table: &InstanceTable, containers: u32) -> Result<(), Str
     }
     match table.read_port {
         Some(0) => Err("`read-port` must be 1 to 65535".to_owned()),
-        Some(_) if table.shards.is_some() => {
-            Err("an instance with shards can't have `read-port`, because its client ports serve the reads".to_owned())
-        }
+        Some(_) if table.shards.is_some() => Err(
+            "an instance with shards can't have `read-port`, because its client ports serve the reads"
+                .to_owned(),
+        ),
         _ => Ok(()),
     }
 }

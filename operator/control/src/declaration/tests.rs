@@ -24,7 +24,8 @@ fn the_rule_divides_the_containers_among_the_clusters() {
 
 #[test]
 fn read_replicas_follow_the_rule_and_leave_the_other_hosts_workloads_alone() {
-    let orders = |keys: &str| parse(FILE.replace("= 4", keys).as_bytes()).unwrap().instances["orders"].clone();
+    let orders =
+        |keys: &str| parse(FILE.replace("= 4", keys).as_bytes()).unwrap().instances["orders"].clone();
     for keys in ["= 1, read-replicas = 3", "= 2, read-replicas = 3"] {
         assert_eq!(json!(orders(keys).read_replicas), json!({ "east": 2, "west": 1 }));
     }
@@ -35,8 +36,15 @@ fn read_replicas_follow_the_rule_and_leave_the_other_hosts_workloads_alone() {
     );
     let replica = with.workload(Counts::ONE_READ_REPLICA, &[]);
     assert_eq!(Counts::of(&replica), Counts::ONE_READ_REPLICA);
-    assert_eq!(serde_json::from_value::<super::Instance>(json!(with)).unwrap(), with);
-    assert!(!json!(orders("= 4, read-replicas = 0")).to_string().contains("read_"));
+    assert_eq!(
+        serde_json::from_value::<super::Instance>(json!(with)).unwrap(),
+        with
+    );
+    assert!(
+        !json!(orders("= 4, read-replicas = 0"))
+            .to_string()
+            .contains("read_")
+    );
 }
 
 #[test]
@@ -128,12 +136,32 @@ fn the_error_for_a_mistake_names_its_location() {
             "= 4, archive = '/a', journal = false",
             "archive needs a journal",
         ),
-        ("= 4", "= 4, read-replicas = 3", "orders: it needs 4 hosts in east"),
+        (
+            "= 4",
+            "= 4, read-replicas = 3",
+            "orders: it needs 4 hosts in east",
+        ),
         ("= 4", "= 4, read-replicas = 29", "together can be at most 32"),
-        ("= 4", "= 4, read-replicas = 1, journal = false", "read-replicas needs a journal"),
-        ("= 4", "= 4, read-replicas = 1, port = 6995", "carts uses port 7000 too: give the read"),
-        ("= 4", "= 4, read-replicas = 1, read-port = 6380", "port 6380, which its cells use"),
-        ("= 4", "= 4, proxy.takeover = 'never'", "set `read-replicas` instead"),
+        (
+            "= 4",
+            "= 4, read-replicas = 1, journal = false",
+            "read-replicas needs a journal",
+        ),
+        (
+            "= 4",
+            "= 4, read-replicas = 1, port = 6995",
+            "carts uses port 7000 too: give the read",
+        ),
+        (
+            "= 4",
+            "= 4, read-replicas = 1, read-port = 6380",
+            "port 6380, which its cells use",
+        ),
+        (
+            "= 4",
+            "= 4, proxy.takeover = 'never'",
+            "set `read-replicas` instead",
+        ),
         ("= 4", "= 4, disk-quota = '1MiB'", "at least 32"),
         ("= 4", "= 4, restore = {}", "restore: set either `base`"),
         ("= 4", "= 4, restore.journal = 'orders'", "from its own journal"),
@@ -208,7 +236,14 @@ fn the_store_and_the_sites_get_the_options_as_lines() {
     );
     let orders = &parse(text.as_bytes()).unwrap().instances["orders"];
     let lines = ["hz 5", "redoubt-version redis 7.4.1", "redoubt-restart now"];
-    assert_eq!(orders.workload(Counts::ONE_CONTAINER, &[]).server().unwrap().config, lines);
+    assert_eq!(
+        orders
+            .workload(Counts::ONE_CONTAINER, &[])
+            .server()
+            .unwrap()
+            .config,
+        lines
+    );
     let stored = json!(orders);
     assert_eq!(
         stored["server"],

@@ -49,7 +49,9 @@ impl JournalView {
         match &self.journal {
             JournalState::Found(_) => match self.roles.get(cell) {
                 Some(Role::Replica { .. }) if !is_read_replica && self.read_replicas.contains(cell) => {
-                    Role::Unready("it should be a standby, but its proxy runs with `--takeover never`".to_owned())
+                    Role::Unready(
+                        "it should be a standby, but its proxy runs with `--takeover never`".to_owned(),
+                    )
                 }
                 Some(role) => role.clone(),
                 None => Role::Silent("its proxy does not report to the journal".to_owned()),
@@ -129,7 +131,9 @@ impl JournalReader {
             roles.insert(name.clone(), role_of_writer(&status, vitals, name));
         }
         let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
-        let read_replicas = fresh.clone().filter(|(cell, _)| cell.details(vitals).is_read_replica);
+        let read_replicas = fresh
+            .clone()
+            .filter(|(cell, _)| cell.details(vitals).is_read_replica);
         let read_replicas = read_replicas.map(|(cell, _)| cell.name.clone()).collect();
         let versions = fresh.filter_map(|(cell, _)| {
             Some((cell.name.clone(), ServerCapabilities::parse(&cell.server)?.name()))

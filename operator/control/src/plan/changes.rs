@@ -74,7 +74,9 @@ fn interruption(
     let site = declaration.sites.get(&master.site);
     let is_away = site.is_none_or(|site| site.cluster != instance.home);
     let placed = place(declaration, record, observed);
-    let moves = placed.get(master.site.as_str()).is_none_or(|counts| counts.containers == 0)
+    let moves = placed
+        .get(master.site.as_str())
+        .is_none_or(|counts| counts.containers == 0)
         || is_away && declaration.delays.failback_after < Duration::MAX;
     let deployed = observed.sites.get(&master.site).and_then(ObservedSite::deployed);
     let wanted = instance.workload(Counts::ONE_CONTAINER, &observed.endpoints).kind;

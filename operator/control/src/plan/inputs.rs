@@ -79,8 +79,11 @@ impl<'a> PlanInputs<'a> {
             false => counts.containers,
         };
         let all = self.observed.containers.iter();
-        let alike = all.filter(|other| other.site == site && other.is_read_replica == container.is_read_replica);
-        alike.take(count as usize).any(|other| other.name() == container.name())
+        let alike =
+            all.filter(|other| other.site == site && other.is_read_replica == container.is_read_replica);
+        alike
+            .take(count as usize)
+            .any(|other| other.name() == container.name())
     }
 
     /// Whether `site` is a host that should change between a read replica and a cell that can take over. Its present cell is removed

@@ -71,10 +71,16 @@ fn choose_hosts(mut hosts: Vec<Host<'_>>, counts: Counts) -> Vec<(&str, Counts)>
     hosts.sort_by_key(Host::read_replica_rank);
     let spare = hosts.len().saturating_sub(containers);
     let best = hosts.iter().take(read_replicas.min(spare));
-    let staying = best.take_while(|host| host.has_read_replica && !host.is_lost).count();
+    let staying = best
+        .take_while(|host| host.has_read_replica && !host.is_lost)
+        .count();
     hosts[staying..].sort_by_key(Host::container_rank);
     let end = hosts.len().min(staying + containers);
-    let mut chosen = Vec::from_iter(hosts.drain(staying..end).map(|host| (host.name, Counts::ONE_CONTAINER)));
+    let mut chosen = Vec::from_iter(
+        hosts
+            .drain(staying..end)
+            .map(|host| (host.name, Counts::ONE_CONTAINER)),
+    );
     hosts.sort_by_key(Host::read_replica_rank);
     hosts.truncate(read_replicas);
     chosen.extend(hosts.iter().map(|host| (host.name, Counts::ONE_READ_REPLICA)));

@@ -50,7 +50,9 @@ fn roll_out(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         return;
     }
     // Just after a restart, a report of good health may still come from the previous process.
-    let is_steady = staying.iter().all(|container| container.unchanged_for >= ANSWER_LIFE);
+    let is_steady = staying
+        .iter()
+        .all(|container| container.unchanged_for >= ANSWER_LIFE);
     if !unready.is_empty() {
         if is_steady {
             restart_unready(inputs, &unready, plan);
@@ -76,12 +78,17 @@ fn remove_surplus(inputs: &PlanInputs<'_>, plan: &mut Plan) {
             (None, _) if inputs.record.read_replica_sites.contains(name) => {
                 remove_from_site(inputs, name, site, SURPLUS_REASON, plan)
             }
-            (Some(wanted), Some(held)) if held.read_replicas > wanted.read_replicas && !inputs.changes_role(name) => {
+            (Some(wanted), Some(held))
+                if held.read_replicas > wanted.read_replicas && !inputs.changes_role(name) =>
+            {
                 let counts = Counts {
                     read_replicas: wanted.read_replicas,
                     ..held
                 };
-                let workload = inputs.record.instance.workload(counts, &inputs.observed.endpoints);
+                let workload = inputs
+                    .record
+                    .instance
+                    .workload(counts, &inputs.observed.endpoints);
                 let site = name.clone();
                 plan.add(Task::Shrink { site, workload }, SURPLUS_REASON);
             }

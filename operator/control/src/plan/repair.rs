@@ -69,7 +69,12 @@ fn point_at_master(inputs: &PlanInputs<'_>, master: &Target, plan: &mut Plan) {
 }
 
 fn deploy(inputs: &PlanInputs<'_>, site: &str, counts: Counts, plan: &mut Plan) {
-    let workload = |counts| inputs.record.instance.workload(counts, &inputs.observed.endpoints);
+    let workload = |counts| {
+        inputs
+            .record
+            .instance
+            .workload(counts, &inputs.observed.endpoints)
+    };
     let task = |workload| Task::Deploy {
         site: site.to_owned(),
         workload,

@@ -379,7 +379,9 @@ fn assert_as_declared(world: &World) {
     assert_eq!(site(&master).cluster, instance.home);
     for (cluster, counts) in instance.cluster_counts() {
         let in_cluster = world.units.keys().filter(|name| site(name).cluster == *cluster);
-        let read_replicas = in_cluster.clone().filter(|name| world.units[*name].is_read_replica);
+        let read_replicas = in_cluster
+            .clone()
+            .filter(|name| world.units[*name].is_read_replica);
         assert_eq!(read_replicas.count(), counts.read_replicas as usize);
         assert_eq!(in_cluster.count(), counts.total() as usize);
     }

@@ -60,7 +60,9 @@ pub(crate) fn status(
     let containers = deployed(config, resource, spec, pods).containers;
     let [ready, ready_read_replicas] = Group::ALL.map(|group| {
         let label = group.label(&spec.workload.name);
-        let own = pods.iter().filter(|pod| pod["metadata"]["labels"][WORKLOAD_LABEL] == label);
+        let own = pods
+            .iter()
+            .filter(|pod| pod["metadata"]["labels"][WORKLOAD_LABEL] == label);
         own.filter(|pod| is_ready(pod)).count()
     });
     let read_replicas = spec.pod_count(Group::ReadReplicas) as usize;

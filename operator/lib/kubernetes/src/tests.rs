@@ -178,7 +178,9 @@ fn pods_can_listen_on_ipv6() {
         ipv6: true,
         ..config()
     };
-    let cell = pod::template(Group::Main, &config, &cell(server())).unwrap().to_string();
+    let cell = pod::template(Group::Main, &config, &cell(server()))
+        .unwrap()
+        .to_string();
     for flag in [
         "--listen=[::]:6379",
         "--metrics=[::]:6382",
@@ -286,7 +288,12 @@ fn options_choose_the_images_the_secrets_and_the_ports() {
     }
     assert!(!text.contains("redoubt-version"), "{text}");
     assert_eq!(client_service(&with(&all))["spec"]["ports"][1]["port"], 26379);
-    let restarted = pod::template(Group::Main, &config, &with(&[&all[..], &["restart now"]].concat())).unwrap();
+    let restarted = pod::template(
+        Group::Main,
+        &config,
+        &with(&[&all[..], &["restart now"]].concat()),
+    )
+    .unwrap();
     assert_ne!(pod::revision(&restarted), pod::revision(&template));
 }
 
@@ -294,7 +301,9 @@ fn options_choose_the_images_the_secrets_and_the_ports() {
 fn a_shards_pod_runs_in_cluster_mode_on_loopback() {
     let mut server = server();
     server["config"] = json!(["redoubt-shard true"]);
-    let template = pod::template(Group::Main, &config(), &cell(server)).unwrap().to_string();
+    let template = pod::template(Group::Main, &config(), &cell(server))
+        .unwrap()
+        .to_string();
     for expected in [
         "--shard-bus=127.0.0.1:6384",
         "cluster-port 6385",

@@ -31,7 +31,8 @@ impl Options {
     pub fn read_replica(&self, cell: &Cell, address: impl Fn(u16) -> String) -> Cell {
         let mut cell = cell.clone();
         cell.replay.insert("follow-leader".to_owned(), "true".to_owned());
-        cell.proxy.retain(|flag, _| !STANDBY_FLAGS.contains(&flag.as_str()));
+        cell.proxy
+            .retain(|flag, _| !STANDBY_FLAGS.contains(&flag.as_str()));
         cell.proxy.insert("takeover".to_owned(), "never".to_owned());
         if let Some(port) = self.stale_reads_port(cell.server.port) {
             let listener = match self.tls_secret {

@@ -128,7 +128,9 @@ impl ShareableCommands {
             ConnectionNeed::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => {
                 ConnectionNeed::Plain
             }
-            ConnectionNeed::Plain if self.tags_cursors && cursor_position(head).is_some() => ConnectionNeed::Needs,
+            ConnectionNeed::Plain if self.tags_cursors && cursor_position(head).is_some() => {
+                ConnectionNeed::Needs
+            }
             ConnectionNeed::Quits if head.arg_count != 1 => ConnectionNeed::Needs,
             need => need,
         }

@@ -13,7 +13,9 @@ fn assert_shows(awaited: &[(u64, Option<Vec<usize>>)], sent: &str, shown: &str) 
     for cut in 1..=sent.len() {
         let (mut tagger, mut scanner) = (CursorTagger::new(TAG), ReplyScanner::new());
         let replies = awaited.iter().cloned();
-        tagger.expect(Vec::from_iter(replies.map(|(number, queued)| ScanReply { number, queued })));
+        tagger.expect(Vec::from_iter(
+            replies.map(|(number, queued)| ScanReply { number, queued }),
+        ));
         let (mut all, mut ends, mut answered) = (Vec::new(), Vec::new(), 0);
         for piece in sent.as_bytes().chunks(cut) {
             let (at_boundary, mut frames, mut out) = (scanner.at_boundary(), Vec::new(), BytesMut::new());
@@ -25,7 +27,9 @@ fn assert_shows(awaited: &[(u64, Option<Vec<usize>>)], sent: &str, shown: &str) 
         }
         assert_eq!(String::from_utf8(all).unwrap(), shown, "cut {cut}");
         let mut true_ends = Vec::new();
-        scanner.scan(shown.as_bytes(), |frame| true_ends.push(frame.end)).unwrap();
+        scanner
+            .scan(shown.as_bytes(), |frame| true_ends.push(frame.end))
+            .unwrap();
         assert_eq!(ends, true_ends, "cut {cut}");
         assert!(!tagger.is_waiting(), "cut {cut}");
     }
@@ -48,7 +52,10 @@ fn only_the_own_tag_continues_a_scan() {
 fn neighbouring_epochs_have_different_tags_that_fit_a_double() {
     for n in 1..600 {
         let [tag, next] = [n, n + 1].map(|n| CursorTag::of(Epoch::new(n).unwrap()).0);
-        assert!(tag != 0 && tag != next && (tag + 1) << TAG_SHIFT <= 1 << 53, "{n}");
+        assert!(
+            tag != 0 && tag != next && (tag + 1) << TAG_SHIFT <= 1 << 53,
+            "{n}"
+        );
     }
 }
 
@@ -59,7 +66,11 @@ fn only_the_awaited_replies_of_a_pipeline_are_tagged() {
         let scans = [page(cursor, "c"), page(cursor, &"d".repeat(99))].concat();
         format!("{data}-ERR invalid cursor\r\n{push}{scans}{data}")
     };
-    assert_shows(&[(2, None), (3, None), (4, None)], &replies(17), &replies(TAGGED_17));
+    assert_shows(
+        &[(2, None), (3, None), (4, None)],
+        &replies(17),
+        &replies(TAGGED_17),
+    );
 }
 
 #[test]

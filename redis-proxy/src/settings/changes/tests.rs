@@ -195,7 +195,13 @@ fn no_password_is_removable_until_a_nopass_is_checked() {
     let mut changes = Changes::new(known, &SettingsTable::default(), 0);
     let mut connection = ConnectionChanges::default();
     let step = Step::Changes(vec![Change::Value(name), Change::DropsPasswords("ann".into())]);
-    connection.on_forward(&mut changes, Forwarded { number: Some(1), step });
+    connection.on_forward(
+        &mut changes,
+        Forwarded {
+            number: Some(1),
+            step,
+        },
+    );
     let removable_after_check = |changes: &mut Changes| {
         changes.begin_check(now);
         changes.end_check(SettingsEdit::default());

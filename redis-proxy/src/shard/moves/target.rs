@@ -235,7 +235,11 @@ impl Mover {
         if let Some(mut link) = link
             && planted::on("s12_link_outlives_its_move")
         {
-            let late = Mover::new(Arc::clone(&self.session), Arc::clone(&self.shard));
+            let late = Mover::new(
+                Arc::clone(&self.session),
+                Arc::clone(&self.shard),
+                Default::default(),
+            );
             std::mem::forget(self.cell.env.spawn(async move {
                 let message = link.receive().await?;
                 late.store(&mut late.connect().await?, &message, &Slots::all())

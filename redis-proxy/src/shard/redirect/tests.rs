@@ -7,7 +7,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 fn connect(routes: &watch::Sender<Routes>, buffer_bytes: usize) -> (Redirecting, DuplexStream) {
     let (conn, client) = tokio::io::duplex(buffer_bytes);
-    let conn = Redirecting::new(Box::new(conn), Env::real(), routes.subscribe(), PortKind::Plain, false);
+    let conn = Redirecting::new(
+        Box::new(conn),
+        Env::real(),
+        routes.subscribe(),
+        PortKind::Plain,
+        false,
+    );
     (conn, client)
 }
 
@@ -30,7 +36,10 @@ fn frozen() -> watch::Sender<Routes> {
 fn unsubscribed(kind: char, slot: u16) -> String {
     let mut names = (0..u32::MAX).map(|number| number.to_string());
     let name = names.find(|name| slot_of(name.as_bytes()) == slot).unwrap();
-    format!("{kind}3\r\n$12\r\nsunsubscribe\r\n${}\r\n{name}\r\n:0\r\n", name.len())
+    format!(
+        "{kind}3\r\n$12\r\nsunsubscribe\r\n${}\r\n{name}\r\n:0\r\n",
+        name.len()
+    )
 }
 
 /// Returns `None` if the write waits, and otherwise whether it has succeeded. The runtime's budget never makes it wait.
@@ -47,7 +56,10 @@ async fn a_pipeline_waits_only_once_for_a_stuck_move() {
     conn.wait_max = Duration::ZERO;
     conn.write_all(b"-MOVED 0 x:9\r\n").await.unwrap();
     conn.wait_max = WAIT_MAX;
-    assert_eq!(try_write(&mut conn, "-MOVED 10 x:9\r\n-MOVED 1 x:9\r\n"), Some(true));
+    assert_eq!(
+        try_write(&mut conn, "-MOVED 10 x:9\r\n-MOVED 1 x:9\r\n"),
+        Some(true)
+    );
     let expected = format!("{NOT_SERVED}-MOVED 10 ::2:2\r\n{NOT_SERVED}");
     assert_eq!(received(conn, client).await, expected);
 }
@@ -82,7 +94,10 @@ async fn a_client_is_sent_to_its_kind_of_port() {
         let (mut conn, client) = connect(&routes, 1000);
         conn.port = port;
         assert_eq!(try_write(&mut conn, "-MOVED 10 x:9\r\n"), Some(true));
-        assert_eq!(received(conn, client).await, format!("-MOVED 10 ::2:{number}\r\n"));
+        assert_eq!(
+            received(conn, client).await,
+            format!("-MOVED 10 ::2:{number}\r\n")
+        );
     }
 }
 

@@ -37,7 +37,12 @@ pub(in crate::shard) fn describe(frame: &[u8], routes: &Routes, port: PortKind) 
 }
 
 /// Returns the dataset's counterpart of any node's reply to `head`, or `None` if the reply does not describe the cluster.
-pub(in crate::shard) fn answer(head: &RequestHead, frame: &[u8], routes: &Routes, port: PortKind) -> Option<Vec<u8>> {
+pub(in crate::shard) fn answer(
+    head: &RequestHead,
+    frame: &[u8],
+    routes: &Routes,
+    port: PortKind,
+) -> Option<Vec<u8>> {
     if !head.is(0, "cluster") {
         return None;
     }
@@ -93,7 +98,11 @@ fn recognize<'a>(reply: &'a Value, server: &ServerFacts) -> Option<Subcommand<'a
 
 /// `reply` is the content of the server's `frame`.
 fn write(subcommand: Subcommand<'_>, frame: &[u8], reply: &Value, groups: &[Group]) -> Option<Vec<u8>> {
-    let nodes = || groups.iter().flat_map(|group| group.nodes().map(move |node| (group, node)));
+    let nodes = || {
+        groups
+            .iter()
+            .flat_map(|group| group.nodes().map(move |node| (group, node)))
+    };
     let find = |id: &str| nodes().find(|(_, node)| node.id == id);
     let unknown = |id: &str| Reply::Error(format!("{UNKNOWN_NODE}{id}"));
     let written = match subcommand {
@@ -112,9 +121,12 @@ fn write(subcommand: Subcommand<'_>, frame: &[u8], reply: &Value, groups: &[Grou
             text_like(frame, lines.collect())
         }
         Subcommand::Replicas(id) => match find(id) {
-            Some((group, node)) if group.is_master(node) => {
-                array(group.replicas.iter().map(|replica| bulk(node_line(group, replica))))
-            }
+            Some((group, node)) if group.is_master(node) => array(
+                group
+                    .replicas
+                    .iter()
+                    .map(|replica| bulk(node_line(group, replica))),
+            ),
             Some(_) => Reply::Error(NOT_A_MASTER.to_owned()),
             None => unknown(id),
         },
@@ -144,7 +156,10 @@ fn slots(groups: &[Group]) -> Reply {
         ])
     };
     array(ranges.into_iter().map(|(range, group)| {
-        let replicas = group.replicas.iter().filter(|node| node.cell.health == Health::Online);
+        let replicas = group
+            .replicas
+            .iter()
+            .filter(|node| node.cell.health == Health::Online);
         array(bounds(range).chain(group.master.iter().chain(replicas).map(entry)))
     }))
 }
@@ -152,7 +167,10 @@ fn slots(groups: &[Group]) -> Reply {
 fn shard(group: &Group, has_id: bool) -> Reply {
     let nodes = group.nodes().map(|node| {
         let addresses = &node.cell.addresses;
-        let mut fields = vec![("id", bulk(&node.id)), ("port", integer(port_of(&addresses.plain)))];
+        let mut fields = vec![
+            ("id", bulk(&node.id)),
+            ("port", integer(port_of(&addresses.plain))),
+        ];
         if !addresses.tls.is_empty() {
             fields.push(("tls-port", integer(port_of(&addresses.tls))));
         }
@@ -164,7 +182,14 @@ fn shard(group: &Group, has_id: bool) -> Reply {
         fields.extend([
             ("ip", bulk(host_of(&node.address))),
             ("endpoint", bulk(host_of(&node.address))),
-            ("role", bulk(if group.is_master(node) { "master" } else { "replica" })),
+            (
+                "role",
+                bulk(if group.is_master(node) {
+                    "master"
+                } else {
+                    "replica"
+                }),
+            ),
             ("replication-offset", Reply::Int(node.cell.offset.get() as i64)),
             ("health", bulk(health)),
         ]);

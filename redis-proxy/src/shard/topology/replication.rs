@@ -20,7 +20,9 @@ pub(in crate::shard) fn describe(frame: &[u8], routes: &Routes, port: PortKind) 
             role(rest, &Group::own(routes, port))?
         }
         _ => {
-            let text = reply.as_str().filter(|text| text.contains("# Replication\r\nrole:"))?;
+            let text = reply
+                .as_str()
+                .filter(|text| text.contains("# Replication\r\nrole:"))?;
             let group = Group::own(routes, port);
             let is_server_master = parse_info(text.as_bytes()).get("role") == Some("master");
             let text = match is_server_master && is_master(&group) {
@@ -60,18 +62,30 @@ fn role(fields: &[Value], group: &Group) -> Option<Reply> {
                 let words = replica.as_array()?.iter().map(|word| word.as_str().map(bulk));
                 replicas.push(Reply::Array(words.collect::<Option<_>>()?));
             }
-            for node in group.replicas.iter().filter(|node| node.cell.health == Health::Online) {
+            for node in group
+                .replicas
+                .iter()
+                .filter(|node| node.cell.health == Health::Online)
+            {
                 let (host, port) = (host_of(&node.address), port_of(&node.address));
                 replicas.push(array([bulk(host), bulk(port), bulk(node.cell.offset.get())]));
             }
             return Some(array([bulk("master"), Reply::Int(*offset), array(replicas)]));
         }
-        [_, Value::Int(_), state, Value::Int(offset)] if has_other_master(group) => (state.as_str()?, *offset),
+        [_, Value::Int(_), state, Value::Int(offset)] if has_other_master(group) => {
+            (state.as_str()?, *offset)
+        }
         [Value::Int(_), Value::Array(_)] | [_, Value::Int(_), _, Value::Int(_)] => ("connect", -1),
         _ => return None,
     };
     let (host, port) = master_address(group);
-    Some(array([bulk("slave"), bulk(host), integer(port), bulk(state), Reply::Int(offset)]))
+    Some(array([
+        bulk("slave"),
+        bulk(host),
+        integer(port),
+        bulk(state),
+        Reply::Int(offset),
+    ]))
 }
 
 /// Adds the standbys after the replicas that are attached to the server itself. `more_fields` ends each new line.
@@ -84,14 +98,20 @@ fn master_info(text: &str, group: &Group, more_fields: &str) -> Option<String> {
             Health::Loading => "send_bulk",
             Health::Failed => continue,
         };
-        let (number, ip, port) = (attached + standbys.len(), host_of(&node.address), port_of(&node.address));
+        let (number, ip, port) = (
+            attached + standbys.len(),
+            host_of(&node.address),
+            port_of(&node.address),
+        );
         let (offset, lag) = (node.cell.offset.get(), node.cell.age.as_secs());
         standbys.push(format!(
             "slave{number}:ip={ip},port={port},state={state},offset={offset},lag={lag}{more_fields}\r\n"
         ));
     }
     let mut lines = Vec::from_iter(text.split_inclusive('\n').map(str::to_owned));
-    let count_at = lines.iter().position(|line| line.starts_with("connected_slaves:"))?;
+    let count_at = lines
+        .iter()
+        .position(|line| line.starts_with("connected_slaves:"))?;
     lines[count_at] = format!("connected_slaves:{}\r\n", attached + standbys.len());
     let listed = lines[count_at + 1..].iter();
     let listed = listed.take_while(|line| line.starts_with("slave") || line.starts_with("min_slaves_"));
@@ -105,7 +125,10 @@ fn replica_info(text: &str, group: &Group, is_server_master: bool) -> String {
     let (host, port) = master_address(group);
     let is_fed = parse_info(text.as_bytes()).get("master_link_status") == Some("up");
     let hides_link = is_fed && !has_other_master(group);
-    let silence = group.master.as_ref().map_or(0, |master| master.cell.age.as_secs());
+    let silence = group
+        .master
+        .as_ref()
+        .map_or(0, |master| master.cell.age.as_secs());
     String::from_iter(text.split_inclusive('\n').map(|line| {
         match line.split_once(':').map_or("", |(name, _)| name) {
             "role" if is_server_master => format!(

@@ -82,7 +82,12 @@ fn describe(routes: &Routes, frame: &str, port: PortKind) -> Option<String> {
 }
 
 fn answer(routes: &Routes, command: &str, frame: &str) -> Option<String> {
-    text(cluster::answer(&head(command), wire(frame).as_bytes(), routes, Plain))
+    text(cluster::answer(
+        &head(command),
+        wire(frame).as_bytes(),
+        routes,
+        Plain,
+    ))
 }
 
 fn replication_of(routes: &Routes, frame: &str) -> Option<String> {
@@ -139,7 +144,10 @@ fn shards_shows_both_ports_and_each_nodes_offset_and_health() {
     assert_eq!(describe(&dataset("a:1"), SERVER_SHARDS, Tls), expected);
     assert_eq!(answer(&dataset("b:1"), "CLUSTER SHARDS", SERVER_SHARDS), expected);
     let with_ids = describe(&dataset("a:1"), "*1|*4|$5|nodes|*0|$2|id|$1|x|", Tls).unwrap();
-    assert!(with_ids.ends_with(&(bulk("id") + &bulk(&id_of("d-2")))), "{with_ids}");
+    assert!(
+        with_ids.ends_with(&(bulk("id") + &bulk(&id_of("d-2")))),
+        "{with_ids}"
+    );
 }
 
 #[test]
@@ -154,7 +162,10 @@ fn info_counts_failures_and_fails_only_when_no_shard_serves() {
     let (mut routes, server) = (dataset("b:1"), bulk(SERVER_INFO));
     assert_eq!(describe(&dataset("a:1"), &server, Tls), expected("ok", 10, 2, 1));
     lose_leaders(&mut routes);
-    assert_eq!(answer(&routes, "CLUSTER INFO", &server), expected("fail", 0, 3, 2));
+    assert_eq!(
+        answer(&routes, "CLUSTER INFO", &server),
+        expected("fail", 0, 3, 2)
+    );
 }
 
 #[test]
@@ -171,10 +182,18 @@ fn questions_about_one_node_get_the_same_answer_at_a_master_and_a_standby() {
         let command = format!("CLUSTER {command}");
         let sent = marked(&head(&command)).unwrap_or(head(&command).args);
         let server = format!("-ERR Unknown node {}|", sent[2].escape_ascii());
-        assert_eq!(describe(&master, &server, Plain), Some(wire(expected)), "{command}");
+        assert_eq!(
+            describe(&master, &server, Plain),
+            Some(wire(expected)),
+            "{command}"
+        );
         // The second frame comes from the master's proxy.
         for frame in [server.as_str(), expected] {
-            assert_eq!(answer(&standby, &command, frame), Some(wire(expected)), "{command}");
+            assert_eq!(
+                answer(&standby, &command, frame),
+                Some(wire(expected)),
+                "{command}"
+            );
         }
     }
     let replicas = answer(&standby, "CLUSTER REPLICAS <a:2>", "*0|").unwrap();
@@ -186,7 +205,10 @@ fn questions_about_one_node_get_the_same_answer_at_a_master_and_a_standby() {
 fn the_servers_own_ids_and_links_are_hidden() {
     let (master, standby) = (dataset("a:1"), dataset("b:1"));
     assert_eq!(describe(&master, &bulk("server"), Plain), Some(bulk("<a:2>")));
-    assert_eq!(answer(&standby, "CLUSTER MYID", &bulk("<a:2>")), Some(bulk("<b:1>")));
+    assert_eq!(
+        answer(&standby, "CLUSTER MYID", &bulk("<a:2>")),
+        Some(bulk("<b:1>"))
+    );
     let links = format!("*1|%2|$4|node|$40|{STAND_IN}|$21|send-buffer-allocated|:0|");
     for (command, server, expected) in [
         ("CLUSTER MYSHARDID", bulk("its-shard"), bulk(&id_of("d-1"))),
@@ -207,7 +229,13 @@ fn refusals_and_data_stay_as_they_are() {
     assert_eq!(answer(&routes, "CLUSTER KEYSLOT k", ":1|"), None);
     assert_eq!(answer(&routes, "GET slots", SERVER_SLOTS), None);
     let list = wire("*3|$6|master|$1|1|$1|2|");
-    for frame in [bulk(""), bulk(STAND_IN), bulk("role:master|connected_slaves:0|"), list, wire("*0|")] {
+    for frame in [
+        bulk(""),
+        bulk(STAND_IN),
+        bulk("role:master|connected_slaves:0|"),
+        list,
+        wire("*0|"),
+    ] {
         assert_eq!(describe(&routes, &frame, Plain), None, "{frame}");
         assert_eq!(replication_of(&routes, &frame), None, "{frame}");
     }
@@ -217,12 +245,18 @@ fn refusals_and_data_stay_as_they_are() {
 fn this_cell_is_always_listed_and_never_flagged() {
     let nodes = |routes: &Routes| answer(routes, "CLUSTER NODES", &bulk("any")).unwrap();
     let mut routes = no_shards("b:1");
-    assert_eq!(nodes(&routes), bulk("<b:1> b:1@0 myself,slave - 0 0 0 connected\n"));
+    assert_eq!(
+        nodes(&routes),
+        bulk("<b:1> b:1@0 myself,slave - 0 0 0 connected\n")
+    );
     change(&mut routes, 1, Change::Create(Default::default()));
     begin(&mut routes, 1, 1, "b:1");
     change(&mut routes, 1, Change::Retire);
     routes.is_gone = true;
-    assert_eq!(nodes(&routes), bulk("<b:1> b:1@0 myself,master - 0 0 1 connected\n"));
+    assert_eq!(
+        nodes(&routes),
+        bulk("<b:1> b:1@0 myself,master - 0 0 1 connected\n")
+    );
     assert!(nodes(&dataset("d:1")).contains(&wire("myself,slave <a:2> 0 0 1 connected\n")));
 }
 
@@ -259,7 +293,10 @@ fn a_standby_names_its_master_and_has_a_link_only_while_that_serves() {
     let (mut routes, role) = (dataset("b:1"), "*5|$5|slave|$6|replay|:9|$9|connected|:40|");
     let down = Some(wire("*5|$5|slave|$1|a|:1|$7|connect|:-1|"));
     let linked = REPLICA_INFO.replace("replay|master_port:9", "a|master_port:1");
-    assert_eq!(replication_of(&routes, role), Some(wire("*5|$5|slave|$1|a|:1|$9|connected|:40|")));
+    assert_eq!(
+        replication_of(&routes, role),
+        Some(wire("*5|$5|slave|$1|a|:1|$9|connected|:40|"))
+    );
     assert_eq!(replication_of(&routes, &bulk(REPLICA_INFO)), Some(bulk(&linked)));
 
     // The server is not demoted yet.
@@ -272,5 +309,8 @@ fn a_standby_names_its_master_and_has_a_link_only_while_that_serves() {
     let unlinked = linked.replace(":up", ":down");
     let unlinked = unlinked.replace("ago:1|", "ago:-1|master_link_down_since_seconds:0|");
     assert_eq!(replication_of(&routes, role), down);
-    assert_eq!(replication_of(&routes, &bulk(REPLICA_INFO)), Some(bulk(&unlinked)));
+    assert_eq!(
+        replication_of(&routes, &bulk(REPLICA_INFO)),
+        Some(bulk(&unlinked))
+    );
 }

@@ -42,7 +42,10 @@ pub(super) struct Reads {
 impl Reads {
     /// Leaves the first query that meets `condition`, and all later ones, to the master.
     pub(super) fn end_at(&mut self, condition: impl Fn(&Query) -> bool) {
-        self.end = self.queries[..self.end].iter().position(condition).unwrap_or(self.end);
+        self.end = self.queries[..self.end]
+            .iter()
+            .position(condition)
+            .unwrap_or(self.end);
         self.replies.truncate(self.end);
     }
 }
@@ -59,7 +62,10 @@ pub(super) async fn run(jobs: &mut [Job], may_probe: bool, now: BootTime) {
         for reads in jobs.iter_mut().map(|job| &mut job.reads) {
             if !may_probe || reads.server.refuses_probes {
                 let done = reads.replies.len();
-                reads.end = reads.queries[done..reads.end].iter().position(is_probed).map_or(reads.end, |at| done + at);
+                reads.end = reads.queries[done..reads.end]
+                    .iter()
+                    .position(is_probed)
+                    .map_or(reads.end, |at| done + at);
             }
         }
         let carriers = choose_carriers(jobs, now);
@@ -96,15 +102,31 @@ fn choose_carriers(jobs: &[Job], now: BootTime) -> Vec<(usize, usize)> {
     let due = reads.filter(|(_, reads)| reads.replies.len() < reads.end);
     Vec::from_iter(due.map(|(job, reads)| {
         let is_alone = now.since(reads.server.used_at) >= UNUSED_MAX || reads.server.link.is_closed;
-        (job, if is_alone { job } else { *carriers.entry(&reads.server.identity).or_insert(job) })
+        (
+            job,
+            if is_alone {
+                job
+            } else {
+                *carriers.entry(&reads.server.identity).or_insert(job)
+            },
+        )
     }))
 }
 
 /// Reads the replies for `job` from the link of `carrier`.
-async fn receive(jobs: &mut [Job], (job, carrier): (usize, usize), is_probed: impl Fn(&Query) -> bool, bytes_left: &mut usize) {
+async fn receive(
+    jobs: &mut [Job],
+    (job, carrier): (usize, usize),
+    is_probed: impl Fn(&Query) -> bool,
+    bytes_left: &mut usize,
+) {
     for at in jobs[job].reads.replies.len()..jobs[job].reads.end {
         let query = &jobs[job].reads.queries[at];
-        let (probe, transaction, kind) = (is_probed(query).then(|| probe_length(&query.keys)), query.transaction, query.kind);
+        let (probe, transaction, kind) = (
+            is_probed(query).then(|| probe_length(&query.keys)),
+            query.transaction,
+            query.kind,
+        );
         let server = &mut jobs[carrier].reads.server;
         let reply = match probe {
             Some(length) => receive_probed(server, transaction, length).await,
@@ -129,7 +151,11 @@ async fn receive(jobs: &mut [Job], (job, carrier): (usize, usize), is_probed: im
 }
 
 /// Returns the reply to a read with a probe of `probe_length` commands, or `None` if the master must answer.
-async fn receive_probed(server: &mut ServerLink, transaction: Option<usize>, probe_length: usize) -> io::Result<Option<Bytes>> {
+async fn receive_probed(
+    server: &mut ServerLink,
+    transaction: Option<usize>,
+    probe_length: usize,
+) -> io::Result<Option<Bytes>> {
     let command_count = transaction.unwrap_or(1);
     let (mut refuses_read, mut refuses_probe) = (false, false);
     for at in 0..=command_count + probe_length {
@@ -140,13 +166,20 @@ async fn receive_probed(server: &mut ServerLink, transaction: Option<usize>, pro
         }
     }
     server.refuses_probes |= refuses_probe && !refuses_read;
-    Ok(match (decode_probed(&server.link.frame().await?, command_count), transaction) {
-        (Some(Probed::Stands(reply)), None) => Some(reply),
-        (Some(Probed::Stands(replies)), Some(count)) => Some([format!("*{count}\r\n").as_bytes(), &replies].concat().into()),
-        (Some(Probed::Hidden), _) => {
-            simulation::reached("a standby's clock hides a key");
-            None
-        }
-        (None, _) => None,
-    })
+    Ok(
+        match (
+            decode_probed(&server.link.frame().await?, command_count),
+            transaction,
+        ) {
+            (Some(Probed::Stands(reply)), None) => Some(reply),
+            (Some(Probed::Stands(replies)), Some(count)) => {
+                Some([format!("*{count}\r\n").as_bytes(), &replies].concat().into())
+            }
+            (Some(Probed::Hidden), _) => {
+                simulation::reached("a standby's clock hides a key");
+                None
+            }
+            (None, _) => None,
+        },
+    )
 }

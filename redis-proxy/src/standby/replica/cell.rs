@@ -2,16 +2,16 @@
 
 use super::commands::Commands;
 use super::rounds::Rounds;
-use crate::accept::thread_state::Options;
 use crate::accept::client_limit::ClientLimit;
+use crate::accept::thread_state::Options;
 use crate::context::CellContext;
 use crate::settings::apply::{ApplyStatus, applied_on};
 use crate::shard::ShardCell;
 use crate::standby::own_server::connect_as_proxy;
-use crate::standby::{CellStatus, relay};
 use crate::standby::serving_cell::WriterLocation;
-use crate::watched::wait_until;
+use crate::standby::{CellStatus, relay};
 use crate::upstream::{Control, fetch_command_table};
+use crate::watched::wait_until;
 use redoubt_env::planted;
 use redoubt_resp::info::{Flavor, ServerInfo};
 use redoubt_resp::reply::Value;
@@ -75,14 +75,17 @@ impl ReplicaCell {
 
     /// Returns how many reads this cell has answered, how many the master has answered, and the number of rounds.
     pub(crate) fn counts(&self) -> [u64; 3] {
-        let [here, at_master] = [&self.reads_here, &self.reads_at_master].map(|count| count.load(Ordering::Relaxed));
+        let [here, at_master] =
+            [&self.reads_here, &self.reads_at_master].map(|count| count.load(Ordering::Relaxed));
         [here, at_master, self.rounds.begun()]
     }
 
     /// Waits until it is clear that this cell is not about to serve as the master.
     pub(crate) async fn wait_until_standby(&self) {
         let is_standby = |location: &WriterLocation| {
-            self.status.is_read_replica || location.is_journal_gone() || location.other_serving_cell().is_some()
+            self.status.is_read_replica
+                || location.is_journal_gone()
+                || location.other_serving_cell().is_some()
         };
         wait_until(&mut self.status.writer_location.clone(), is_standby).await;
     }
@@ -98,7 +101,10 @@ impl ReplicaCell {
 
     /// Returns the server's process and commands, if the last inspection has found a replica whose data can be used.
     pub(super) fn fit_server(&self) -> Option<(RunId, Arc<ServerCommands>)> {
-        let (seen, known) = (self.status.server.borrow(), self.server_commands.borrow().clone()?);
+        let (seen, known) = (
+            self.status.server.borrow(),
+            self.server_commands.borrow().clone()?,
+        );
         let run_id = known.run_id.filter(|_| known.run_id == seen.run_id)?;
         (seen.is_fed && seen.unfit.is_empty()).then_some((run_id, known))
     }
@@ -110,13 +116,18 @@ impl ReplicaCell {
 
     /// Waits a moment for the process `run_id` to get this revision of the users and parameters, and returns whether it has.
     pub(super) async fn has_settings(&self, run_id: RunId, revision: u64) -> bool {
-        let is_current = |status: &ApplyStatus| applied_on(status, run_id).is_some_and(|it| it.revision >= revision);
+        let is_current =
+            |status: &ApplyStatus| applied_on(status, run_id).is_some_and(|it| it.revision >= revision);
         if is_current(&self.status.settings.borrow()) {
             return true;
         }
         let mut statuses = self.status.settings.clone();
         let applied = async { statuses.wait_for(is_current).await.is_ok() };
-        self.context.env.timeout(CATCH_UP_MAX, applied).await.unwrap_or(false)
+        self.context
+            .env
+            .timeout(CATCH_UP_MAX, applied)
+            .await
+            .unwrap_or(false)
     }
 
     /// Whether the process `run_id` has every change of a user that was acknowledged before this call (H32).
@@ -167,7 +178,10 @@ impl ReplicaCell {
             let master = location.borrow().other_serving_cell();
             let master = master.ok_or(io::ErrorKind::NotConnected)?;
             let connecting = relay::connect_to_cell(env, &self.options, location, "", &master);
-            let (conn, _) = env.timeout(PROVE_DEADLINE, connecting).await.map_err(io::Error::other)??;
+            let (conn, _) = env
+                .timeout(PROVE_DEADLINE, connecting)
+                .await
+                .map_err(io::Error::other)??;
             Ok::<_, io::Error>(Control::over(env, conn).with_login_of(&self.context.upstream))
         };
         let reply = fetch_command_table(&mut connect().await?, connect()).await?;

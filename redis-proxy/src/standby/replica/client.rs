@@ -89,9 +89,12 @@ impl Client {
             self.output = BytesMut::new();
         }
         let buffered = (self.input.len() + self.output.len(), self.has_output());
-        self.charge.set_bytes(buffered, self.largest, &self.env, || cx.waker().clone());
+        self.charge
+            .set_bytes(buffered, self.largest, &self.env, || cx.waker().clone());
         match self.charge.is_evicted() {
-            true => Err(io::Error::other("the unread replies of all clients exceed --reply-bytes-max")),
+            true => Err(io::Error::other(
+                "the unread replies of all clients exceed --reply-bytes-max",
+            )),
             false => Ok(()),
         }
     }

@@ -103,12 +103,20 @@ fn class_of(command: &Command<'_>, keys: KeyPositions) -> Class {
     let (name, subcommand) = command.name.split_once('|').unwrap_or((&command.name, ""));
     match (name, subcommand) {
         ("auth" | "hello" | "select" | "readonly" | "readwrite", _) => Class::Identity,
-        ("multi" | "exec" | "discard" | "unwatch" | "asking" | "quit" | "reset", _) | ("client", "reply") => Class::State,
+        ("multi" | "exec" | "discard" | "unwatch" | "asking" | "quit" | "reset", _) | ("client", "reply") => {
+            Class::State
+        }
         ("client", "tracking" | "trackinginfo" | "caching" | "getredir") => Class::Tracking,
-        ("dbsize", _) | ("cluster", "countkeysinslot" | "getkeysinslot") | ("function", "list" | "dump") => Class::KeylessRead,
+        ("dbsize", _) | ("cluster", "countkeysinslot" | "getkeysinslot") | ("function", "list" | "dump") => {
+            Class::KeylessRead
+        }
         ("ping" | "echo" | "time" | "command" | "cluster", _)
-        | ("client", "setname" | "setinfo" | "getname" | "id" | "info" | "capa" | "no-evict" | "no-touch") => Class::AnyServer,
-        ("subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe", _) => Class::Subscription,
+        | ("client", "setname" | "setinfo" | "getname" | "id" | "info" | "capa" | "no-evict" | "no-touch") => {
+            Class::AnyServer
+        }
+        ("subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe", _) => {
+            Class::Subscription
+        }
         ("publish" | "spublish" | "script", _) | ("function", "kill") => Class::Change,
         ("eval" | "evalsha" | "fcall", _) => Class::Script,
         ("eval_ro" | "evalsha_ro" | "fcall_ro", _) => Class::Read,
@@ -123,7 +131,10 @@ fn class_of(command: &Command<'_>, keys: KeyPositions) -> Class {
 
 /// Returns an argument for an error's line.
 fn quoted(arg: &[u8]) -> String {
-    format!("'{:.128}'", String::from_utf8_lossy(arg).replace(['\r', '\n'], " "))
+    format!(
+        "'{:.128}'",
+        String::from_utf8_lossy(arg).replace(['\r', '\n'], " ")
+    )
 }
 
 impl Commands {
@@ -159,12 +170,19 @@ impl Commands {
 
     /// Returns the command's entry, or the line with which a server would refuse it.
     fn find(&self, head: &RequestHead) -> Result<Entry, String> {
-        let entry = self.entries.get(head.name(), head.args.get(1).map(|word| &word[..]));
+        let entry = self
+            .entries
+            .get(head.name(), head.args.get(1).map(|word| &word[..]));
         let container = || self.containers.get(head.name(), None);
         let name = || quoted(head.name());
         let count = head.arg_count as i64;
         match entry.or_else(|| container().filter(|_| count == 1)) {
-            Some(entry) if entry.is_allowed && (count == entry.arity || (entry.arity < 0 && count >= -entry.arity)) => Ok(entry),
+            Some(entry)
+                if entry.is_allowed
+                    && (count == entry.arity || (entry.arity < 0 && count >= -entry.arity)) =>
+            {
+                Ok(entry)
+            }
             Some(entry) if entry.is_allowed => {
                 let words = if container().is_some() { 2 } else { 1 };
                 let name = quoted(&head.args[..words.min(head.args.len())].join(&b'|')).to_ascii_lowercase();
@@ -173,11 +191,17 @@ impl Commands {
             _ if !self.is_shard => Err(refusal(head)),
             _ if container().is_some() => {
                 let name = name().trim_matches('\'').to_ascii_uppercase();
-                Err(format!("-ERR unknown subcommand {}. Try {name} HELP.", quoted(head.arg(1))))
+                Err(format!(
+                    "-ERR unknown subcommand {}. Try {name} HELP.",
+                    quoted(head.arg(1))
+                ))
             }
             _ => {
                 let args = String::from_iter(head.args.iter().skip(1).take(8).map(|arg| quoted(arg) + " "));
-                Err(format!("-ERR unknown command {}, with args beginning with: {args}", name()))
+                Err(format!(
+                    "-ERR unknown command {}, with args beginning with: {args}",
+                    name()
+                ))
             }
         }
     }
@@ -201,7 +225,11 @@ impl Commands {
         let mut bytes = match (slot, entry.class, &request.bytes) {
             (Some(slot), class, _) if class != Class::Read || !is_readonly => return Route::Redirect(slot),
             (_, Class::Write, _) => return Route::Reply(READONLY.to_owned()),
-            (_, _, None) => return Route::Reply("-ERR this command is too large for a replica: send it to the master".to_owned()),
+            (_, _, None) => {
+                return Route::Reply(
+                    "-ERR this command is too large for a replica: send it to the master".to_owned(),
+                );
+            }
             (_, _, Some(bytes)) => bytes.clone(),
         };
         let kind = match entry.class {
@@ -213,11 +241,14 @@ impl Commands {
                 QueryKind::MasterRead
             }
             Class::Change if head.is(0, "script") && head.is(1, "debug") => {
-                return Route::Reply("-ERR a replica runs no debugger: send SCRIPT DEBUG to the master".to_owned());
+                return Route::Reply(
+                    "-ERR a replica runs no debugger: send SCRIPT DEBUG to the master".to_owned(),
+                );
             }
             Class::Change => QueryKind::Change,
             Class::OwnServer if !changed_by(head, || None).is_empty() => {
-                if head.is(0, "config") && head.args[2..].chunks(2).any(|pair| parameter(&pair[0]).is_none()) {
+                if head.is(0, "config") && head.args[2..].chunks(2).any(|pair| parameter(&pair[0]).is_none())
+                {
                     return Route::Reply(MIXED_PARAMETERS.to_owned());
                 }
                 QueryKind::Change
@@ -230,13 +261,24 @@ impl Commands {
             keys,
             slot,
             kind,
-            reads_fields: head.name().first().is_some_and(|letter| letter.eq_ignore_ascii_case(&b'h')),
+            reads_fields: head
+                .name()
+                .first()
+                .is_some_and(|letter| letter.eq_ignore_ascii_case(&b'h')),
         })
     }
 
     fn kind_of_read(&self, head: &RequestHead, entry: Entry, key_count: usize) -> QueryKind {
         /// The reads whose keys are counted, and which run no script.
-        const COUNTED: [&str; 7] = ["sintercard", "sunioncard", "sdiffcard", "zdiff", "zinter", "zintercard", "zunion"];
+        const COUNTED: [&str; 7] = [
+            "sintercard",
+            "sunioncard",
+            "sdiffcard",
+            "zdiff",
+            "zinter",
+            "zintercard",
+            "zunion",
+        ];
         let name = head.name();
         // A cursor is valid in one server only.
         let has_cursor = name[name.len().saturating_sub(4)..].eq_ignore_ascii_case(b"scan");

@@ -7,10 +7,11 @@ use super::cell::{ReplicaCell, ServerCommands};
 use super::client::Client;
 use super::commands::{Class, Route};
 use super::link::Link;
+use super::links::REMOVED;
 use super::queries::Queries;
 use super::requests::{Request, Requests};
 use super::transaction::{Execution, Transaction};
-use crate::accept::PortKind;
+use crate::accept::listeners::PortKind;
 use crate::rewrite::monitor::Monitor;
 use crate::shard::ClusterView;
 use crate::standby::stale_reads::IS_MASTER;
@@ -26,7 +27,6 @@ use tokio::sync::mpsc;
 /// How much the proxy keeps of a command that no server will get, and of any other command.
 const SMALL_REQUEST_BYTES_MAX: usize = 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
-const REMOVED: &str = "-CLUSTERDOWN this node's shard does not exist: ask another node of the cluster";
 
 /// One client.
 pub(super) struct Connection<'a> {
@@ -45,7 +45,13 @@ pub(super) struct Connection<'a> {
 }
 
 impl<'a> Connection<'a> {
-    pub(super) fn new(cell: &'a ReplicaCell, reader: mpsc::Sender<Job>, client: Client, peer: &'a str, port: PortKind) -> Self {
+    pub(super) fn new(
+        cell: &'a ReplicaCell,
+        reader: mpsc::Sender<Job>,
+        client: Client,
+        peer: &'a str,
+        port: PortKind,
+    ) -> Self {
         Connection {
             cell,
             queries: Queries::new(cell, reader, client, peer),
@@ -101,7 +107,9 @@ impl<'a> Connection<'a> {
             }
             if client.is_full() {
                 return Ok(());
-            } else if let Some(Poll::Ready(frame)) = links.master.as_mut().map(|master| master.poll_unrequested(cx)) {
+            } else if let Some(Poll::Ready(frame)) =
+                links.master.as_mut().map(|master| master.poll_unrequested(cx))
+            {
                 match frame {
                     Ok(frame) => {
                         links.subscriptions.record(&frame);
@@ -155,7 +163,12 @@ impl<'a> Connection<'a> {
     async fn wait_for_commands(&mut self) -> io::Result<Arc<ServerCommands>> {
         let mut tables = self.cell.server_commands.subscribe();
         let known = async { tables.wait_for(Option::is_some).await.ok()?.clone() };
-        let known = self.cell.context.env.timeout(self.cell.options.release_deadline, known).await;
+        let known = self
+            .cell
+            .context
+            .env
+            .timeout(self.cell.options.release_deadline, known)
+            .await;
         known.ok().flatten().ok_or_else(|| {
             let line = self.queries.unavailable();
             self.queries.client.reply_line(&line);
@@ -176,20 +189,31 @@ impl<'a> Connection<'a> {
             Box::pin(self.open_first_link()).await?;
         }
         let links = &self.queries.links;
-        let route = known.commands.route(&request, links.identity.is_readonly && !is_removed);
+        let route = known
+            .commands
+            .route(&request, links.identity.is_readonly && !is_removed);
         let is = |names: &[&str]| names.iter().any(|name| request.head.is(0, name));
         let is_subscriber = !links.identity.is_resp3 && !links.subscriptions.is_empty();
         let route = match route {
             Route::Redirect(slot) if is_removed => Route::Redirect(slot),
-            _ if is_removed => Route::Reply(REMOVED.to_owned()),
+            _ if is_removed => Route::Reply(format!("-{REMOVED}")),
             _ if links.needs_login && !is(&["auth", "hello", "quit", "reset"]) => {
                 Route::Reply("-NOAUTH Authentication required.".to_owned())
             }
-            _ if is_subscriber && is(&["ping"]) && request.head.arg_count <= 2 => Route::Other(Class::Subscription),
-            route if is_subscriber && route != Route::Other(Class::Subscription) && !is(&["quit", "reset"]) => {
+            _ if is_subscriber && is(&["ping"]) && request.head.arg_count <= 2 => {
+                Route::Other(Class::Subscription)
+            }
+            route
+                if is_subscriber && route != Route::Other(Class::Subscription) && !is(&["quit", "reset"]) =>
+            {
                 Route::Reply(format!(
                     "-ERR Can't execute '{:.64}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-                    request.head.name().to_ascii_lowercase().escape_ascii().to_string()
+                    request
+                        .head
+                        .name()
+                        .to_ascii_lowercase()
+                        .escape_ascii()
+                        .to_string()
                 ))
             }
             Route::Query(_) | Route::Other(Class::Subscription | Class::OwnServer)
@@ -197,13 +221,15 @@ impl<'a> Connection<'a> {
             {
                 Route::Reply(format!("-{IS_MASTER}"))
             }
-            route => match &mut self.transaction {
-                Some(transaction) if route != Route::Other(Class::State) || is(&["unwatch", "asking", "client"]) => {
-                    let reply = transaction.queue(request.clone(), route);
-                    return Box::pin(self.follow_route(request, reply)).await;
-                }
-                _ => route,
-            },
+            route => route,
+        };
+        let route = match &mut self.transaction {
+            Some(transaction)
+                if route != Route::Other(Class::State) || is(&["unwatch", "asking", "client"]) =>
+            {
+                transaction.queue(request.clone(), route)
+            }
+            _ => route,
         };
         match route {
             Route::Query(query) if !self.queries.client.is_muted => {
@@ -239,7 +265,11 @@ impl<'a> Connection<'a> {
         let name = head.name().to_ascii_lowercase();
         let line = match (&name[..], self.transaction.take()) {
             (b"multi", open) => {
-                let line = if open.is_some() { "-ERR MULTI calls can not be nested" } else { "+OK" };
+                let line = if open.is_some() {
+                    "-ERR MULTI calls can not be nested"
+                } else {
+                    "+OK"
+                };
                 self.transaction = Some(open.unwrap_or_default());
                 line
             }

@@ -37,7 +37,9 @@ impl Evidence {
             Evidence::NotNeeded => !is_error(reply),
             Evidence::AnyData => begins_with_data(reply),
             // A value that contains such a line only causes a needless probe.
-            Evidence::NoNil => reply.starts_with(b"*") && !reply.split_inclusive(|byte| *byte == b'\n').any(is_nil),
+            Evidence::NoNil => {
+                reply.starts_with(b"*") && !reply.split_inclusive(|byte| *byte == b'\n').any(is_nil)
+            }
             Evidence::Probe => false,
         }
     }
@@ -91,8 +93,13 @@ pub(super) fn decode_probed(reply: &Bytes, command_count: usize) -> Option<Probe
     let start = reply.strip_prefix(b"*")?.iter().position(|byte| *byte == b'\n')? + 2;
     let mut ends = vec![start];
     let mut scanner = ReplyScanner::new();
-    scanner.scan(&reply[start..], |frame| ends.push(start + frame.end)).ok()?;
-    let mut probe = ends.get(command_count..)?.windows(2).map(|pair| &reply[pair[0]..pair[1]]);
+    scanner
+        .scan(&reply[start..], |frame| ends.push(start + frame.end))
+        .ok()?;
+    let mut probe = ends
+        .get(command_count..)?
+        .windows(2)
+        .map(|pair| &reply[pair[0]..pair[1]]);
     let visible = probe.next().unwrap_or(b":0\r\n");
     let stored = probe.filter(|size| !is_nil(size)).count();
     Some(match visible == format!(":{stored}\r\n").as_bytes() {
@@ -114,7 +121,10 @@ mod tests {
             assert!(!Evidence::AnyData.is_in(&reply), "{}", reply.escape_ascii());
         }
         for data in ["$1|0|", ":10|", ",0|", "%1|$1|f|$0||", "*1|*2|$3|1-1|*0|"] {
-            assert!(Evidence::AnyData.is_in(data.replace('|', "\r\n").as_bytes()), "{data}");
+            assert!(
+                Evidence::AnyData.is_in(data.replace('|', "\r\n").as_bytes()),
+                "{data}"
+            );
         }
         let mget = |reply: &str| Evidence::NoNil.is_in(reply.replace('|', "\r\n").as_bytes());
         let replies = ["*2|$1|a|$0||", "*2|$1|a|$-1|", "*2|_|$1|a|", "-NOPERM|"];

@@ -47,7 +47,10 @@ impl Identity {
     pub(super) fn commands(&self) -> Vec<Bytes> {
         let hello = self.is_resp3.then(|| encode(&["HELLO", "3"]));
         let readonly = self.is_readonly.then(|| encode(&["READONLY"]));
-        [self.login.clone(), hello, self.select.clone(), readonly].into_iter().flatten().collect()
+        [self.login.clone(), hello, self.select.clone(), readonly]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 
@@ -59,10 +62,19 @@ mod tests {
     #[test]
     fn a_new_connection_gets_the_last_login_and_modes() {
         let mut identity = Identity::default();
-        for line in ["AUTH old", "SELECT 2", "hello 3 SETNAME auth AUTH app auth", "HELLO", "READONLY"] {
+        for line in [
+            "AUTH old",
+            "SELECT 2",
+            "hello 3 SETNAME auth AUTH app auth",
+            "HELLO",
+            "READONLY",
+        ] {
             identity.record(&Request::of(line).head);
         }
         let expected = ["AUTH app auth", "HELLO 3", "SELECT 2", "READONLY"];
-        assert_eq!(identity.commands(), expected.map(|line| Request::of(line).bytes.unwrap()));
+        assert_eq!(
+            identity.commands(),
+            expected.map(|line| Request::of(line).bytes.unwrap())
+        );
     }
 }

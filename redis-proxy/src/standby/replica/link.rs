@@ -2,6 +2,8 @@
 
 use super::expiry::is_error;
 use super::identity::Identity;
+use super::requests::encode;
+use crate::forward::shared::ClientNames;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_resp::reply::ReplyScanner;
@@ -39,6 +41,8 @@ pub(super) struct ServerLink {
     pub(super) settings_round: Option<u64>,
     /// When the server last got a command on this link.
     pub(super) used_at: BootTime,
+    /// Whether the link was opened without a quorum, so that it must carry no read. It still answers `PING` and `INFO`.
+    pub(super) is_provisional: bool,
     /// Whether replies are outstanding that nobody waits for.
     pub(super) is_out_of_step: bool,
     /// Whether the user lacks the rights for a probe.
@@ -71,7 +75,11 @@ impl Link {
 
     /// Polls for a frame that no command has asked for.
     pub(super) fn poll_unrequested(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
-        let read_bytes = if self.ended.is_some() { CLIENT_READ_BYTES_MIN } else { IDLE_READ_BYTES };
+        let read_bytes = if self.ended.is_some() {
+            CLIENT_READ_BYTES_MIN
+        } else {
+            IDLE_READ_BYTES
+        };
         self.poll_frame(cx, read_bytes)
     }
 
@@ -95,8 +103,12 @@ impl Link {
             if self.is_closed {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            self.input.reserve(self.scanned.clamp(read_bytes, CLIENT_READ_BYTES_MAX));
-            self.is_closed = match (pin!(self.conn.read_buf(&mut self.input)).poll(cx), &mut self.ended) {
+            self.input
+                .reserve(self.scanned.clamp(read_bytes, CLIENT_READ_BYTES_MAX));
+            self.is_closed = match (
+                pin!(self.conn.read_buf(&mut self.input)).poll(cx),
+                &mut self.ended,
+            ) {
                 (Poll::Ready(read), _) => !matches!(read, Ok(1..)),
                 (Poll::Pending, None) => return Poll::Pending,
                 (Poll::Pending, Some(ended)) => {
@@ -107,13 +119,20 @@ impl Link {
         }
     }
 
-    /// Gives a new connection the client's identity, and returns the server's verdict.
-    pub(super) async fn log_in(&mut self, identity: &Identity) -> io::Result<LoginResult> {
-        let commands = identity.commands();
-        self.send(&[&commands.concat()[..], b"*1\r\n$4\r\nPING\r\n"].concat()).await?;
+    /// Gives a new connection the client's identity and names, and returns the server's verdict.
+    pub(super) async fn log_in(
+        &mut self,
+        identity: &Identity,
+        names: &ClientNames,
+    ) -> io::Result<LoginResult> {
+        let mut commands = identity.commands();
+        let required = commands.len();
+        commands.extend(names.commands().iter().map(|command| encode(command)));
+        self.send(&[commands.concat(), encode(&["PING"]).into()].concat())
+            .await?;
         let mut is_refused = false;
-        for _ in &commands {
-            is_refused |= is_error(&self.frame().await?);
+        for at in 0..commands.len() {
+            is_refused |= is_error(&self.frame().await?) && at < required;
         }
         // A server checks the login before anything else.
         Ok(match self.frame().await?.starts_with(b"-NOAUTH") {

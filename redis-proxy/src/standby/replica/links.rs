@@ -8,6 +8,7 @@ use super::identity::Identity;
 use super::link::{Link, LoginResult, ServerLink};
 use super::subscriptions::Subscriptions;
 use crate::accept::incoming::TOO_MANY_CLIENTS;
+use crate::forward::shared::ClientNames;
 use crate::standby::own_server::connect_for_client;
 use crate::standby::relay;
 use redoubt_env::Retry;
@@ -19,6 +20,9 @@ use std::time::Duration;
 
 /// After the standby's server has failed or refused a client, the master serves that client for this long.
 const SERVER_PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) const REMOVED: &str =
+    "CLUSTERDOWN this node's shard does not exist: ask another node of the cluster";
 
 /// Why a client has no link to the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,7 @@ pub(super) struct Links<'a> {
     pub(super) server: Option<Box<ServerLink>>,
     pub(super) master: Option<Link>,
     pub(super) identity: Identity,
+    pub(super) names: ClientNames,
     /// Whether a server has said that the client must log in.
     pub(super) needs_login: bool,
     pub(super) subscriptions: Subscriptions,
@@ -53,6 +58,7 @@ impl<'a> Links<'a> {
             server: None,
             master: None,
             identity: Identity::default(),
+            names: ClientNames::default(),
             needs_login: false,
             subscriptions: Subscriptions::default(),
             is_tracking: false,
@@ -78,7 +84,9 @@ impl<'a> Links<'a> {
     pub(super) fn lose_master(&mut self) -> io::Result<()> {
         self.master = None;
         match self.is_listening() || (self.server.is_none() && self.identity.login.is_some()) {
-            true => Err(io::Error::other("the client's connection to the master has ended")),
+            true => Err(io::Error::other(
+                "the client's connection to the master has ended",
+            )),
             false => Ok(()),
         }
     }
@@ -89,16 +97,27 @@ impl<'a> Links<'a> {
     /// When the server has closed the link, or may have missed that the master has closed the user's connections (H32).
     pub(super) async fn open_server(&mut self) -> io::Result<bool> {
         let env = &self.cell.context.env;
-        self.server.take_if(|server| server.is_out_of_step && !server.link.is_closed);
+        let is_useless = |server: &ServerLink| {
+            server.is_out_of_step || (server.is_provisional && !self.cell.rounds.are_failing())
+        };
+        self.server
+            .take_if(|server| is_useless(server) && !server.link.is_closed);
         if let Some(server) = &self.server {
             let round = self.cell.settings_round(server.run_id);
-            return match server.link.is_closed || round.is_some_and(|round| Some(round) != server.settings_round) {
-                true => Err(io::Error::other("the client's connection to the server has ended")),
+            return match server.link.is_closed
+                || round.is_some_and(|round| Some(round) != server.settings_round)
+            {
+                true => Err(io::Error::other(
+                    "the client's connection to the server has ended",
+                )),
                 false => Ok(true),
             };
         }
         if env.now() >= self.server_due_at {
-            match env.timeout(PROVE_DEADLINE, Box::pin(self.connect_to_server())).await {
+            match env
+                .timeout(PROVE_DEADLINE, Box::pin(self.connect_to_server()))
+                .await
+            {
                 Ok(Ok(server)) => self.server = server,
                 _ => self.server_due_at = env.now().plus(SERVER_PAUSE),
             }
@@ -116,13 +135,20 @@ impl<'a> Links<'a> {
             Some(run_id) => cell.has_current_settings(run_id).await,
             None => false,
         };
-        let (true, Ok(permit)) = (has_users, Arc::clone(&cell.link_permits).try_acquire_owned()) else {
+        let settings_round = fit.and_then(|run_id| cell.settings_round(run_id));
+        let is_provisional = !has_users
+            && settings_round.is_some()
+            && cell.rounds.are_failing()
+            && self.identity.login.is_none();
+        let (true, Ok(permit)) = (
+            has_users || is_provisional,
+            Arc::clone(&cell.link_permits).try_acquire_owned(),
+        ) else {
             return Ok(None);
         };
-        let settings_round = fit.and_then(|run_id| cell.settings_round(run_id));
         let (conn, run_id) = connect_for_client(&cell.context).await?;
         let mut link = Link::new(conn, permit);
-        let login = link.log_in(&self.identity).await?;
+        let login = link.log_in(&self.identity, &self.names).await?;
         // The master has served this client without a login, which the server would not.
         let is_demoted = login == LoginResult::NeedsLogin && self.master.is_some() && !self.needs_login;
         if login == LoginResult::Refused || is_demoted || fit.is_some_and(|fit| fit != run_id) {
@@ -135,6 +161,7 @@ impl<'a> Links<'a> {
             run_id,
             settings_round: settings_round.or(cell.settings_round(run_id)),
             used_at: cell.context.env.now(),
+            is_provisional,
             is_out_of_step: false,
             refuses_probes: false,
         })))
@@ -144,7 +171,9 @@ impl<'a> Links<'a> {
     pub(super) async fn open_master(&mut self, until: BootTime) -> Result<(), NoMaster> {
         if self.master.is_none() {
             let env = &self.cell.context.env;
-            let connected = env.timeout(until.since(env.now()), Box::pin(self.connect_to_master())).await;
+            let connected = env
+                .timeout(until.since(env.now()), Box::pin(self.connect_to_master()))
+                .await;
             self.master = Some(connected.unwrap_or(Err(NoMaster::Unreachable))?);
         }
         Ok(())
@@ -153,7 +182,13 @@ impl<'a> Links<'a> {
     async fn connect_to_master(&mut self) -> Result<Link, NoMaster> {
         let cell = self.cell;
         let (env, location) = (&cell.context.env, &cell.status.writer_location);
-        let master = location.borrow().other_serving_cell().ok_or(NoMaster::Unreachable)?;
+        if cell.is_removed() {
+            return Err(NoMaster::Refused(REMOVED));
+        }
+        let master = location
+            .borrow()
+            .other_serving_cell()
+            .ok_or(NoMaster::Unreachable)?;
         let permit = Arc::clone(&cell.link_permits).try_acquire_owned();
         let permit = permit.map_err(|_| NoMaster::Refused(TOO_MANY_CLIENTS))?;
         let retry = self.retry.get_or_insert_with(|| env.retry());
@@ -163,8 +198,12 @@ impl<'a> Links<'a> {
             return Err(NoMaster::Refused(TOO_MANY_CLIENTS));
         }
         let mut link = Link::new((conn, early), permit);
-        link.ended = Some(Box::pin(relay::last_replies(env.clone(), location.clone(), master)));
-        match link.log_in(&self.identity).await {
+        link.ended = Some(Box::pin(relay::last_replies(
+            env.clone(),
+            location.clone(),
+            master,
+        )));
+        match link.log_in(&self.identity, &self.names).await {
             Err(_) => Err(NoMaster::Unreachable),
             Ok(LoginResult::Accepted) => Ok(link),
             Ok(LoginResult::NeedsLogin) if self.server.is_none() || self.needs_login => {

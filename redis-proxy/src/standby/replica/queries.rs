@@ -33,7 +33,12 @@ pub(super) struct Queries<'a> {
 }
 
 impl<'a> Queries<'a> {
-    pub(super) fn new(cell: &'a ReplicaCell, reader: mpsc::Sender<Job>, client: Client, peer: &'a str) -> Self {
+    pub(super) fn new(
+        cell: &'a ReplicaCell,
+        reader: mpsc::Sender<Job>,
+        client: Client,
+        peer: &'a str,
+    ) -> Self {
         Queries {
             cell,
             client,
@@ -49,12 +54,20 @@ impl<'a> Queries<'a> {
     }
 
     pub(super) fn deadline(&self) -> BootTime {
-        self.cell.context.env.now().plus(self.cell.options.release_deadline)
+        self.cell
+            .context
+            .env
+            .now()
+            .plus(self.cell.options.release_deadline)
     }
 
     /// Returns the error for a command that neither this cell nor a master can answer.
     pub(super) fn unavailable(&self) -> String {
-        let code = if self.cell.shard.is_some() { "CLUSTERDOWN" } else { "STALE" };
+        let code = if self.cell.shard.is_some() {
+            "CLUSTERDOWN"
+        } else {
+            "STALE"
+        };
         format!("-{code} this replica can't prove that it is current, and no master answers: try again")
     }
 
@@ -78,7 +91,11 @@ impl<'a> Queries<'a> {
                     Some(slot) => self.client.redirect(slot),
                     None => self.client.reply_line(&format!("-{error}")),
                 },
-                _ if cell.context.env.now() < until => self.client.during(false, cell.context.env.sleep(RETRY_PAUSE)).await?,
+                _ if cell.context.env.now() < until => {
+                    self.client
+                        .during(false, cell.context.env.sleep(RETRY_PAUSE))
+                        .await?
+                }
                 _ => {
                     let line = self.unavailable();
                     self.pending.drain(..).for_each(|_| self.client.reply_line(&line));
@@ -90,8 +107,15 @@ impl<'a> Queries<'a> {
 
     /// Lets the reader answer the first queries. Returns `false` if the master must answer the next one.
     async fn read_here(&mut self) -> io::Result<bool> {
-        let count = self.pending.iter().take_while(|query| matches!(query.kind, QueryKind::Read(_))).count();
-        let is_possible = count > 0 && !self.links.is_tracking && self.links.open_server().await? && !self.links.needs_login;
+        let count = self
+            .pending
+            .iter()
+            .take_while(|query| matches!(query.kind, QueryKind::Read(_)))
+            .count();
+        let is_possible = count > 0
+            && !self.links.is_tracking
+            && self.links.open_server().await?
+            && !self.links.needs_login;
         let Some(server) = self.links.server.take_if(|_| is_possible) else {
             return Ok(false);
         };
@@ -107,8 +131,15 @@ impl<'a> Queries<'a> {
             },
             done,
         };
-        self.reader.send(job).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-        let reads = self.client.during(false, result).await?.map_err(io::Error::other)?;
+        self.reader
+            .send(job)
+            .await
+            .map_err(|_| io::ErrorKind::BrokenPipe)?;
+        let reads = self
+            .client
+            .during(false, result)
+            .await?
+            .map_err(io::Error::other)?;
         let answered = reads.replies.len();
         (self.links.server, self.pending) = (Some(reads.server), reads.queries);
         self.pending.drain(..answered);
@@ -159,8 +190,14 @@ impl<'a> Queries<'a> {
         self.pending.drain(..answered);
         self.adapt_window(answered, bytes);
         // A blocked read with the id `$` would miss the entries that come before its repetition.
-        match self.pending.iter().any(|query| matches!(query.kind, QueryKind::Change | QueryKind::BlockingRead)) {
-            true => Err(io::Error::other("the master has not answered a command that can't be repeated")),
+        match self
+            .pending
+            .iter()
+            .any(|query| matches!(query.kind, QueryKind::Change | QueryKind::BlockingRead))
+        {
+            true => Err(io::Error::other(
+                "the master has not answered a command that can't be repeated",
+            )),
             false => Ok(is_linked),
         }
     }
@@ -168,7 +205,11 @@ impl<'a> Queries<'a> {
     /// Returns `false` if the link to the master has failed.
     pub(super) async fn send_to_master(&mut self, commands: &[u8]) -> io::Result<bool> {
         if let Some(master) = &mut self.links.master {
-            let sending = self.cell.context.env.timeout(self.cell.options.release_deadline, master.send(commands));
+            let sending = self
+                .cell
+                .context
+                .env
+                .timeout(self.cell.options.release_deadline, master.send(commands));
             if !matches!(self.client.during(false, sending).await?, Ok(Ok(()))) {
                 self.links.lose_master()?;
             }

@@ -47,7 +47,9 @@ impl Reader {
             let mut jobs = Vec::new();
             for mut job in waiting.extract_if(.., |job| job.round <= round.number) {
                 match job.awaited_revision.take() {
-                    Some(revision) if round.tail.is_some_and(|tail| tail.shard_revision == revision) => finish(job),
+                    Some(revision) if round.tail.is_some_and(|tail| tail.shard_revision == revision) => {
+                        finish(job)
+                    }
                     awaited => {
                         if awaited.is_some() && round.tail.is_some() {
                             simulation::reached("a slot record changes during a standby's read");
@@ -85,7 +87,9 @@ impl Reader {
             Some(shard) => Some(shard.readable_slots(tail, CATCH_UP_MAX).await?),
             None => None,
         };
-        cell.has_settings(run_id, tail.settings_revision).await.then_some(())?;
+        cell.has_settings(run_id, tail.settings_revision)
+            .await
+            .then_some(())?;
         let reads_fields = |job: &Job| job.reads.queries.iter().any(|query| query.reads_fields);
         let checks_fields = known.commands.has_field_deadlines() && jobs.iter().any(reads_fields);
         let before = self.server.catch_up(cell, run_id, tail, checks_fields).await?;
@@ -93,9 +97,13 @@ impl Reader {
         let hides_no_field = !checks_fields || before.hid_no_field_since(&before);
         let login = (run_id, cell.settings_round(run_id));
         for reads in jobs.iter_mut().map(|job| &mut job.reads) {
-            let is_outdated = (reads.server.run_id, reads.server.settings_round) != login;
+            let is_outdated =
+                (reads.server.run_id, reads.server.settings_round) != login || reads.server.is_provisional;
             reads.end_at(|query| {
-                let is_foreign = query.slot.zip(slots.as_ref()).is_some_and(|(slot, slots)| !slots.contains(slot));
+                let is_foreign = query
+                    .slot
+                    .zip(slots.as_ref())
+                    .is_some_and(|(slot, slots)| !slots.contains(slot));
                 is_outdated || is_foreign || (query.reads_fields && !hides_no_field)
             });
         }
@@ -104,9 +112,11 @@ impl Reader {
 
         let after = self.server.sample(cell, run_id, checks_fields).await?;
         if checks_fields && !after.hid_no_field_since(&before) {
-            jobs.iter_mut().for_each(|job| job.reads.end_at(|query| query.reads_fields));
+            jobs.iter_mut()
+                .for_each(|job| job.reads.end_at(|query| query.reads_fields));
         }
-        let may_have_moved = slots.is_some() && after.offset > tail.tail && !planted::on("s22_no_second_round");
+        let may_have_moved =
+            slots.is_some() && after.offset > tail.tail && !planted::on("s22_no_second_round");
         after.continues(&before).then_some(match may_have_moved {
             true => Outcome::NeedsRevision(tail.shard_revision),
             false => Outcome::Current,

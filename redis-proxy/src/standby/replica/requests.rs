@@ -29,14 +29,21 @@ impl Request {
             false => RequestHead::whole(&bytes).unwrap_or(head),
         };
         // A server could split an inline command differently.
-        let bytes = Some(if bytes.starts_with(b"*") { bytes } else { encode(&head.args) });
+        let bytes = Some(if bytes.starts_with(b"*") {
+            bytes
+        } else {
+            encode(&head.args)
+        });
         Request { head, bytes }
     }
 
     #[cfg(test)]
     pub(super) fn of(line: &str) -> Self {
         let mut input = BytesMut::from(format!("{line}\r\n").as_str());
-        Requests::default().next(&mut input, |_| usize::MAX).unwrap().unwrap()
+        Requests::default()
+            .next(&mut input, |_| usize::MAX)
+            .unwrap()
+            .unwrap()
     }
 }
 
@@ -60,7 +67,9 @@ impl Requests {
         while let Some(event) = self.scanner.next(input)? {
             match (event, self.head.take()) {
                 (RequestEvent::Head(head), _) => (self.head, self.is_too_large) = (Some(head), false),
-                (RequestEvent::Body { bytes, last: true }, Some(head)) if self.body.is_empty() && !self.is_too_large => {
+                (RequestEvent::Body { bytes, last: true }, Some(head))
+                    if self.body.is_empty() && !self.is_too_large =>
+                {
                     return Ok(Some(Request::new(head, bytes)));
                 }
                 (RequestEvent::Body { bytes, last }, Some(head)) => {
@@ -72,7 +81,9 @@ impl Requests {
                     match (last, self.is_too_large) {
                         (false, _) => self.head = Some(head),
                         (true, true) => return Ok(Some(Request { head, bytes: None })),
-                        (true, false) => return Ok(Some(Request::new(head, std::mem::take(&mut self.body).freeze()))),
+                        (true, false) => {
+                            return Ok(Some(Request::new(head, std::mem::take(&mut self.body).freeze())));
+                        }
                     }
                 }
                 (RequestEvent::Body { .. }, None) => {}
@@ -89,12 +100,18 @@ mod tests {
     #[test]
     fn a_large_command_is_collected_or_dropped_whole() {
         let (key, value) = ("k".repeat(2000), "v".repeat(200_000));
-        let commands = [encode(&["MGET", &key, &value]), encode(&["SET", "k", &value]), "PING\r\n".into()];
+        let commands = [
+            encode(&["MGET", &key, &value]),
+            encode(&["SET", "k", &value]),
+            "PING\r\n".into(),
+        ];
         let (mut requests, mut input, mut found) = (Requests::default(), BytesMut::new(), Vec::new());
         for piece in commands.concat().chunks(10_000) {
             input.extend_from_slice(piece);
             let bytes_max = |head: &RequestHead| if head.is(0, "set") { 100_000 } else { usize::MAX };
-            found.extend(std::iter::from_fn(|| requests.next(&mut input, bytes_max).unwrap()));
+            found.extend(std::iter::from_fn(|| {
+                requests.next(&mut input, bytes_max).unwrap()
+            }));
         }
         let bytes = Vec::from_iter(found.iter().map(|request| request.bytes.clone()));
         assert_eq!(bytes, [Some(commands[0].clone()), None, Some(encode(&["PING"]))]);

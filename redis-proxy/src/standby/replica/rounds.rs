@@ -24,6 +24,12 @@ pub(super) struct Round {
     pub(super) tail: Option<ConfirmedTail>,
 }
 
+impl Round {
+    fn has_failed(&self) -> bool {
+        self.number > 0 && self.tail.is_none()
+    }
+}
+
 /// The rounds of one cell.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
@@ -51,11 +57,16 @@ impl Rounds {
         self.begun.load(SeqCst)
     }
 
+    pub(super) fn are_failing(&self) -> bool {
+        self.last.borrow().has_failed()
+    }
+
     /// Returns the round `number` or a later round. While rounds fail, returns a failure at once.
     pub(super) async fn wait_for(&self, number: u64) -> Round {
-        let has_failed = |round: &Round| round.number > 0 && round.tail.is_none();
         let mut rounds = self.last.subscribe();
-        let round = rounds.wait_for(|round| round.number >= number || has_failed(round)).await;
+        let round = rounds
+            .wait_for(|round| round.number >= number || round.has_failed())
+            .await;
         let round = round.map(|round| *round).unwrap_or_default();
         Round {
             number: round.number.max(number),
@@ -95,7 +106,11 @@ mod tests {
     #[test]
     fn a_read_never_joins_a_round_that_has_begun() {
         let rounds = Rounds::default();
-        assert_eq!(rounds.begin().now_or_never(), None, "an idle replica needs no round");
+        assert_eq!(
+            rounds.begin().now_or_never(),
+            None,
+            "an idle replica needs no round"
+        );
         assert_eq!([rounds.request(), rounds.request()], [1, 1]);
         assert_eq!(rounds.begin().now_or_never(), Some(1));
         assert_eq!([rounds.request(), rounds.request()], [2, 2]);
@@ -107,7 +122,10 @@ mod tests {
     #[test]
     fn no_read_waits_while_rounds_fail() {
         let rounds = Rounds::default();
-        rounds.last.send_replace(Round { number: 1, tail: None });
+        rounds.last.send_replace(Round {
+            number: 1,
+            tail: None,
+        });
         let round = rounds.wait_for(2).now_or_never().unwrap();
         assert_eq!((round.number, round.tail), (2, None));
     }

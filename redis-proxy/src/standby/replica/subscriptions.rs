@@ -20,7 +20,10 @@ impl Subscriptions {
 
     /// Returns how many confirmations the command gets, unless it fails.
     pub(super) fn confirmations_for(&self, head: &RequestHead) -> u64 {
-        match COMMANDS.iter().position(|[_, unsubscribe]| head.is(0, unsubscribe)) {
+        match COMMANDS
+            .iter()
+            .position(|[_, unsubscribe]| head.is(0, unsubscribe))
+        {
             Some(kind) if head.arg_count == 1 => self.0[kind].max(1),
             _ => head.arg_count as u64 - 1,
         }
@@ -32,7 +35,10 @@ impl Subscriptions {
         let name = lines.nth(2)?.strip_suffix(b"\r")?;
         let mut commands = COMMANDS.as_flattened().iter().enumerate();
         let (position, command) = commands.find(|(_, command)| command.as_bytes() == name)?;
-        let count: u64 = str::from_utf8(lines.next_back()?.strip_prefix(b":")?).ok()?.parse().ok()?;
+        let count: u64 = str::from_utf8(lines.next_back()?.strip_prefix(b":")?)
+            .ok()?
+            .parse()
+            .ok()?;
         // A server reports the sum of channels and patterns.
         let kind = position / 2;
         self.0[kind] = count.saturating_sub([self.0[1], self.0[0], 0][kind]);
@@ -52,12 +58,22 @@ mod tests {
             let frame = format!("*3\r\n${}\r\n{name}\r\n$1\r\nc\r\n{last}\r\n", name.len());
             let confirmed = subscriptions.record(frame.as_bytes());
             let expected = ["UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE a b c"].map(Request::of);
-            (confirmed, expected.map(|it| subscriptions.confirmations_for(&it.head)), subscriptions.is_empty())
+            (
+                confirmed,
+                expected.map(|it| subscriptions.confirmations_for(&it.head)),
+                subscriptions.is_empty(),
+            )
         };
         assert_eq!(record("psubscribe", ":1"), (Some("psubscribe"), [1, 1, 3], false));
         assert_eq!(record("subscribe", ":3"), (Some("subscribe"), [2, 1, 3], false));
         assert_eq!(record("message", "$2\r\n:0"), (None, [2, 1, 3], false));
-        assert_eq!(record("unsubscribe", ":1"), (Some("unsubscribe"), [1, 1, 3], false));
-        assert_eq!(record("punsubscribe", ":0"), (Some("punsubscribe"), [1, 1, 3], true));
+        assert_eq!(
+            record("unsubscribe", ":1"),
+            (Some("unsubscribe"), [1, 1, 3], false)
+        );
+        assert_eq!(
+            record("punsubscribe", ":0"),
+            (Some("punsubscribe"), [1, 1, 3], true)
+        );
     }
 }

@@ -33,7 +33,9 @@ impl Transaction {
     pub(super) fn queue(&mut self, request: Request, route: Route) -> Route {
         self.bytes += size_of::<(Request, Route)>() + request.bytes.as_ref().map_or(0, |bytes| bytes.len());
         let refusal = match route {
-            _ if self.bytes > BYTES_MAX => Route::Reply("-ERR this transaction is too large for a replica".to_owned()),
+            _ if self.bytes > BYTES_MAX => {
+                Route::Reply("-ERR this transaction is too large for a replica".to_owned())
+            }
             Route::Query(_) | Route::Other(Class::AnyServer | Class::OwnServer) => {
                 self.queued.push((request, route));
                 return Route::Reply("+QUEUED".to_owned());
@@ -48,7 +50,11 @@ impl Transaction {
     pub(super) fn execution(self) -> Execution {
         if self.has_failed {
             return Execution::Refuse(ABORTED);
-        } else if !self.queued.iter().any(|(_, route)| matches!(route, Route::Query(_))) {
+        } else if !self
+            .queued
+            .iter()
+            .any(|(_, route)| matches!(route, Route::Query(_)))
+        {
             return Execution::Each(self.queued);
         }
         let mut all = Query {
@@ -62,13 +68,20 @@ impl Transaction {
         let mut bytes = Vec::new();
         for (request, route) in self.queued {
             let Route::Query(query) = route else {
-                if !["ping", "echo", "time"].iter().any(|name| request.head.is(0, name)) {
+                if !["ping", "echo", "time"]
+                    .iter()
+                    .any(|name| request.head.is(0, name))
+                {
                     return Execution::Refuse(MIXED);
                 }
                 bytes.extend_from_slice(&request.bytes.unwrap_or_default());
                 continue;
             };
-            if all.slot.zip(query.slot).is_some_and(|(first, next)| first != next) {
+            if all
+                .slot
+                .zip(query.slot)
+                .is_some_and(|(first, next)| first != next)
+            {
                 return Execution::Refuse(CROSSSLOT);
             }
             all.kind = match (all.kind, query.kind) {
@@ -99,7 +112,9 @@ mod tests {
             transaction.queue(request, route);
         }
         match transaction.execution() {
-            Execution::Query(query) => format!("{:?} {:?} {}", query.kind, query.transaction, query.keys.len()),
+            Execution::Query(query) => {
+                format!("{:?} {:?} {}", query.kind, query.transaction, query.keys.len())
+            }
             Execution::Each(commands) => format!("each of {}", commands.len()),
             Execution::Refuse(line) => line.to_owned(),
         }

@@ -31,7 +31,8 @@ impl Sample {
     fn parse(text: &[u8], replay: &str, shows_fields: bool) -> Option<Sample> {
         let (info, replication) = (parse_info(text), parse_replication(text).ok()?);
         let master = format!("{}:{}", replication.master_host?, replication.master_port?);
-        let [input, stream] = ["total_net_repl_input_bytes", "slave_read_repl_offset"].map(|name| info.number(name));
+        let [input, stream] =
+            ["total_net_repl_input_bytes", "slave_read_repl_offset"].map(|name| info.number(name));
         (replication.role == Role::Replica && replication.link_up && master == replay).then_some(Sample {
             replid: replication.replid,
             offset: replication.offset,
@@ -46,7 +47,8 @@ impl Sample {
 
     /// Whether the server has only applied further bytes of its stream since the `earlier` sample.
     pub(super) fn continues(&self, earlier: &Sample) -> bool {
-        (self.replid, self.other_input) == (earlier.replid, earlier.other_input) && self.offset >= earlier.offset
+        (self.replid, self.other_input) == (earlier.replid, earlier.other_input)
+            && self.offset >= earlier.offset
     }
 
     /// Whether no field has had a deadline at any time since the `earlier` sample.
@@ -61,10 +63,13 @@ fn field_deadlines_set(text: &[u8]) -> Option<u64> {
     for (name, value) in parse_info(text).fields() {
         let (name, mut parts) = (str::from_utf8(name).ok()?, str::from_utf8(value).ok()?.split(','));
         let command = name.strip_prefix("cmdstat_").unwrap_or_default();
-        let changes_fields = command.starts_with('h') && (command.ends_with("expireat") || command.ends_with("ex"));
+        let changes_fields =
+            command.starts_with('h') && (command.ends_with("expireat") || command.ends_with("ex"));
         if changes_fields || command.starts_with("restore") {
             calls += parts.next()?.strip_prefix("calls=")?.parse::<u64>().ok()?;
-        } else if name.starts_with("db") && !parts.any(|part| matches!(part, "subexpiry=0" | "keys_with_volatile_items=0")) {
+        } else if name.starts_with("db")
+            && !parts.any(|part| matches!(part, "subexpiry=0" | "keys_with_volatile_items=0"))
+        {
             return None;
         }
     }
@@ -83,17 +88,36 @@ pub(super) struct ServerWatch {
 
 impl ServerWatch {
     /// Asks the process `run_id` for its state.
-    pub(super) async fn sample(&mut self, cell: &ReplicaCell, run_id: RunId, shows_fields: bool) -> Option<Sample> {
+    pub(super) async fn sample(
+        &mut self,
+        cell: &ReplicaCell,
+        run_id: RunId,
+        shows_fields: bool,
+    ) -> Option<Sample> {
         self.last = None;
         let (mut control, reached) = match self.control.take().filter(|(_, reached)| *reached == run_id) {
             Some(open) => open,
-            None => connect_as_proxy(&cell.context).await.map(|(control, server)| (control, server.run_id)).ok()?,
+            None => connect_as_proxy(&cell.context)
+                .await
+                .map(|(control, server)| (control, server.run_id))
+                .ok()?,
         };
         let command: &[&[u8]] = match shows_fields {
-            true => &[b"INFO", b"replication", b"stats", b"keyspace", b"commandstats", OWN],
+            true => &[
+                b"INFO",
+                b"replication",
+                b"stats",
+                b"keyspace",
+                b"commandstats",
+                OWN,
+            ],
             false => &[b"INFO", b"replication", b"stats", OWN],
         };
-        let reply = control.call(command, PROVE_DEADLINE).await.ok().filter(|_| reached == run_id)?;
+        let reply = control
+            .call(command, PROVE_DEADLINE)
+            .await
+            .ok()
+            .filter(|_| reached == run_id)?;
         self.control = Some((control, run_id));
         self.last = Sample::parse(reply.as_bytes()?, &cell.context.config.replay, shows_fields);
         self.last
@@ -107,8 +131,12 @@ impl ServerWatch {
         tail: &ConfirmedTail,
         shows_fields: bool,
     ) -> Option<Sample> {
-        let is_same_process = self.control.as_ref().is_some_and(|(_, reached)| *reached == run_id);
-        let is_enough = |last: &Sample| last.covers(tail) && (!shows_fields || last.field_deadlines_set.is_some());
+        let is_same_process = self
+            .control
+            .as_ref()
+            .is_some_and(|(_, reached)| *reached == run_id);
+        let is_enough =
+            |last: &Sample| last.covers(tail) && (!shows_fields || last.field_deadlines_set.is_some());
         if let Some(last) = self.last.filter(|last| is_same_process && is_enough(last)) {
             return Some(last);
         }
@@ -157,8 +185,14 @@ mod tests {
     fn a_field_that_has_a_deadline_only_between_two_samples_is_noticed() {
         let before = sample(1, 1, "db0:keys=1,subexpiry=0\ncmdstat_hpexpireat:calls=2,usec=1").unwrap();
         let is_safe = |more: &str| sample(1, 1, more).unwrap().hid_no_field_since(&before);
-        assert!(is_safe("db0:keys=1,keys_with_volatile_items=0\ncmdstat_hpexpireat:calls=2\ncmdstat_hexists:calls=9"));
-        assert!(!is_safe("db0:keys=1,subexpiry=0\ncmdstat_hpexpireat:calls=2\ncmdstat_hsetex:calls=1"));
-        assert!(!is_safe("db0:keys=1,subexpiry=0\ndb1:keys=1,subexpiry=1\ncmdstat_hpexpireat:calls=2"));
+        assert!(is_safe(
+            "db0:keys=1,keys_with_volatile_items=0\ncmdstat_hpexpireat:calls=2\ncmdstat_hexists:calls=9"
+        ));
+        assert!(!is_safe(
+            "db0:keys=1,subexpiry=0\ncmdstat_hpexpireat:calls=2\ncmdstat_hsetex:calls=1"
+        ));
+        assert!(!is_safe(
+            "db0:keys=1,subexpiry=0\ndb1:keys=1,subexpiry=1\ncmdstat_hpexpireat:calls=2"
+        ));
     }
 }

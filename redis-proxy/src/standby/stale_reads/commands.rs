@@ -66,8 +66,10 @@ impl Kind {
 /// Whether the port takes this command while its reads are current. The master then runs the scripts.
 pub(in crate::standby) fn is_allowed(command: &Command<'_>) -> bool {
     let name = &*command.name;
-    let is_listed = CONNECTION_COMMANDS.contains(&name) || STATUS_COMMANDS.contains(&name.split('|').next().unwrap_or(name));
-    let is_other = matches!(name, "readonly" | "readwrite" | "multi" | "exec" | "discard") || name.starts_with("command|");
+    let is_listed = CONNECTION_COMMANDS.contains(&name)
+        || STATUS_COMMANDS.contains(&name.split('|').next().unwrap_or(name));
+    let is_other = matches!(name, "readonly" | "readwrite" | "multi" | "exec" | "discard")
+        || name.starts_with("command|");
     is_listed || is_other || name.ends_with("subscribe") || command.has_any_flag(&["readonly"])
 }
 

@@ -11,9 +11,7 @@ use redoubt_env::net::Conn;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;
 use redoubt_security::limits::close_with;
-use redoubt_types::limits::{
-    CLIENT_READ_BYTES_MIN, RELEASE_DEADLINE, REQUEST_HOLD_BYTES_MAX,
-};
+use redoubt_types::limits::{CLIENT_READ_BYTES_MIN, RELEASE_DEADLINE, REQUEST_HOLD_BYTES_MAX};
 use redoubt_types::{BootTime, RunId};
 use std::future::pending;
 use std::io;

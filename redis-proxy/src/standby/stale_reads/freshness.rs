@@ -9,9 +9,9 @@
 //! client may subscribe until the server has caught up.
 
 use super::state::SharedState;
-use crate::standby::own_server::connect_as_proxy;
 use crate::context::CellContext;
 use crate::settings::apply::{WATCH_WAIT, applied_on};
+use crate::standby::own_server::connect_as_proxy;
 use crate::upstream::BARRIER;
 use redoubt_resp::info::{Role, parse_replication};
 use redoubt_resp::reply::Value;
@@ -35,7 +35,8 @@ const STATUS_EVERY: Duration = Duration::from_millis(50);
 const SUBSCRIBER_GRACE: Duration = Duration::from_secs(5);
 /// How much older than its data the server's users may be. A change usually arrives at once, but the proxy notices a silent leader late.
 const USERS_GRACE: Duration = WATCH_WAIT.saturating_mul(4);
-pub(in crate::standby) const IS_MASTER: &str = "STALE this cell's server is the master: connect to the proxy's main client port";
+pub(in crate::standby) const IS_MASTER: &str =
+    "STALE this cell's server is the master: connect to the proxy's main client port";
 
 pub(super) const LACKS_USERS: &str = "STALE this replica may lack a recent change of ACL users: try again";
 

@@ -269,7 +269,14 @@ fn describe_all(args: &[Bytes], is_brief: bool) -> Outcome {
     let listed = Vec::from_iter(COMMANDS.iter().filter(is_listed));
     let families = listed.chunk_by(|a, b| container_of(a).is_some() && container_of(a) == container_of(b));
     let described = families.map(|family| match container_of(family[0]) {
-        Some(name) => describe(name, -2, 0, 0, Vec::new(), family.iter().copied().map(plain).collect()),
+        Some(name) => describe(
+            name,
+            -2,
+            0,
+            0,
+            Vec::new(),
+            family.iter().copied().map(plain).collect(),
+        ),
         None => plain(family[0]),
     });
     Ok(Reply::Array(described.collect()))
@@ -282,7 +289,12 @@ fn script_keys() -> Reply {
             .iter()
             .flat_map(|(name, value)| [Reply::text(*name), Reply::Int(*value)]);
         let spec = Reply::Array(fields.collect());
-        Reply::Array(vec![Reply::text("type"), Reply::text(kind), Reply::text("spec"), spec])
+        Reply::Array(vec![
+            Reply::text("type"),
+            Reply::text(kind),
+            Reply::text("spec"),
+            spec,
+        ])
     };
     Reply::Array(vec![
         Reply::text("begin_search"),

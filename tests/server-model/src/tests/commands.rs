@@ -164,9 +164,17 @@ fn the_command_table_agrees_in_what_redoubt_reads() {
                     .any(|own| own.as_str() == Some(flag))
             };
             let flags: Vec<&str> = FLAGS.split(' ').filter(has).collect();
-            let specification = fields[8].as_array().unwrap().first().filter(|_| has(&"movablekeys"));
+            let specification = fields[8]
+                .as_array()
+                .unwrap()
+                .first()
+                .filter(|_| has(&"movablekeys"));
             let keys = specification.map(|it| ["begin_search", "find_keys"].map(|step| it.field(step)));
-            lines.push(format!("{:?} {flags:?} {:?} {keys:?}", &fields[..2], &fields[3..6]));
+            lines.push(format!(
+                "{:?} {flags:?} {:?} {keys:?}",
+                &fields[..2],
+                &fields[3..6]
+            ));
         }
         lines
     };

@@ -133,12 +133,13 @@ impl History {
 
     /// Records the reads of one pipeline, in their order.
     pub(crate) fn note_reads(&mut self, list: List, lasts: &[Option<&[u8]>], during: Range<Duration>) {
-        self.reads.extend(lasts.iter().enumerate().map(|(number, last)| Read {
-            list,
-            last: last.map(Token::parse),
-            is_pipelined: number > 0,
-            during: during.clone(),
-        }));
+        self.reads
+            .extend(lasts.iter().enumerate().map(|(number, last)| Read {
+                list,
+                last: last.map(Token::parse),
+                is_pipelined: number > 0,
+                during: during.clone(),
+            }));
     }
 
     pub(crate) fn note_message(&mut self, message: &[u8]) {

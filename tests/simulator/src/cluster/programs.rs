@@ -39,7 +39,8 @@ pub(crate) const SCRATCH_SERVER: ChildProgram = ChildProgram {
 };
 
 fn new_server(env: Env, pid: u32, args: &[String], is_brief: bool) -> Server {
-    let mut config = redoubt_server_model::Config::from_args(args, pid).expect("the model knows the arguments");
+    let mut config =
+        redoubt_server_model::Config::from_args(args, pid).expect("the model knows the arguments");
     config.is_brief = is_brief;
     Server::new(env, config)
 }
@@ -286,7 +287,10 @@ impl Cluster {
             (setup.standbys.forward, " --shard-standby forward"),
             (is_read_replica, " --takeover never"),
         ];
-        let more = String::from_iter(more.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)));
+        let more = String::from_iter(
+            more.into_iter()
+                .filter_map(|(is_given, flag)| is_given.then_some(flag)),
+        );
         let mut arguments = redoubt_proxy::config::Arguments::parse_from(words(&format!("{args}{more}")));
         arguments.config = redoubt_proxy::config::Config {
             cluster: setup.pins_cluster.then_some(journal.id),

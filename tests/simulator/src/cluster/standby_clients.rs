@@ -103,7 +103,8 @@ impl Prober {
     async fn extend_deadline(&mut self, key: &str) -> Option<()> {
         let (setup, random) = (&self.cluster.setup, &mut self.random);
         let millis = 4 * setup.commit_time().as_millis() as u64 + random.within(10..=50);
-        let mut up_to = |longest: Duration| Duration::from_micros(random.within(0..=longest.as_micros() as u64));
+        let mut up_to =
+            |longest: Duration| Duration::from_micros(random.within(0..=longest.as_micros() as u64));
         let (margin, stagger) = (
             up_to(setup.latency),
             up_to(setup.commit_time() + Duration::from_millis(1)),

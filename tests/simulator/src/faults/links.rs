@@ -18,7 +18,12 @@ impl Injection {
         self.change(links, change, undo).await;
     }
 
-    pub(super) async fn change(&self, links: Vec<(Host, Host)>, change: impl Fn(&mut Link), undo: impl Fn(&mut Link)) {
+    pub(super) async fn change(
+        &self,
+        links: Vec<(Host, Host)>,
+        change: impl Fn(&mut Link),
+        undo: impl Fn(&mut Link),
+    ) {
         links
             .iter()
             .for_each(|(from, to)| network::change_link(*from, *to, &change));

@@ -60,7 +60,11 @@ fn current_writers(cluster: &Cluster) -> Vec<&'static Writer> {
     for journal in cluster.journals.get() {
         if !writers.iter().any(|writer| writer.stays_in(journal)) {
             let key = || dataset.map_or("monitor".to_owned(), |dataset| dataset.fixed_key(journal));
-            let cells = journal.cells.get().into_iter().filter(|cell| !cell.is_read_replica);
+            let cells = journal
+                .cells
+                .get()
+                .into_iter()
+                .filter(|cell| !cell.is_read_replica);
             writers.extend(cells.map(|cell| Writer::new(vec![journal], cell, key())));
         }
     }

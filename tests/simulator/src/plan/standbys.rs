@@ -41,7 +41,10 @@ pub(super) fn adapt(seed: u64, focus: &[Focus], setup: &mut Setup, faults: &mut 
         true => &[Kind::Lag, Kind::Strand, Kind::PauseDuringMove],
         false => &[Kind::Lag, Kind::Strand],
     };
-    for fault in draw_faults(&mut random, setup, kinds).into_iter().take(ADDED_FAULTS_MAX) {
+    for fault in draw_faults(&mut random, setup, kinds)
+        .into_iter()
+        .take(ADDED_FAULTS_MAX)
+    {
         faults.push(Fault {
             number: faults.len(),
             journal: fault.journal.max(usize::from(setup.is_sharded)),

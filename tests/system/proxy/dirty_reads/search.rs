@@ -97,7 +97,10 @@ pub async fn hunt(plan: Plan) {
     let mut options = Options::default().restart("300ms").flags("proxy", &proxy);
     if plan.has_standby {
         // The standby's server takes the replica's place.
-        options = options.cells(2).replicas(0).arg("proxy", "--stale-reads-max-ms=0");
+        options = options
+            .cells(2)
+            .replicas(0)
+            .arg("proxy", "--stale-reads-max-ms=0");
     }
     let mut cluster = DevCluster::start(options.flags("master", &server).flags("replica", &server)).await;
     let state = Arc::new(SharedState::new());

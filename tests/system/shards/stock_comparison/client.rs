@@ -41,7 +41,9 @@ impl Client {
 
     /// Sends a command whose arguments are separated by spaces, and returns the next frame.
     pub(super) async fn ask(&mut self, line: &str) -> Reply {
-        self.conn.send(&Vec::from_iter(line.split(' ').map(str::as_bytes))).await;
+        self.conn
+            .send(&Vec::from_iter(line.split(' ').map(str::as_bytes)))
+            .await;
         self.read().await
     }
 

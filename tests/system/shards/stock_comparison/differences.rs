@@ -59,7 +59,8 @@ pub(super) struct Differences {
 impl Difference<'_> {
     fn position_in_known(&self) -> Option<usize> {
         let mut known = KNOWN.iter();
-        let position = known.position(|&(_, subject, ours)| self.subject.contains(subject) && self.ours.contains(ours));
+        let position =
+            known.position(|&(_, subject, ours)| self.subject.contains(subject) && self.ours.contains(ours));
         position.filter(|_| !self.stock.contains(SILENT))
     }
 }
@@ -83,7 +84,9 @@ fn differences_in([ours, stock]: &[Facts; 2]) -> Vec<Difference<'_>> {
 }
 
 pub(super) fn are_listed(facts: &[Facts; 2]) -> bool {
-    differences_in(facts).iter().all(|difference| difference.position_in_known().is_some())
+    differences_in(facts)
+        .iter()
+        .all(|difference| difference.position_in_known().is_some())
 }
 
 /// Returns the first column of the manual's table.
@@ -101,7 +104,12 @@ impl Differences {
                 self.seen.insert(position);
                 continue;
             }
-            let Difference { subject, place, ours, stock } = difference;
+            let Difference {
+                subject,
+                place,
+                ours,
+                stock,
+            } = difference;
             let text = format!("{subject}\n     ours {ours}\n    stock {stock}");
             let (steps, places) = self.unknown.entry(text).or_default();
             steps.insert(step);
@@ -121,7 +129,9 @@ impl Differences {
         let mut problems = self.describe_unknown();
         for (position, &(row, subject, ours)) in KNOWN.iter().enumerate() {
             if !self.seen.contains(&position) && probes.fits_server(subject) {
-                problems.push(format!("the row {row:?} lists {ours:?} for {subject:?}, which does not occur"));
+                problems.push(format!(
+                    "the row {row:?} lists {ours:?} for {subject:?}, which does not occur"
+                ));
             }
         }
         let known = BTreeSet::from_iter(KNOWN.iter().map(|&(row, _, _)| row).chain(ROWS_OF_OTHER_TESTS));

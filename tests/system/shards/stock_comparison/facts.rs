@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 pub(super) type Facts = BTreeMap<(String, String), String>;
 
 /// A field of `INFO` or `CLUSTER INFO` must exist, but may have any value, if its name contains one of these.
-const VARYING: [&str; 8] = ["offset", "replid", "backlog", "_sec", "attempts", "buffer", "epoch", "stats"];
+const VARYING: [&str; 8] = [
+    "offset", "replid", "backlog", "_sec", "attempts", "buffer", "epoch", "stats",
+];
 
 fn show(value: &Value) -> String {
     match value {
@@ -22,7 +24,9 @@ fn show(value: &Value) -> String {
         Value::Null => "nil".to_owned(),
         Value::Array(items) => format!("[{}]", Vec::from_iter(items.iter().map(show)).join(" ")),
         Value::Map(pairs) => {
-            let pairs = pairs.iter().map(|(name, value)| format!("{} {}", show(name), show(value)));
+            let pairs = pairs
+                .iter()
+                .map(|(name, value)| format!("{} {}", show(name), show(value)));
             format!("{{{}}}", Vec::from_iter(pairs).join(" "))
         }
     }
@@ -45,9 +49,13 @@ fn replace_words(text: &str, replacement: impl Fn(&str, &str) -> Option<&'static
 pub(super) fn with_names(text: &str, nodes: &[Node]) -> String {
     let named = replace_words(text, |previous, word| {
         // A slot can have the same number as a port, but it never follows the host or the word `port`.
-        let port = word.parse::<u16>().ok().filter(|_| matches!(previous, "1" | "port"));
+        let port = word
+            .parse::<u16>()
+            .ok()
+            .filter(|_| matches!(previous, "1" | "port"));
         // `redis-cli` shortens ids.
-        let is_named = |node: &&Node| port == Some(node.port) || (word.len() >= 8 && node.id.starts_with(word));
+        let is_named =
+            |node: &&Node| port == Some(node.port) || (word.len() >= 8 && node.id.starts_with(word));
         nodes.iter().find(is_named).map(|node| node.name)
     });
     named.replace("127.0.0.1", "host")
@@ -55,7 +63,9 @@ pub(super) fn with_names(text: &str, nodes: &[Node]) -> String {
 
 /// Replaces numbers, and the ids that belong to no node.
 fn masked(text: &str) -> String {
-    replace_words(text, |_, word| (word.len() == 40 || word.parse::<u64>().is_ok()).then_some("#"))
+    replace_words(text, |_, word| {
+        (word.len() == 40 || word.parse::<u64>().is_ok()).then_some("#")
+    })
 }
 
 /// Returns a whole reply with its RESP type.
@@ -76,7 +86,9 @@ pub(super) fn describe(probe: &str, replies: &[Reply], nodes: &[Node]) -> Vec<(S
     };
     let (kind, items) = (reply.kind.to_string(), reply.value.as_array().unwrap_or_default());
     let text = with_names(&show(&reply.value), nodes);
-    let is_about_dead_node = nodes.iter().any(|node| node.role == Role::Dead && probe.ends_with(node.name));
+    let is_about_dead_node = nodes
+        .iter()
+        .any(|node| node.role == Role::Dead && probe.ends_with(node.name));
     let (whole, mut parts) = match Vec::from_iter(probe.split(' '))[..] {
         ["ROLE"] | ["HELLO"] | ["CLUSTER", "MYSHARDID"] => (masked(&whole), Vec::new()),
         // A stock node's reports about a dead node expire, and gossip renews only some of them.
@@ -85,10 +97,18 @@ pub(super) fn describe(probe: &str, replies: &[Reply], nodes: &[Node]) -> Vec<(S
         ["INFO", _] | ["CLUSTER", "INFO"] => (kind, fields(&text)),
         ["CLUSTER", "NODES"] => (kind, node_lines(&text)),
         ["CLUSTER", "REPLICAS" | "SLAVES", _] => {
-            let lines = items.iter().map(|line| node_line(&with_names(&show(line), nodes)));
-            (format!("{kind}[{}]", Vec::from_iter(lines).join(", ")), Vec::new())
+            let lines = items
+                .iter()
+                .map(|line| node_line(&with_names(&show(line), nodes)));
+            (
+                format!("{kind}[{}]", Vec::from_iter(lines).join(", ")),
+                Vec::new(),
+            )
         }
-        ["CLUSTER", "SHARDS"] => (kind, Vec::from_iter(items.iter().flat_map(|it| shard_nodes(it, nodes)))),
+        ["CLUSTER", "SHARDS"] => (
+            kind,
+            Vec::from_iter(items.iter().flat_map(|it| shard_nodes(it, nodes))),
+        ),
         _ => (whole, Vec::new()),
     };
     parts.push((String::new(), whole));
@@ -114,7 +134,10 @@ fn node_lines(text: &str) -> Vec<(String, String)> {
     for line in text.lines() {
         let name = line.split(' ').next().unwrap_or_default();
         // A node that is listed twice must not look like one.
-        lines.entry(name.to_owned()).or_default().push_str(&node_line(line));
+        lines
+            .entry(name.to_owned())
+            .or_default()
+            .push_str(&node_line(line));
     }
     let bus_port = if text.contains("@0 ") { "0" } else { "#" };
     lines.insert("bus port".to_owned(), bus_port.to_owned());
@@ -135,7 +158,8 @@ fn node_line(line: &str) -> String {
 
 /// Returns one fact for each node of a shard in `CLUSTER SHARDS`.
 fn shard_nodes(shard: &Value, nodes: &[Node]) -> Vec<(String, String)> {
-    let field = |value: &Value, name: &str| with_names(&value.field(name).map(show).unwrap_or_default(), nodes);
+    let field =
+        |value: &Value, name: &str| with_names(&value.field(name).map(show).unwrap_or_default(), nodes);
     let members = shard.field("nodes").and_then(Value::as_array).unwrap_or_default();
     Vec::from_iter(members.iter().map(|member| {
         // Newer versions of Redis list no slots for a shard whose master has failed.
@@ -143,7 +167,11 @@ fn shard_nodes(shard: &Value, nodes: &[Node]) -> Vec<(String, String)> {
             "fail" => String::new(),
             _ => field(shard, "slots"),
         };
-        let text = format!("{} in the shard {}", with_names(&show(member), nodes), field(shard, "id"));
+        let text = format!(
+            "{} in the shard {}",
+            with_names(&show(member), nodes),
+            field(shard, "id")
+        );
         (field(member, "id"), format!("{} {slots}", masked(&text)))
     }))
 }

@@ -50,14 +50,23 @@ impl Listener {
 impl Listeners {
     pub(super) async fn open(nodes: &[Node]) -> Listeners {
         let mut listeners = Vec::new();
-        for (index, node) in nodes.iter().enumerate().filter(|(_, node)| node.role != Role::Dead) {
+        for (index, node) in nodes
+            .iter()
+            .enumerate()
+            .filter(|(_, node)| node.role != Role::Dead)
+        {
             // Every node publishes, the shard's nodes publish a sharded message, and its master writes a key.
             let in_shard = living(nodes).filter(|other| other.shard == node.shard).count();
             let messages = PROTOCOLS.len() * (living(nodes).count() + in_shard + 1);
             for (kind, protocol, dialogue, expected) in [
                 ("a subscriber", 2, SUBSCRIBE, messages),
                 ("a subscriber", 3, SUBSCRIBE, messages),
-                ("a caching client", 3, "READONLY, CLIENT TRACKING ON, GET $event", 1),
+                (
+                    "a caching client",
+                    3,
+                    "READONLY, CLIENT TRACKING ON, GET $event",
+                    1,
+                ),
                 ("an idle client", 2, "PING", 0),
             ] {
                 let mut client = Client::connect(node.port, protocol).await;
@@ -127,11 +136,16 @@ impl MoveWatchers {
     pub(super) async fn watch(self) -> Facts {
         let MoveWatchers { nodes, watchers } = self;
         let nodes = nodes.as_slice();
-        let facts = watchers.into_iter().map(|(place, mut subscriber, mut asker)| async move {
-            let frames = [subscriber.read().await, asker.ask("CLUSTER SLOTS").await];
-            let key = ("the sunsubscribe of a move, and the slots after it".to_owned(), place);
-            (key, frames.map(|frame| text_of(&frame, nodes)).join(", "))
-        });
+        let facts = watchers
+            .into_iter()
+            .map(|(place, mut subscriber, mut asker)| async move {
+                let frames = [subscriber.read().await, asker.ask("CLUSTER SLOTS").await];
+                let key = (
+                    "the sunsubscribe of a move, and the slots after it".to_owned(),
+                    place,
+                );
+                (key, frames.map(|frame| text_of(&frame, nodes)).join(", "))
+            });
         join_all(facts).await.into_iter().collect()
     }
 }

@@ -49,7 +49,12 @@ impl Node {
             Some("set") => "return(redis.call('set',KEYS[1],'v'))".to_owned(),
             Some("flush") => "return(redis.call('flushall'))".to_owned(),
             Some("name") => self.name.to_owned(),
-            Some(name) => nodes.iter().find(|node| node.name == name).expect(word).id.clone(),
+            Some(name) => nodes
+                .iter()
+                .find(|node| node.name == name)
+                .expect(word)
+                .id
+                .clone(),
         });
         Vec::from_iter(words).join(" ")
     }

@@ -94,7 +94,9 @@ impl Probes {
             subcommands,
         };
         for subcommand in ABOUT_NODES {
-            let list = NAMES.map(|name| format!("CLUSTER {subcommand} ${name}")).join(";");
+            let list = NAMES
+                .map(|name| format!("CLUSTER {subcommand} ${name}"))
+                .join(";");
             probes.state.extend(parse(&list, Kind::Plain));
         }
         probes.commands.extend(parse(COMMANDS, Kind::Plain));
@@ -139,9 +141,19 @@ async fn connect(node: &Node, protocol: u8, is_readonly: bool) -> Client {
     client
 }
 
-async fn survey_node(node: &Node, protocol: u8, nodes: &[Node], probes: &[Probe], is_readonly: bool) -> Facts {
+async fn survey_node(
+    node: &Node,
+    protocol: u8,
+    nodes: &[Node],
+    probes: &[Probe],
+    is_readonly: bool,
+) -> Facts {
     let (mut facts, place) = (Facts::new(), format!("{}/{protocol}", node.name));
-    let role = if node.role == Role::Master { "master" } else { "replica" };
+    let role = if node.role == Role::Master {
+        "master"
+    } else {
+        "replica"
+    };
     let mode = if is_readonly { " after READONLY" } else { "" };
     let mut client = connect(node, protocol, is_readonly).await;
     for Probe { text, kind } in probes {
@@ -153,7 +165,9 @@ async fn survey_node(node: &Node, protocol: u8, nodes: &[Node], probes: &[Probe]
         }
         // Both labels keep a command that Redoubt has run from looking like the stock node's dry run.
         let (sent, subject, label) = match kind {
-            Kind::Change if node.is_stock => (format!("ACL DRYRUN default {text}"), "the change ", "dry run: "),
+            Kind::Change if node.is_stock => {
+                (format!("ACL DRYRUN default {text}"), "the change ", "dry run: ")
+            }
             Kind::Change => (text.clone(), "the change ", ""),
             _ => (text.clone(), "", ""),
         };
@@ -182,14 +196,19 @@ pub(super) async fn count_subscribers(nodes: &[Node]) -> Facts {
             }
         }
     }
-    let key = ("the sums of subscribers, and their channels".to_owned(), "all".to_owned());
+    let key = (
+        "the sums of subscribers, and their channels".to_owned(),
+        "all".to_owned(),
+    );
     Facts::from([(key, format!("{sums:?} {channels:?}"))])
 }
 
 /// Runs `redis-cli --cluster check`. It prints the nodes in any order, so each line is a fact.
 pub(super) async fn check_with_redis_cli(nodes: &[Node]) -> Facts {
     let (node, mut command) = (&nodes[0], Command::new(on_path("redis-cli")));
-    command.args(["--cluster", "check"]).arg(format!("127.0.0.1:{}", node.port));
+    command
+        .args(["--cluster", "check"])
+        .arg(format!("127.0.0.1:{}", node.port));
     // Without a known terminal, the output has no colours.
     let output = command.env_remove("TERM").output().await.unwrap();
     let text = with_names(&String::from_utf8_lossy(&output.stdout), nodes);
@@ -197,7 +216,10 @@ pub(super) async fn check_with_redis_cli(nodes: &[Node]) -> Facts {
     let mut facts = Facts::new();
     for line in format!("{text}\n{}", output.status).lines() {
         let subject = format!("the line {:?} of redis-cli --cluster check", line.trim());
-        facts.entry((subject, node.name.to_owned())).or_default().push_str("printed;");
+        facts
+            .entry((subject, node.name.to_owned()))
+            .or_default()
+            .push_str("printed;");
     }
     facts
 }

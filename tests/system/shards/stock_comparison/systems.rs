@@ -29,7 +29,13 @@ pub(super) enum Step {
     ShardDown,
 }
 
-pub(super) const STEPS: [Step; 5] = [Step::Start, Step::Handover, Step::Move, Step::Kill, Step::ShardDown];
+pub(super) const STEPS: [Step; 5] = [
+    Step::Start,
+    Step::Handover,
+    Step::Move,
+    Step::Kill,
+    Step::ShardDown,
+];
 
 pub(super) struct Systems {
     /// Redoubt's nodes and the stock cluster's, in the order of [`NAMES`]. The cells and servers have that order too.
@@ -51,7 +57,10 @@ async fn nodes_at(ports: &[u16], is_stock: bool) -> Vec<Node> {
             shard: index % 3 + 1,
             role: if index < 3 { Role::Master } else { Role::Replica },
             port,
-            id: id.as_str().unwrap_or_else(|| panic!("{id:?} is no id")).to_owned(),
+            id: id
+                .as_str()
+                .unwrap_or_else(|| panic!("{id:?} is no id"))
+                .to_owned(),
             is_stock,
         });
     }
@@ -63,13 +72,25 @@ impl Systems {
         let options = CellOptions::default().server(server);
         let options = options.flags("server", "--notify-keyspace-events Kg$");
         let stock_options = options.clone().flags("server", STOCK_FLAGS);
-        let (mut dataset, stock) =
-            tokio::join!(Sharded::start(3, 2, options), StockCluster::start(3, 1, &stock_options));
-        let masters = [dataset.port(1).await, dataset.port(2).await, dataset.port(3).await];
-        dataset.cells.sort_by_key(|cell| (!masters.contains(&cell.port), cell.journal.clone()));
+        let (mut dataset, stock) = tokio::join!(
+            Sharded::start(3, 2, options),
+            StockCluster::start(3, 1, &stock_options)
+        );
+        let masters = [
+            dataset.port(1).await,
+            dataset.port(2).await,
+            dataset.port(3).await,
+        ];
+        dataset
+            .cells
+            .sort_by_key(|cell| (!masters.contains(&cell.port), cell.journal.clone()));
         let ports = Vec::from_iter(dataset.cells.iter().map(|cell| cell.port));
         let nodes = [nodes_at(&ports, false).await, nodes_at(&stock.ports, true).await];
-        Systems { nodes, dataset, stock }
+        Systems {
+            nodes,
+            dataset,
+            stock,
+        }
     }
 
     /// Takes a step, and waits until every stock node knows the new roles. The caller waits until Redoubt agrees.
@@ -89,7 +110,10 @@ impl Systems {
             }
         }
         for node in living(&self.nodes[1]) {
-            eventually("the roles of the stock nodes", SOON, || knows_roles(node, &self.nodes[1])).await;
+            eventually("the roles of the stock nodes", SOON, || {
+                knows_roles(node, &self.nodes[1])
+            })
+            .await;
         }
     }
 
@@ -113,7 +137,13 @@ impl Systems {
         let (cell, stock) = (&self.dataset.cells[index("1b")], &self.nodes[1]);
         stock[index("1b")].run("CLUSTER FAILOVER", stock).await;
         wait_until_fed(cell.server_port).await;
-        let command = ["failover", "--journal", cell.journal.as_str(), "--to", cell.name.as_str()];
+        let command = [
+            "failover",
+            "--journal",
+            cell.journal.as_str(),
+            "--to",
+            cell.name.as_str(),
+        ];
         succeeded(self.dataset.admin(&command).await);
         self.set_role("1a", Role::Replica);
         self.set_role("1b", Role::Master);
@@ -151,7 +181,8 @@ async fn knows_roles(asked: &Node, nodes: &[Node]) -> Result<(), String> {
             Role::Replica => "slave ",
             Role::Dead => ",fail ",
         };
-        text.lines().any(|line| line.starts_with(&node.id) && line.contains(last_flag))
+        text.lines()
+            .any(|line| line.starts_with(&node.id) && line.contains(last_flag))
     };
     ensure(nodes.iter().all(is_known), text.to_owned())
 }

@@ -5,7 +5,9 @@ fn kind(keys: &str) -> Kind {
         "clusters.c.hosts.a1 = 'a1:1'\nrules.r.master = 'c'\n[instances.i]\nrule = 'r'\ncontainers = 1\n{keys}"
     );
     let declaration = crate::declaration::parse(text.as_bytes()).unwrap();
-    declaration.instances["i"].workload(Counts::ONE_CONTAINER, &[]).kind
+    declaration.instances["i"]
+        .workload(Counts::ONE_CONTAINER, &[])
+        .kind
 }
 
 fn describe(old: &str, new: &str) -> String {

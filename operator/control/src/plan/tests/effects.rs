@@ -84,7 +84,10 @@ impl World {
                 self.start(container, site);
             }
             Task::Failover { to, .. } | Task::Handover { to, .. } if is_cell => {
-                assert!(!self.units[&to.container].is_read_replica, "a read replica is promoted");
+                assert!(
+                    !self.units[&to.container].is_read_replica,
+                    "a read replica is promoted"
+                );
                 self.writer = Some(to.container.clone());
                 return RecordChange::Promoted(to.clone());
             }
@@ -145,8 +148,12 @@ impl World {
         let names = Vec::from_iter(pods.map(|pod| if site == "west" { pod } else { site.to_owned() }));
         if site != "west" && workload.is_some() {
             assert_eq!(counts.total(), 1, "a host runs one container");
-            let keeps_role = |unit: &SimulatedContainer| unit.is_read_replica == counts.has_only_read_replicas();
-            assert!(self.units.get(site).is_none_or(keeps_role), "a running cell gets another role");
+            let keeps_role =
+                |unit: &SimulatedContainer| unit.is_read_replica == counts.has_only_read_replicas();
+            assert!(
+                self.units.get(site).is_none_or(keeps_role),
+                "a running cell gets another role"
+            );
         }
         let mut removed = self.units.clone();
         removed.retain(|name, unit| unit.site == site && !names.contains(name));

@@ -81,7 +81,10 @@ fn an_unready_read_replica_stops_only_the_roll_out_of_read_replicas() {
     world.unready.insert("west-reads-0".to_owned());
     change_a_setting(&mut world);
     let tasks = world.run(999);
-    assert!(tasks.contains("restart west-reads-0") && tasks.contains("restart a1"), "{tasks}");
+    assert!(
+        tasks.contains("restart west-reads-0") && tasks.contains("restart a1"),
+        "{tasks}"
+    );
     assert!(!tasks.contains("restart a3"), "{tasks}");
     world.unready.clear();
     assert_eq!(world.run(99), "restart a3");

@@ -95,7 +95,9 @@ fn is_read_replica(name: &str, workload: &Workload) -> bool {
 fn started_kind(workload: &Workload) -> Kind {
     let mut kind = workload.kind.clone();
     if let Kind::Cell(Cell { server, .. }) = &mut kind {
-        server.config.retain(|line| !line.starts_with("redoubt-read-replicas"));
+        server
+            .config
+            .retain(|line| !line.starts_with("redoubt-read-replicas"));
     }
     kind
 }

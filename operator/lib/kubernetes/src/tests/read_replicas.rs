@@ -14,7 +14,10 @@ fn with_read_replicas(count: u32) -> WorkloadSpec {
 }
 
 fn objects(group: Group, spec: &WorkloadSpec) -> [Value; 4] {
-    WorkloadPart::ALL.map(|part| part.desired_object(group, &config(), &json!({}), spec, None).unwrap())
+    WorkloadPart::ALL.map(|part| {
+        part.desired_object(group, &config(), &json!({}), spec, None)
+            .unwrap()
+    })
 }
 
 #[test]
@@ -22,7 +25,10 @@ fn read_replicas_change_no_object_of_the_other_cells() {
     let without = cell(server());
     assert_eq!(with_read_replicas(0), without);
     assert!(!without.to_json().to_string().contains("read"));
-    assert_eq!(objects(Group::Main, &with_read_replicas(3)), objects(Group::Main, &without));
+    assert_eq!(
+        objects(Group::Main, &with_read_replicas(3)),
+        objects(Group::Main, &without)
+    );
     let template = |count| pod::template(Group::ReadReplicas, &config(), &with_read_replicas(count)).unwrap();
     assert_eq!(template(1), template(3));
 }
@@ -41,7 +47,10 @@ fn read_replicas_have_their_own_service_and_budget() {
 
     let proxy = &template["spec"]["containers"][0];
     assert_eq!(service["spec"]["ports"][0]["targetPort"], "redis");
-    assert_eq!(proxy["ports"][0], json!({ "name": "redis", "containerPort": 6384 }));
+    assert_eq!(
+        proxy["ports"][0],
+        json!({ "name": "redis", "containerPort": 6384 })
+    );
     let flags = "--name=east-reads-$(ORDINAL) --journal=orders --takeover=never --stale-reads=0.0.0.0:6384 \
         --stale-reads-max-ms=0 --follow-leader";
     for flag in flags.split_whitespace() {
@@ -54,9 +63,15 @@ fn a_shards_read_replica_serves_on_its_client_port() {
     let mut server = server();
     (server["readReplicas"], server["shard"]) = (json!(1), json!(true));
     let template = pod::template(Group::ReadReplicas, &config(), &cell(server)).unwrap();
-    assert_eq!(template["spec"]["containers"][0]["ports"][0]["containerPort"], 6379);
+    assert_eq!(
+        template["spec"]["containers"][0]["ports"][0]["containerPort"],
+        6379
+    );
     let text = template.to_string();
-    assert!(text.contains("--takeover=never") && !text.contains("stale-reads"), "{text}");
+    assert!(
+        text.contains("--takeover=never") && !text.contains("stale-reads"),
+        "{text}"
+    );
 }
 
 #[test]

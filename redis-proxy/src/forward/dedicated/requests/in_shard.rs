@@ -18,7 +18,8 @@ impl Requests {
 
     /// Returns `true` once for each command that describes the cluster. The command must then wait for [`Requests::map_refresh`].
     pub(super) fn asks_for_map(&mut self, head: &RequestHead) -> bool {
-        self.has_asked_for_map = !self.has_asked_for_map && describes_cluster(head) && self.peers.shard().is_some();
+        self.has_asked_for_map =
+            !self.has_asked_for_map && describes_cluster(head) && self.peers.shard().is_some();
         self.has_asked_for_map
     }
 
@@ -29,12 +30,17 @@ impl Requests {
     }
 
     /// Returns the arguments that the server gets in place of the client's. `number` is the command's number, if replies can be counted.
-    pub(super) fn replacement_in_shard(&mut self, head: &RequestHead, number: Option<u64>) -> Option<Vec<Bytes>> {
+    pub(super) fn replacement_in_shard(
+        &mut self,
+        head: &RequestHead,
+        number: Option<u64>,
+    ) -> Option<Vec<Bytes>> {
         let tag = self.cursor_tag?;
         if head.is(0, "exec") {
             let queued = Some(self.transaction.take_scans()).filter(|scans| !scans.is_empty());
             let number = number.filter(|_| queued.is_some());
-            self.scans.extend(number.map(|number| ScanReply { number, queued }));
+            self.scans
+                .extend(number.map(|number| ScanReply { number, queued }));
             return None;
         }
         if head.is(0, "acl") && head.is(1, "setuser") {
@@ -50,7 +56,8 @@ impl Requests {
         if self.transaction.is_open() {
             self.transaction.last_is_scan();
         } else {
-            self.scans.extend(number.map(|number| ScanReply { number, queued: None }));
+            self.scans
+                .extend(number.map(|number| ScanReply { number, queued: None }));
         }
         let cursor = args.get_mut(position)?;
         *cursor = tag.remove_from(cursor)?.to_string().into();
@@ -79,7 +86,10 @@ mod tests {
         let mut output = BytesMut::new();
         requests.pass(&mut BytesMut::from(lines), &mut output, usize::MAX);
         let scans = requests.take_scans().into_iter().flat_map(|(_, scans)| scans);
-        (output.to_vec(), scans.map(|scan| (scan.number, scan.queued)).collect())
+        (
+            output.to_vec(),
+            scans.map(|scan| (scan.number, scan.queued)).collect(),
+        )
     }
 
     #[test]
@@ -98,7 +108,10 @@ mod tests {
     #[test]
     fn a_tag_is_removed_although_replies_cannot_be_counted() {
         let sent = [b"CLIENT REPLY ON\n".to_vec(), encoded("SCAN 17")].concat();
-        assert_eq!(pass(true, &format!("CLIENT REPLY ON\nSCAN {OWN}\n")), (sent, Vec::new()));
+        assert_eq!(
+            pass(true, &format!("CLIENT REPLY ON\nSCAN {OWN}\n")),
+            (sent, Vec::new())
+        );
     }
 
     #[test]

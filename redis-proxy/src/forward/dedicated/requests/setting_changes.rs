@@ -34,7 +34,9 @@ impl SettingChanges {
     /// Whether a command that the recorder does not know yet may give a user `nopass`, or delete a user.
     pub(super) fn may_drop_passwords(&self) -> bool {
         self.unreported.iter().any(|command| match &command.step {
-            Step::Changes(all) => all.iter().any(|change| matches!(change, Change::DropsPasswords(_))),
+            Step::Changes(all) => all
+                .iter()
+                .any(|change| matches!(change, Change::DropsPasswords(_))),
             Step::Queues(_) => false,
             Step::EndsTransaction { executes } => *executes,
         })

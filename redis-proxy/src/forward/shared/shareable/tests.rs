@@ -88,5 +88,8 @@ fn only_a_shards_scans_need_a_dedicated_connection() {
     let unsharded = ShareableCommands::from_command_reply(&reply);
     assert_eq!(need(&unsharded), ConnectionNeed::Plain);
     let sharded = unsharded.for_shard();
-    assert_eq!([need(&sharded), need(&sharded.for_group())], [ConnectionNeed::Needs; 2]);
+    assert_eq!(
+        [need(&sharded), need(&sharded.for_group())],
+        [ConnectionNeed::Needs; 2]
+    );
 }

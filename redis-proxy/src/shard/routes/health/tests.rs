@@ -46,7 +46,13 @@ fn the_youngest_report_decides_about_a_cell() {
     (reports[1].is_loading, reports[2].is_silent) = (true, true);
     reports.extend([report("d:1", "", 0, 40), report("e:1", "", 0, 3)]);
     routes.update_health(&[live(1, Some(true), reports)], at(0));
-    let expected = [("a:1", Online), ("b:1", Loading), ("c:1", Failed), ("d:1", Online), ("e:1", Failed)];
+    let expected = [
+        ("a:1", Online),
+        ("b:1", Loading),
+        ("c:1", Failed),
+        ("d:1", Online),
+        ("e:1", Failed),
+    ];
     assert_eq!(cells(&routes), expected);
 }
 

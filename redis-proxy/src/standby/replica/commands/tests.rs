@@ -1,7 +1,10 @@
 use super::*;
 
 fn words(line: &str) -> Vec<Value> {
-    let value = |word: &str| word.parse().map_or(Value::Bulk(word.to_owned().into()), Value::Int);
+    let value = |word: &str| {
+        word.parse()
+            .map_or(Value::Bulk(word.to_owned().into()), Value::Int)
+    };
     line.split_whitespace().map(value).collect()
 }
 
@@ -13,10 +16,22 @@ fn command(line: &str, subcommands: &[&str]) -> Value {
         [words(name), vec![Value::Array(spec)]].concat()
     };
     let specification = [part("begin_search", &parts[3]), part("find_keys", &parts[4])].concat();
-    let keys = if parts[2].is_empty() { words("0 0 0") } else { parts[2].clone() };
+    let keys = if parts[2].is_empty() {
+        words("0 0 0")
+    } else {
+        parts[2].clone()
+    };
     let subcommands = subcommands.iter().map(|line| command(line, &[])).collect();
     let rest = [vec![], vec![], vec![Value::Array(specification)], subcommands].map(Value::Array);
-    Value::Array([parts[0].clone(), vec![Value::Array(parts[1].clone())], keys, rest.into()].concat())
+    Value::Array(
+        [
+            parts[0].clone(),
+            vec![Value::Array(parts[1].clone())],
+            keys,
+            rest.into(),
+        ]
+        .concat(),
+    )
 }
 
 /// Returns some commands of Redis 7.0, and of a module.
@@ -75,7 +90,11 @@ fn a_shard_reads_redirects_and_refuses_as_a_replica_does() {
         ("EVAL s 1 a", moved, moved),
         ("WATCH a", moved, moved),
     ] {
-        assert_eq!([true, false].map(|mode| describe(&table, line, mode)), [after_readonly, before], "{line}");
+        assert_eq!(
+            [true, false].map(|mode| describe(&table, line, mode)),
+            [after_readonly, before],
+            "{line}"
+        );
     }
     for (line, expected) in [
         ("MGET a b", CROSSSLOT),
@@ -87,11 +106,18 @@ fn a_shard_reads_redirects_and_refuses_as_a_replica_does() {
         ("CONFIG SET appendonly no", "Other(OwnServer)"),
         ("CONFIG SET maxmemory 1 appendonly no", MIXED_PARAMETERS),
         ("GET", "-ERR wrong number of arguments for 'get' command"),
-        ("CONFIG GET", "-ERR wrong number of arguments for 'config|get' command"),
+        (
+            "CONFIG GET",
+            "-ERR wrong number of arguments for 'config|get' command",
+        ),
         ("config x", "-ERR unknown subcommand 'x'. Try CONFIG HELP."),
         ("x y", "-ERR unknown command 'x', with args beginning with: 'y' "),
     ] {
-        assert_eq!([true, false].map(|mode| describe(&table, line, mode)), [expected; 2], "{line}");
+        assert_eq!(
+            [true, false].map(|mode| describe(&table, line, mode)),
+            [expected; 2],
+            "{line}"
+        );
     }
 }
 
@@ -100,14 +126,26 @@ fn a_script_without_keys_can_not_write_at_the_master() {
     let Route::Query(query) = table(true).route(&Request::of("eval s 0"), true) else {
         panic!("the script is not run");
     };
-    assert_eq!((query.bytes, query.kind), (encode(&["eval_RO", "s", "0"]), QueryKind::MasterRead));
+    assert_eq!(
+        (query.bytes, query.kind),
+        (encode(&["eval_RO", "s", "0"]), QueryKind::MasterRead)
+    );
 }
 
 #[test]
 fn the_port_without_shards_takes_only_reads() {
     let table = table(false);
     assert_eq!(describe(&table, "MGET a b", false), "Read(NoNil) a,b");
-    for line in ["MSET a b", "EVAL_RO s 0", "CONFIG SET maxmemory 1", "SPUBLISH a m", "x"] {
-        assert!(describe(&table, line, true).contains("is not a read command"), "{line}");
+    for line in [
+        "MSET a b",
+        "EVAL_RO s 0",
+        "CONFIG SET maxmemory 1",
+        "SPUBLISH a m",
+        "x",
+    ] {
+        assert!(
+            describe(&table, line, true).contains("is not a read command"),
+            "{line}"
+        );
     }
 }

@@ -7,6 +7,7 @@ use super::super::links::NoMaster;
 use super::super::queries::RETRY_PAUSE;
 use super::super::requests::Request;
 use super::Connection;
+use crate::forward::resp_version::name_in_hello;
 use crate::inspect::{CommandAction, inspect};
 use crate::rewrite::monitor::Monitor;
 use crate::shard::commands::describes_cluster;
@@ -41,7 +42,11 @@ impl Connection<'_> {
         let (queries, env) = (&mut self.queries, &self.cell.context.env);
         let until = queries.deadline();
         while !(takes_any && queries.links.open_server().await?) {
-            match queries.client.during(false, queries.links.open_master(until)).await? {
+            match queries
+                .client
+                .during(false, queries.links.open_master(until))
+                .await?
+            {
                 Ok(()) => break,
                 Err(NoMaster::Refused(error)) => return Ok(Err(format!("-{error}"))),
                 Err(NoMaster::Unreachable) if env.now() >= until => return Ok(Err(queries.unavailable())),
@@ -95,14 +100,23 @@ impl Connection<'_> {
     }
 
     /// Runs a command of [`Class::Identity`] on one link. The other link is then outdated, and is opened again when it is needed.
-    async fn change_identity(&mut self, head: &RequestHead, bytes: &[u8]) -> io::Result<Result<Bytes, String>> {
+    async fn change_identity(
+        &mut self,
+        head: &RequestHead,
+        bytes: &[u8],
+    ) -> io::Result<Result<Bytes, String>> {
         if self.view.is_none() && (head.is(0, "readonly") || head.is(0, "readwrite")) {
             // Clients send these commands to every replica, but Redis accepts them only in cluster mode.
             return Ok(Err("+OK".to_owned()));
         }
         let (cell, links, is_login) = (self.cell, &mut self.queries.links, login_in(head).is_some());
         let has_server = !links.is_listening() && links.open_server().await?;
-        let is_here = match links.server.as_ref().filter(|_| has_server).map(|server| server.run_id) {
+        let is_here = match links
+            .server
+            .as_ref()
+            .filter(|_| has_server)
+            .map(|server| server.run_id)
+        {
             Some(run_id) => !is_login || cell.is_master() || cell.has_current_settings(run_id).await,
             None => false,
         };
@@ -116,12 +130,16 @@ impl Connection<'_> {
         let links = &mut self.queries.links;
         if !is_error(&reply) {
             links.identity.record(head);
+            if let Some(name) = name_in_hello(head) {
+                links.names.remember_name(name);
+            }
             links.needs_login &= !is_login;
             match links.server.as_mut().filter(|_| is_here) {
                 Some(server) => (server.identity, links.master) = (links.identity.clone(), None),
                 None => links.server = None,
             }
-        } else if is_login && head.is(0, "hello") && (head.arg_count > 5 || !reply.starts_with(b"-WRONGPASS")) {
+        } else if is_login && head.is(0, "hello") && (head.arg_count > 5 || !reply.starts_with(b"-WRONGPASS"))
+        {
             // Redis 7.0 logs the client in first, and may then refuse the rest of the same `HELLO` (H31).
             links.lose_master()?;
             links.server = None;
@@ -138,11 +156,20 @@ impl Connection<'_> {
         let mut due = queries.links.subscriptions.confirmations_for(head).max(1);
         queries.send_to_master(bytes).await?;
         while due > 0 {
-            let frame = queries.frame_from_master(false).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let frame = queries
+                .frame_from_master(false)
+                .await?
+                .ok_or(io::ErrorKind::UnexpectedEof)?;
             if !matches!(frame.first(), Some(b'*' | b'>')) || frame.starts_with(b"*2\r\n$4\r\npong\r\n") {
                 return Ok(Ok(frame));
             }
-            due -= u64::from(queries.links.subscriptions.record(&frame).is_some_and(|name| head.is(0, name)));
+            due -= u64::from(
+                queries
+                    .links
+                    .subscriptions
+                    .record(&frame)
+                    .is_some_and(|name| head.is(0, name)),
+            );
             queries.client.push(&frame);
         }
         Ok(Ok(Bytes::new()))
@@ -162,18 +189,30 @@ impl Connection<'_> {
     }
 
     /// Runs a command of [`Class::AnyServer`] or [`Class::OwnServer`], unless the master would refuse it too.
-    async fn inspect_and_run(&mut self, head: &RequestHead, bytes: &[u8], class: Class) -> io::Result<Result<Bytes, String>> {
+    async fn inspect_and_run(
+        &mut self,
+        head: &RequestHead,
+        bytes: &[u8],
+        class: Class,
+    ) -> io::Result<Result<Bytes, String>> {
         let peers = Peers::new(self.cell.context.upstream.own_user());
         if let Some(view) = &self.view {
             peers.set_shard(view.clone());
         }
         let action = inspect(head, || Some(head.clone()), &peers);
         match action {
-            CommandAction::Refuse(code) | CommandAction::ForwardUnlessSetRepl(code) => return Ok(Err(format!("-{}", code.text()))),
+            CommandAction::Refuse(code) | CommandAction::ForwardUnlessSetRepl(code) => {
+                return Ok(Err(format!("-{}", code.text())));
+            }
             CommandAction::Pause(..) => return Ok(Err(NO_PAUSE.to_owned())),
             _ => {}
         }
-        if let Some(refresh) = self.view.as_ref().filter(|_| describes_cluster(head)).and_then(|view| view.refresh()) {
+        if let Some(refresh) = self
+            .view
+            .as_ref()
+            .filter(|_| describes_cluster(head))
+            .and_then(|view| view.refresh())
+        {
             refresh.await;
         }
         let reply = match class {
@@ -188,14 +227,25 @@ impl Connection<'_> {
                 },
             },
         };
+        if head.is(0, "client") && (head.is(1, "setname") || head.is(1, "setinfo")) && !is_error(&reply) {
+            self.queries.links.names.remember(head);
+        }
         if action == CommandAction::ForwardMonitor && !is_error(&reply) {
             let filter = Monitor::new(true, self.cell.context.upstream.login().is_some());
-            self.monitor = self.queries.links.server.take().map(|server| Box::new((server.link, filter)));
+            self.monitor = self
+                .queries
+                .links
+                .server
+                .take()
+                .map(|server| Box::new((server.link, filter)));
         }
-        let shown = self.view.as_ref().and_then(|view| match head.is(0, "info") || head.is(0, "role") {
-            true => view.describe_replication(&reply),
-            false => view.answer(head, &reply),
-        });
+        let shown = self
+            .view
+            .as_ref()
+            .and_then(|view| match head.is(0, "info") || head.is(0, "role") {
+                true => view.describe_replication(&reply),
+                false => view.answer(head, &reply),
+            });
         Ok(Ok(shown.map_or(reply, Bytes::from)))
     }
 
@@ -222,7 +272,9 @@ impl Connection<'_> {
 /// Changes the role in the master's reply to `HELLO`.
 fn as_replica(reply: Bytes) -> Bytes {
     match str::from_utf8(&reply) {
-        Ok(text) => text.replace("\r\nrole\r\n$6\r\nmaster\r\n", "\r\nrole\r\n$7\r\nreplica\r\n").into(),
+        Ok(text) => text
+            .replace("\r\nrole\r\n$6\r\nmaster\r\n", "\r\nrole\r\n$7\r\nreplica\r\n")
+            .into(),
         Err(_) => reply,
     }
 }

@@ -7,10 +7,10 @@ use redoubt_tests::{Scrape, ensure};
 pub(super) const VALUE_BYTES: usize = 100;
 /// A load without clients.
 pub(super) const NO_WRITES: Load = Load::new(Test::Set, 0, VALUE_BYTES);
-const COUNTERS: [&str; 3] = [
-    r#"redoubt_proxy_standby_reads_total{answered_by="standby"}"#,
-    r#"redoubt_proxy_standby_reads_total{answered_by="master"}"#,
-    "redoubt_proxy_standby_read_rounds_total",
+const COUNTERS: [[&str; 2]; 3] = [
+    ["redoubt_proxy_standby_reads_total", r#"answered_by="standby""#],
+    ["redoubt_proxy_standby_reads_total", r#"answered_by="master""#],
+    ["redoubt_proxy_standby_read_rounds_total", ""],
 ];
 
 /// The ports of a master and its standby.
@@ -84,6 +84,6 @@ impl Pair {
             Some(port) => Scrape::fetch(&format!("127.0.0.1:{port}")).await?,
             None => Scrape::default(),
         };
-        Ok(COUNTERS.map(|name| metrics.get(name).unwrap_or_default()))
+        Ok(COUNTERS.map(|[name, label]| metrics.sum_of(name, label)))
     }
 }

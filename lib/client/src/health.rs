@@ -20,6 +20,8 @@ struct NodeHealth {
     backoff_until: Option<BootTime>,
     /// Whether the node has ever responded.
     reached: bool,
+    /// Whether the last failure was a final refusal, for example because the journal is deleted.
+    refuses: bool,
 }
 
 /// The known health of every node.
@@ -70,7 +72,7 @@ impl Health {
         let n = &mut self.nodes[node];
         let until = now.plus(backoff(NODE_BACKOFF_MIN, NODE_BACKOFF_MAX, n.failures));
         n.failures = n.failures.saturating_add(1);
-        n.backoff_until = Some(until);
+        (n.backoff_until, n.refuses) = (Some(until), false);
         // A silent node can use up a request's whole deadline. The next search must not begin at that node again, or at the node that has
         // named it as the leader. Otherwise rare requests would never reach another node.
         if self.preferred == node || self.leader == Some(node) {
@@ -78,6 +80,11 @@ impl Health {
         }
         self.record_not_leader(node);
         until
+    }
+
+    /// Records that the node's last failure was a final refusal.
+    pub(crate) fn record_final_refusal(&mut self, node: usize) {
+        self.nodes[node].refuses = true;
     }
 
     /// Records that `leader` was named as the leader, or acted as the leader.
@@ -165,7 +172,9 @@ impl NodeSearch {
             if self.tried.contains(&node) || self.skipped.contains(&node) {
                 continue;
             }
-            if !health.is_backing_off(node, now) {
+            // Each request must learn of a final refusal itself. Otherwise one task could renew the backoff for ever, and all other tasks
+            // would take a deleted journal for an unavailable one.
+            if !health.is_backing_off(node, now) || (self.rounds == 0 && health.nodes[node].refuses) {
                 self.tried.insert(node);
                 return SearchStep::Node(node);
             }
@@ -221,6 +230,17 @@ mod tests {
         // Node 1 takes two seconds to time out.
         assert_eq!(round(&mut search, &health, at(2000)), [0; 0]);
         assert_eq!(round(&mut search, &health, at(2020)), [2, 0, 1]);
+    }
+
+    #[test]
+    fn each_search_asks_a_node_that_refuses_for_good_once() {
+        let mut health = Health::new(2, 0);
+        health.record_failure(0, at(0));
+        health.record_failure(1, at(0));
+        health.record_final_refusal(1);
+        let mut search = NodeSearch::new(Any);
+        assert_eq!(round(&mut search, &health, at(0)), [1]);
+        assert_eq!(round(&mut search, &health, at(0)), [0; 0]);
     }
 
     #[test]

@@ -224,7 +224,10 @@ impl NodeFailures {
             }
         }
         let failure = match refused.scope() {
-            RefusalScope::ThisNode => NodeFailure::Final(refused),
+            RefusalScope::ThisNode => {
+                all.health().record_final_refusal(node);
+                NodeFailure::Final(refused)
+            }
             _ => NodeFailure::Transient(why),
         };
         self.set_failure(node, failure);

@@ -39,6 +39,16 @@ impl Scrape {
         self.0.get(name).copied()
     }
 
+    /// Returns the sum of a metric's samples whose labels contain `label`.
+    pub fn sum_of(&self, name: &str, label: &str) -> f64 {
+        let is_wanted = |sample: &str| sample.split('{').next() == Some(name) && sample.contains(label);
+        self.0
+            .iter()
+            .filter(|(sample, _)| is_wanted(sample))
+            .map(|(_, value)| value)
+            .sum()
+    }
+
     /// Returns a sample that must exist.
     ///
     /// # Panics

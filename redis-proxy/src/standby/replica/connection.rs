@@ -5,7 +5,7 @@ mod servers;
 use super::batch::Job;
 use super::cell::{ReplicaCell, ServerCommands};
 use super::client::Client;
-use super::commands::{Class, Route};
+use super::commands::{Class, Query, Route};
 use super::link::Link;
 use super::links::REMOVED;
 use super::queries::Queries;
@@ -215,6 +215,15 @@ impl<'a> Connection<'a> {
                         .escape_ascii()
                         .to_string()
                 ))
+            }
+            Route::Query(Query { slot: Some(slot), .. })
+                if self
+                    .cell
+                    .shard
+                    .as_ref()
+                    .is_some_and(|shard| !shard.lists_slot(slot)) =>
+            {
+                Route::Redirect(slot)
             }
             Route::Query(_) | Route::Other(Class::Subscription | Class::OwnServer)
                 if self.view.is_none() && self.cell.is_master() =>

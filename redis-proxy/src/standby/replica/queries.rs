@@ -79,12 +79,6 @@ impl<'a> Queries<'a> {
                 continue;
             }
             let (cell, until) = (self.cell, *until.get_or_insert_with(|| self.deadline()));
-            let is_foreign = |slot: &u16| cell.shard.as_ref().is_some_and(|shard| !shard.lists_slot(*slot));
-            if let Some(slot) = self.pending[0].slot.filter(is_foreign) {
-                self.pending.remove(0);
-                self.client.redirect(slot);
-                continue;
-            }
             match self.client.during(false, self.links.open_master(until)).await? {
                 Ok(()) if Box::pin(self.ask_master()).await? => return Ok(()),
                 Err(NoMaster::Refused(error)) => match self.pending.remove(0).slot {

@@ -5,6 +5,7 @@ mod counts;
 mod file;
 mod instance;
 mod parse;
+mod read_names;
 mod server;
 mod shards;
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::capacity::Capacity;
 use super::instance::{InstanceTable, Rule, instance};
-use super::{ActionDelays, Declaration, DeclaredSite, SiteAccess, shards};
+use super::{ActionDelays, Declaration, DeclaredSite, SiteAccess, read_names, shards};
 use redoubt_client::parse_address;
 use redoubt_kubernetes::KubernetesConfig;
 use redoubt_workload::{check_name, from_toml};
@@ -57,6 +57,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Declaration, String> {
         let checked = checked.map_err(|why| format!("instance {name}: {why}"))?;
         instances.insert(name, checked);
     }
+    read_names::check(&sites, &instances)?;
     Ok(Declaration {
         delays,
         sites,

@@ -48,6 +48,39 @@ fn read_replicas_follow_the_rule_and_leave_the_other_hosts_workloads_alone() {
 }
 
 #[test]
+fn the_kubernetes_names_of_read_replicas_must_be_free() {
+    let clusters = "\
+clusters.east.kubernetes = { namespace = 'a', image = 'redoubt' }
+clusters.east-reads.kubernetes = { namespace = 'b', image = 'redoubt' }
+rules.one = { master = 'east' }
+rules.far = { master = 'east-reads' }
+rules.both = { master = 'east', replicas = ['east-reads'] }
+";
+    let (one, sharded) = ("rule = 'one'", "rule = 'one', shards = 2");
+    for (keys, other, other_keys, remedy) in [
+        ("rule = 'both'", "carts", one, Some("rename one of these clusters")),
+        (one, "cache-reads", one, Some("choose another name")),
+        (one, "cache-reads-pods", one, Some("choose another name")),
+        (sharded, "cache-2-reads", one, Some("choose another name")),
+        (sharded, "cache-2-reads-pods", one, Some("choose another name")),
+        (sharded, "cache-reads", one, None),
+        (one, "cache-reads", sharded, None),
+        (one, "cache-reads", "rule = 'far'", None),
+    ] {
+        let refusal = |count: u32| {
+            let cache = format!("instances.cache = {{ {keys}, containers = 2, read-replicas = {count} }}");
+            let file = format!("{clusters}{cache}\ninstances.{other} = {{ {other_keys}, containers = 1 }}");
+            parse(file.as_bytes()).err()
+        };
+        assert_eq!(refusal(0), None);
+        match (refusal(1), remedy) {
+            (Some(why), Some(remedy)) => assert!(why.contains(remedy), "{why}"),
+            (why, _) => assert_eq!(why.as_deref(), remedy, "{keys} and {other}"),
+        }
+    }
+}
+
+#[test]
 fn dates_need_no_quotes_and_survive_the_store() {
     let keys = "= 4, restart = '2026-12-27', restore = { journal = 'carts', time = '2026-12-27T09:00:00Z' }";
     let orders =

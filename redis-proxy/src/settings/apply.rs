@@ -69,6 +69,8 @@ pub(crate) struct Applied {
     pub(crate) asked_at: BootTime,
     /// Changes whenever the server gets all settings. The proxy then does not know whose connections the master has closed.
     pub(crate) round: u64,
+    /// Whether the journal keeps changes.
+    pub(crate) is_on: bool,
 }
 
 /// The result of the last attempt to give a server process its settings.
@@ -243,6 +245,7 @@ impl Applier {
             revision: state.table.revision(),
             asked_at,
             round: state.round,
+            is_on: state.table.is_on(),
         };
         // A refusal stands until the server has accepted all settings.
         if self.refusal(run_id).is_none() || matches!(result, Ok(()) | Err(ApplyError::Refused(_))) {

@@ -38,6 +38,11 @@ pub(crate) fn describes_cluster(head: &RequestHead) -> bool {
     head.is(0, "cluster") && DESCRIBING.iter().any(|word| head.is(1, word))
 }
 
+/// Whether the reply shows which shard owns each slot.
+pub(crate) fn shows_owners(head: &RequestHead) -> bool {
+    head.is(0, "cluster") && ["slots", "shards", "nodes"].iter().any(|word| head.is(1, word))
+}
+
 /// Returns the command that a master's server must get in place of `head`, so that the reply can be recognized by its content.
 pub(crate) fn marked(head: &RequestHead) -> Option<Vec<Bytes>> {
     (head.is(0, "cluster") && head.is(1, "count-failure-reports") && head.arg_count == 3).then(|| {

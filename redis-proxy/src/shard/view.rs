@@ -30,6 +30,8 @@ pub(super) struct Refreshes {
     requested: u64,
     begun: u64,
     ended: u64,
+    /// The revisions of the map at which a round has not ended in time. Until they change, a move is stuck, and no caller waits.
+    pub(super) stuck_at: Option<u64>,
 }
 
 impl Refreshes {
@@ -84,9 +86,12 @@ impl ClusterView {
     /// Returns a future that ends once the view is at least as new as this call for the shards in a move, or after a second. Returns `None`
     /// if the proxy knows the map, and the map shows no move.
     pub(crate) fn refresh(&self) -> Option<BoxFuture<'static, ()>> {
-        if self.routes.borrow().unsettled().is_empty() {
+        let routes = self.routes.borrow();
+        if routes.unsettled().is_empty() || self.refreshes.borrow().stuck_at == Some(routes.map().revisions())
+        {
             return None;
         }
+        drop(routes);
         let mut round = 0;
         self.refreshes.send_if_modified(|refreshes| {
             // A running round may have read its records already.

@@ -41,6 +41,7 @@ use bytes::BytesMut;
 pub(crate) use cell::ReplicaCell;
 use client::Client;
 use connection::Connection;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use reader::Reader;
 use redoubt_env::Task;
 use redoubt_env::net::{Conn, Listener};
@@ -135,10 +136,15 @@ impl Replica {
         let connection = Connection::new(&self.cell, reader, client, &arrival.peer, arrival.port);
         tokio::select! {
             biased;
-            ended = connection.run(drains) => if let Err(error) = ended {
+            ended = connection.run(polled_when_woken(drains)) => if let Err(error) = ended {
                 tracing::debug!(arrival.peer, %error, "closed a client of this replica");
             },
-            () = role_changes => {}
+            () = polled_when_woken(role_changes) => {}
         }
     }
+}
+
+/// A client's task runs twice for each read, and must not spend that time on an event that comes once.
+async fn polled_when_woken(event: impl Future<Output = ()>) {
+    FuturesUnordered::from_iter([event]).next().await;
 }

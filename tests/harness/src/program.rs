@@ -191,6 +191,16 @@ impl Program {
         ended.expect("the program ends")
     }
 
+    /// Sends SIGSTOP, and waits until it has taken effect.
+    pub async fn suspend(&self) {
+        self.signal(Signal::STOP);
+        crate::eventually("a stopped process", Duration::from_secs(10), || async {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
+            crate::ensure(stat.contains(") T "), stat)
+        })
+        .await;
+    }
+
     /// Whether the program has exited.
     pub fn has_ended(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(_)))

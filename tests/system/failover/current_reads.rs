@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::sharded::{CellOptions, ShardCell};
 use redoubt_tests::{
-    NodeSet, Program, RawClient, assert_contains, connect, ensure, eventually, exec, free_port, query,
-    try_connect_as, try_exec, wait_for_value, words_of,
+    NodeSet, RawClient, assert_contains, connect, exec, free_port, query, try_connect_as, try_exec,
+    wait_for_value, words_of,
 };
 use redoubt_types::JournalName;
 use rustix::process::Signal;
@@ -76,16 +76,6 @@ impl Cells {
         let after = self.standby.standby_reads().await;
         [after[0] - before[0], after[1] - before[1]]
     }
-}
-
-/// Sends SIGSTOP, and waits until it has taken effect.
-async fn suspend(program: &Program) {
-    program.signal(Signal::STOP);
-    eventually("a stopped process", SOON, || async {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", program.pid())).unwrap();
-        ensure(stat.contains(") T "), stat)
-    })
-    .await;
 }
 
 /// Clients with different databases and RESP versions read at the same time, so their reads share batches.
@@ -245,7 +235,7 @@ async fn each_of_a_hundred_users_reads_with_its_own_current_rights() {
 async fn h33_a_standby_without_proof_gives_the_masters_answer_or_none() {
     let cells = Cells::start(CellOptions::default(), "--release-deadline-ms 2000").await;
     cells.read_own_writes(1).await;
-    suspend(cells.standby.replay.program()).await;
+    cells.standby.replay.program().suspend().await;
     assert_eq!(cells.read_own_writes(5).await, [0, 5]);
     cells.standby.replay.resume();
     cells.assert_own_replies("GET n", "$1|6|").await;
@@ -254,7 +244,7 @@ async fn h33_a_standby_without_proof_gives_the_masters_answer_or_none() {
     writer.assert_replies("GET n", "$1|6|", SOON).await;
     let mut old_reader = RawClient::connect(cells.port).await;
     old_reader.assert_replies("GET n", "$1|6|", SOON).await;
-    suspend(cells.nodes.program(0)).await;
+    cells.nodes.program(0).suspend().await;
     // Under its lease, the master could still answer for a key without a pending write.
     writer.send(&[b"INCR", b"n"]).await;
     wait_for_value(&connect(cells.master.server_port).await, "n", "7", SOON).await;

@@ -325,3 +325,75 @@ async fn readonly_reads_continue_without_the_standbys_server_or_without_the_mast
     .await;
     assert_reads(3).await;
 }
+
+#[tokio::test]
+async fn clients_that_wait_at_the_master_keep_their_order_their_connection_and_their_invalidations() {
+    let dataset = Sharded::start(1, 2, CellOptions::default()).await;
+    let [master, standby] = master_and_standby(&dataset, 1).await;
+    let blocked_clients =
+        async || info_field(&mut connect(master.port).await, "clients", "blocked_clients").await;
+
+    let mut reader = RawClient::connect(standby.port).await;
+    reader.assert_replies("READONLY", "+OK|", SOON).await;
+    reader
+        .send(&[b"XREAD", b"BLOCK", b"0", b"STREAMS", b"s", b"$"])
+        .await;
+    eventually("a blocked read", SOON, || async {
+        ensure(blocked_clients().await == "1", String::new())
+    })
+    .await;
+    reader.send(&[b"PING"]).await;
+    let mut subscriber = RawClient::connect(standby.port).await;
+    subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
+    subscriber
+        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
+        .await;
+
+    // An idle client shows that the server's timeout has passed for the other two.
+    let mut idle = RawClient::connect(standby.port).await;
+    idle.assert_replies("CONFIG SET timeout 2", "+OK|", SOON).await;
+    idle.read_until_closed(SOON, "an idle client").await;
+    assert_eq!(
+        replies(master.port, "CONFIG SET timeout 0|XADD s 1-1 f v|PUBLISH c m").await,
+        "+OK|$3|1-1|:1|"
+    );
+    let entry = "*1|*2|$1|s|*1|*2|$3|1-1|*2|$1|f|$1|v|+PONG|";
+    reader.expect(&entry.replace('|', "\r\n"), SOON).await;
+    subscriber
+        .expect("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n", SOON)
+        .await;
+
+    let commands = "HELLO 3|CLIENT TRACKING ON OPTOUT|CLIENT CACHING NO|ECHO a|GET b";
+    assert_contains(
+        &reader.replies_to(commands, SOON).await,
+        &["+OK\r\n+OK\r\n$1\r\na\r\n_\r\n"],
+    );
+    assert_eq!(replies(master.port, "SET b 1").await, "+OK|");
+    reader
+        .expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nb\r\n", SOON)
+        .await;
+}
+
+#[tokio::test]
+async fn a_standby_has_its_own_users_while_settings_are_off_and_answers_without_a_quorum() {
+    let dataset = Sharded::start(1, 2, CellOptions::default()).await;
+    let [master, standby] = master_and_standby(&dataset, 1).await;
+    assert_eq!(
+        replies(master.port, "ACL SETUSER app on >secret +@all").await,
+        "+OK|"
+    );
+    run(&dataset, "settings off --journal data-1").await;
+    assert_contains(
+        &replies(standby.port, "ACL DELUSER app|AUTH app secret").await,
+        &[":1|-WRONGPASS"],
+    );
+    assert_eq!(replies(master.port, "AUTH app secret").await, "+OK|");
+    assert_contains(
+        &replies(standby.port, "CLIENT KILL TYPE master").await,
+        &["-ERR this CLIENT KILL"],
+    );
+
+    dataset.nodes.program(0).suspend().await;
+    let answers = replies(standby.port, "PING|ROLE|SLOWLOG LEN").await;
+    assert_contains(&answers, &["+PONG|*5|$5|slave|", "|-LOADING"]);
+}

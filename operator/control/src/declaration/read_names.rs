@@ -13,7 +13,11 @@ pub(super) fn check(
             .is_some_and(|site| matches!(site.access, SiteAccess::Kubernetes(_)))
     };
     for (name, instance) in instances {
-        for cluster in instance.containers.keys().filter(|cluster| is_kubernetes(cluster)) {
+        for cluster in instance
+            .containers
+            .keys()
+            .filter(|cluster| is_kubernetes(cluster))
+        {
             if let Some(base) = cluster.strip_suffix("-reads")
                 && is_kubernetes(base)
                 && instance.read_replicas.contains_key(base)

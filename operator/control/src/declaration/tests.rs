@@ -58,7 +58,12 @@ rules.both = { master = 'east', replicas = ['east-reads'] }
 ";
     let (one, sharded) = ("rule = 'one'", "rule = 'one', shards = 2");
     for (keys, other, other_keys, remedy) in [
-        ("rule = 'both'", "carts", one, Some("rename one of these clusters")),
+        (
+            "rule = 'both'",
+            "carts",
+            one,
+            Some("rename one of these clusters"),
+        ),
         (one, "cache-reads", one, Some("choose another name")),
         (one, "cache-reads-pods", one, Some("choose another name")),
         (sharded, "cache-2-reads", one, Some("choose another name")),

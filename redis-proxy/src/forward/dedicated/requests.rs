@@ -312,7 +312,7 @@ impl Requests {
 
     /// Drops the next command, which the proxy has refused.
     pub fn refuse_next(&mut self) {
-        self.drops_next = true;
+        (self.drops_next, self.has_asked_for_map) = (true, false);
         self.not_forwarded = None;
     }
 

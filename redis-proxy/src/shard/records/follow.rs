@@ -83,8 +83,16 @@ impl ShardCell {
             for journal in &journals {
                 fetches.push(self.fetch(Freshness::Confirmed(journal)));
             }
-            drop(self.env.timeout(REFRESH_WAIT_MAX, join_all(fetches)).await);
-            self.refreshes.send_modify(Refreshes::end);
+            let is_stuck = self
+                .env
+                .timeout(REFRESH_WAIT_MAX, join_all(fetches))
+                .await
+                .is_err();
+            let stuck_at = is_stuck.then(|| self.routes.borrow().map().revisions());
+            self.refreshes.send_modify(|refreshes| {
+                refreshes.stuck_at = stuck_at;
+                refreshes.end();
+            });
         }
     }
 }

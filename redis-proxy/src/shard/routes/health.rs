@@ -8,11 +8,16 @@ use redoubt_client::{LiveCell, LiveShard};
 use redoubt_shards::Shard;
 use redoubt_types::{BootTime, Epoch, Offset};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A cell reports twice a second. It has failed after this time without a report.
 const SILENCE_MAX: Duration = Duration::from_millis(2500);
+/// `CLUSTER SLOTS` lists a silent standby for this long, as a stock cluster does by default. Some clients fail all commands that wait for
+/// a node once it leaves that list, although the node may only restart.
+const RESTART_MAX: Duration = Duration::from_secs(15);
+/// A report of this age shows a cell's current role.
+const ROLE_AGE_MAX: Duration = Duration::from_secs(1);
 /// A shard is down after this time without service or without a leader. A handover and an election take less.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 
@@ -67,6 +72,8 @@ pub(in crate::shard) struct KnownCell {
     pub(in crate::shard) age: Duration,
     /// When the leader last listed the cell, or else when the record first named it.
     listed_at: BootTime,
+    /// Whether the leader has a report that the cell has sent as a standby.
+    was_standby: bool,
 }
 
 impl KnownCell {
@@ -78,7 +85,13 @@ impl KnownCell {
             offset: tail,
             age: Duration::ZERO,
             listed_at: BootTime::default(),
+            was_standby: false,
         }
+    }
+
+    /// Whether clients should use the cell as a replica. A running proxy serves them even without its server, through the master.
+    pub(in crate::shard) fn takes_readers(&self) -> bool {
+        self.health != Health::Failed || (self.was_standby && self.age < RESTART_MAX)
     }
 
     fn reported(report: &LiveCell, now: BootTime) -> Self {
@@ -98,6 +111,7 @@ impl KnownCell {
             offset: report.offset,
             age: report.age,
             listed_at: now,
+            was_standby: false,
         }
     }
 }
@@ -130,6 +144,8 @@ impl ShardHealth {
     }
 
     fn update_cells(&mut self, shard: &Shard, live: &LiveShard, now: BootTime) {
+        let standbys = self.cells.iter().filter(|(_, cell)| cell.was_standby);
+        let standbys = BTreeSet::from_iter(standbys.map(|(address, _)| address.clone()));
         let mut before = match live.is_collecting {
             true => self.cells.clone(),
             false => std::mem::take(&mut self.cells),
@@ -146,7 +162,7 @@ impl ShardHealth {
                 None => (cell.health, cell.listed_at) = (Health::Online, now),
                 // The record may be a moment newer than the reports.
                 Some(_) if now.since(cell.listed_at) <= SILENCE_MAX => {}
-                Some(_) => cell.health = Health::Failed,
+                Some(_) => (cell.health, cell.was_standby) = (Health::Failed, false),
             }
             self.cells.insert(named.address.clone(), cell);
         }
@@ -154,8 +170,16 @@ impl ShardHealth {
         let mut reports = Vec::from_iter(live.cells.iter().filter(|report| !report.address.is_empty()));
         reports.sort_by_key(|report| Reverse(report.age));
         for report in reports {
-            let cell = KnownCell::reported(report, now);
-            self.cells.insert(cell.addresses.announced().to_owned(), cell);
+            let mut cell = KnownCell::reported(report, now);
+            let (address, master) = (
+                cell.addresses.announced().to_owned(),
+                shard.record.master.as_ref(),
+            );
+            cell.was_standby = match report.age <= ROLE_AGE_MAX {
+                true => master.is_some_and(|master| master.cell.address != address),
+                false => standbys.contains(&address),
+            };
+            self.cells.insert(address, cell);
         }
     }
 }

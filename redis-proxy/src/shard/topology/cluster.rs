@@ -156,10 +156,7 @@ fn slots(groups: &[Group]) -> Reply {
         ])
     };
     array(ranges.into_iter().map(|(range, group)| {
-        let replicas = group
-            .replicas
-            .iter()
-            .filter(|node| node.cell.health == Health::Online);
+        let replicas = group.replicas.iter().filter(|node| node.cell.takes_readers());
         array(bounds(range).chain(group.master.iter().chain(replicas).map(entry)))
     }))
 }

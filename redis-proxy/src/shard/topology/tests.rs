@@ -114,7 +114,8 @@ fn nodes_shows_each_cell_with_its_role_and_health() {
 fn slots_names_the_clients_kind_of_port_and_only_replicas_that_serve() {
     for (port, number, map) in [(Plain, 1, "*0"), (Tls, 2, "%0")] {
         let expected = format!(
-            "*2|*4|:0|:9|*4|$1|a|:{number}|$40|<a:2>|{map}|*4|$1|b|:1|$40|<b:1>|{map}|*3|:10|:16383|*4|$1|e|:1|$40|<e:1>|{map}|"
+            "*2|*5|:0|:9|*4|$1|a|:{number}|$40|<a:2>|{map}|*4|$1|b|:1|$40|<b:1>|{map}|*4|$1|c|:1|$40|<c:1>|{map}|\
+             *3|:10|:16383|*4|$1|e|:1|$40|<e:1>|{map}|"
         );
         let server = SERVER_SLOTS.replace("*0", map);
         assert_eq!(describe(&dataset("a:1"), &server, port), Some(wire(&expected)));

@@ -5,17 +5,14 @@
 
 use super::commands::{Query, QueryKind};
 use super::expiry::{Evidence, Probed, decode_probed, encode_probed, is_error, probe_length};
-use super::link::ServerLink;
+use super::link::{ServerLink, UNUSED_MAX};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::{planted, simulation};
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A link that was unused for this long carries its own client's reads. Otherwise a server with a `timeout` would close it.
-const UNUSED_MAX: Duration = Duration::from_secs(4);
 /// A batch keeps no further reply once it has this many bytes. The other reads run again.
 const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 

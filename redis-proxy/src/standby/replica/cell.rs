@@ -142,6 +142,15 @@ impl ReplicaCell {
         }
     }
 
+    /// Whether it is certain that the journal keeps no changes of users and parameters. Each server then has its own.
+    pub(super) async fn has_settings_off(&self) -> bool {
+        let Some((run_id, _)) = self.fit_server() else {
+            return false;
+        };
+        self.has_current_settings(run_id).await
+            && applied_on(&self.status.settings.borrow(), run_id).is_some_and(|it| !it.is_on)
+    }
+
     /// Reads the commands of each process of the server, for ever. Until the server has answered once, the master's commands serve.
     /// The cell's report names the cause of a failure.
     pub(super) async fn follow_commands(self: Arc<Self>) {

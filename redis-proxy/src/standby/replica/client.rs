@@ -1,6 +1,6 @@
 //! Moves bytes to and from a replica's client.
 //!
-//! The proxy keeps reading while replies wait, because many clients send a whole pipeline before they read. Both buffers count against
+//! The proxy keeps reading while replies wait, because many clients send a whole pipeline before they read. All buffers count against
 //! `--reply-bytes-max`.
 
 use crate::forward::reply_budget::BudgetShare;
@@ -23,6 +23,8 @@ pub(super) struct Client {
     env: Env,
     conn: Box<dyn Conn>,
     pub(super) input: BytesMut,
+    /// The bytes of commands that have left `input`, and have not run yet.
+    pub(super) collected: usize,
     output: BytesMut,
     /// The size of the largest reply in `output`.
     largest: usize,
@@ -39,6 +41,7 @@ impl Client {
             env,
             conn,
             input,
+            collected: 0,
             output: BytesMut::new(),
             largest: 0,
             charge,
@@ -88,7 +91,10 @@ impl Client {
         if !self.has_output() && std::mem::take(&mut self.largest) > CLIENT_READ_BYTES_MAX {
             self.output = BytesMut::new();
         }
-        let buffered = (self.input.len() + self.output.len(), self.has_output());
+        let buffered = (
+            self.input.len() + self.collected + self.output.len(),
+            self.has_output(),
+        );
         self.charge
             .set_bytes(buffered, self.largest, &self.env, || cx.waker().clone());
         match self.charge.is_evicted() {

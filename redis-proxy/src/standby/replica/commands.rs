@@ -12,6 +12,8 @@ use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use redoubt_shards::slot_of;
 
+/// A probe needs a command for each key. A read of this many keys goes to the master.
+const PROBED_KEYS_END: usize = 10_000;
 const READONLY: &str = "-READONLY You can't write against a read only replica.";
 pub(super) const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot";
 const MIXED_PARAMETERS: &str = "-ERR some of these parameters belong to this replica alone, and others to the whole shard: send a \
@@ -287,9 +289,13 @@ impl Commands {
             _ => self.keyed.reads_only_named(head),
         };
         match key_count {
-            _ if entry.may_block => QueryKind::BlockingRead,
+            _ if entry.may_block
+                && (!head.is(0, "xread") || (1..head.arg_count).any(|at| head.is(at, "block"))) =>
+            {
+                QueryKind::BlockingRead
+            }
             _ if has_cursor || !names_all_keys => QueryKind::MasterRead,
-            0 => QueryKind::MasterRead,
+            0 | PROBED_KEYS_END.. => QueryKind::MasterRead,
             1 => QueryKind::Read(Evidence::AnyData),
             _ if head.is(0, "mget") => QueryKind::Read(Evidence::NoNil),
             _ => QueryKind::Read(Evidence::Probe),

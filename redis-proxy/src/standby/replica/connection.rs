@@ -7,7 +7,7 @@ use super::cell::{ReplicaCell, ServerCommands};
 use super::client::Client;
 use super::commands::{Class, Query, Route};
 use super::link::Link;
-use super::links::REMOVED;
+use super::links::{REMOVED, SERVER_HAS_CLOSED};
 use super::queries::Queries;
 use super::requests::{Request, Requests};
 use super::transaction::{Execution, Transaction};
@@ -27,6 +27,7 @@ use tokio::sync::mpsc;
 /// How much the proxy keeps of a command that no server will get, and of any other command.
 const SMALL_REQUEST_BYTES_MAX: usize = 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
+const ARGUMENTS_MAX: usize = 1024 * 1024;
 
 /// One client.
 pub(super) struct Connection<'a> {
@@ -40,6 +41,8 @@ pub(super) struct Connection<'a> {
     monitor: Option<Box<(Link, Monitor)>>,
     /// Whether the client gets replies again after its next command.
     skips_one_reply: bool,
+    /// Whether the master may still apply the client's last `CLIENT CACHING` to its next command.
+    has_caching_choice: bool,
     /// Whether the proxy takes no further command.
     has_quit: bool,
 }
@@ -60,6 +63,7 @@ impl<'a> Connection<'a> {
             transaction: None,
             monitor: None,
             skips_one_reply: false,
+            has_caching_choice: false,
             has_quit: false,
         }
     }
@@ -73,18 +77,24 @@ impl<'a> Connection<'a> {
     async fn serve(&mut self, mut drains: Pin<&mut impl Future<Output = ()>>) -> io::Result<()> {
         let mut is_draining = false;
         loop {
-            let is_backed_up = self.run_input().await?;
+            let has_input_left = self.run_input().await?;
             let has_work = poll_fn(|cx| -> Poll<io::Result<bool>> {
                 self.pass_messages(cx)?;
-                let client = &mut self.queries.client;
+                let Queries { client, links, .. } = &mut self.queries;
                 client.write(cx)?;
                 let has_input = !is_draining && !self.has_quit && client.read(cx)?;
                 is_draining = is_draining || drains.as_mut().poll(cx).is_ready();
-                let has_ended = is_draining || self.has_quit || !client.is_sending;
-                match () {
-                    () if has_input || (is_backed_up && !client.is_full()) => Poll::Ready(Ok(true)),
-                    () if has_ended && !client.has_output() => Poll::Ready(Ok(false)),
-                    () => Poll::Pending,
+                if has_input || (has_input_left && !client.is_full()) {
+                    return Poll::Ready(Ok(true));
+                } else if (is_draining || self.has_quit || !client.is_sending) && !client.has_output() {
+                    return Poll::Ready(Ok(false));
+                }
+                match links.server.as_mut().filter(|server| !server.is_out_of_step) {
+                    Some(server) => server
+                        .link
+                        .poll_unrequested(cx)
+                        .map(|_| Err(io::Error::other(SERVER_HAS_CLOSED))),
+                    None => Poll::Pending,
                 }
             });
             if !has_work.await? {
@@ -93,14 +103,9 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Passes on the frames that no command has asked for, and notices the end of a link.
+    /// Passes on the frames that no command has asked for.
     fn pass_messages(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let Queries { client, links, .. } = &mut self.queries;
-        if let Some(server) = links.server.as_mut().filter(|server| !server.is_out_of_step)
-            && server.link.poll_unrequested(cx).is_ready()
-        {
-            return Err(io::Error::other("the server has closed the client's connection"));
-        }
         loop {
             if client.is_full() {
                 client.write(cx)?;
@@ -129,7 +134,8 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Runs the commands that have arrived. Returns whether it has stopped early, because the client must read its replies first.
+    /// Runs the commands that have arrived. Returns whether input is left: the client must read its replies first, or has sent more
+    /// during a blocking read.
     async fn run_input(&mut self) -> io::Result<bool> {
         if self.queries.client.input.is_empty() || self.has_quit {
             return Ok(false);
@@ -142,7 +148,10 @@ impl<'a> Connection<'a> {
         while !self.has_quit && !self.queries.client.is_full() {
             let Queries { client, links, .. } = &mut self.queries;
             let is_trusted = !links.needs_login && (links.server.is_some() || links.master.is_some());
-            let bytes_max = |head: &RequestHead| match is_trusted && !known.commands.is_never_run(head) {
+            let bytes_max = |head: &RequestHead| match is_trusted
+                && head.arg_count <= ARGUMENTS_MAX
+                && !known.commands.is_never_run(head)
+            {
                 true => REQUEST_BYTES_MAX,
                 false => SMALL_REQUEST_BYTES_MAX,
             };
@@ -155,9 +164,11 @@ impl<'a> Connection<'a> {
                 }
             }
         }
-        let is_backed_up = !self.has_quit && self.queries.client.is_full();
+        let (is_full, scanned) = (self.queries.client.is_full(), self.queries.client.input.len());
         self.queries.answer_all().await?;
-        Ok(is_backed_up)
+        let client = &mut self.queries.client;
+        client.collected = self.requests.collected() + self.transaction.as_ref().map_or(0, |open| open.bytes);
+        Ok(!self.has_quit && (is_full || client.input.len() > scanned))
     }
 
     async fn wait_for_commands(&mut self) -> io::Result<Arc<ServerCommands>> {
@@ -238,6 +249,12 @@ impl<'a> Connection<'a> {
             {
                 transaction.queue(request.clone(), route)
             }
+            None if matches!(route, Route::Query(_))
+                && is(&["acl", "config"])
+                && Box::pin(self.cell.has_settings_off()).await =>
+            {
+                Route::Other(Class::OwnServer)
+            }
             _ => route,
         };
         match route {
@@ -264,6 +281,12 @@ impl<'a> Connection<'a> {
             Route::Other(class) => self.ask_server(&request, class).await?,
         }
         self.queries.answer_all().await?;
+        if self.transaction.is_none()
+            && !request.head.is(0, "client")
+            && std::mem::take(&mut self.has_caching_choice)
+        {
+            self.use_up_caching_choice().await?;
+        }
         self.queries.client.is_muted &= !skips_this_reply || self.skips_one_reply;
         Ok(())
     }

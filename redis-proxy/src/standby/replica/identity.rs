@@ -30,6 +30,20 @@ pub(super) fn login_in(head: &RequestHead) -> Option<Bytes> {
     login
 }
 
+/// Whether the command is a `HELLO` with an option that a server may take for `AUTH`, although [`login_in`] does not. A server ignores
+/// the bytes after a NUL.
+pub(super) fn hides_option(head: &RequestHead) -> bool {
+    let is_cut = |arg: &Bytes, word: &[u8]| {
+        arg.get(..word.len())
+            .is_some_and(|start| start.eq_ignore_ascii_case(word))
+    };
+    head.is(0, "hello")
+        && head
+            .args
+            .iter()
+            .any(|arg| is_cut(arg, b"auth\0") || is_cut(arg, b"setname\0"))
+}
+
 impl Identity {
     /// Records a command that a server has accepted.
     pub(super) fn record(&mut self, head: &RequestHead) {
@@ -58,6 +72,13 @@ impl Identity {
 mod tests {
     use super::super::requests::Request;
     use super::*;
+
+    #[test]
+    fn a_login_behind_a_nul_is_noticed() {
+        let hides = |line| hides_option(&Request::of(line).head);
+        assert!(hides(r#"HELLO 2 "Auth\x00" admin secret"#));
+        assert!(!hides(r#"HELLO 2 AUTH admin "se\x00cret""#));
+    }
 
     #[test]
     fn a_new_connection_gets_the_last_login_and_modes() {

@@ -13,9 +13,12 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::OwnedSemaphorePermit;
 
+/// A server with a `timeout` closes an idle link. So a link that was unused for this long carries its own client's reads, or is dropped.
+pub(super) const UNUSED_MAX: Duration = Duration::from_secs(4);
 /// The size of a read while no reply is due.
 const IDLE_READ_BYTES: usize = 256;
 

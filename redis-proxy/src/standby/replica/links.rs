@@ -5,15 +5,15 @@
 
 use super::cell::ReplicaCell;
 use super::identity::Identity;
-use super::link::{Link, LoginResult, ServerLink};
+use super::link::{Link, LoginResult, ServerLink, UNUSED_MAX};
 use super::subscriptions::Subscriptions;
 use crate::accept::incoming::TOO_MANY_CLIENTS;
 use crate::forward::shared::ClientNames;
 use crate::standby::own_server::connect_for_client;
 use crate::standby::relay;
 use redoubt_env::Retry;
-use redoubt_types::BootTime;
 use redoubt_types::limits::PROVE_DEADLINE;
+use redoubt_types::{BootTime, ServerCondition};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,8 @@ const SERVER_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) const REMOVED: &str =
     "CLUSTERDOWN this node's shard does not exist: ask another node of the cluster";
+
+pub(super) const SERVER_HAS_CLOSED: &str = "the client's connection to the server has ended";
 
 /// Why a client has no link to the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +79,15 @@ impl<'a> Links<'a> {
         self.is_tracking || !self.subscriptions.is_empty()
     }
 
+    /// Drops the link to the standby's server, if the client will use only the master for a while. A server with a `timeout` would close
+    /// that link, and the client with it.
+    pub(super) fn leave_server_if(&mut self, waits_at_master: bool) {
+        let now = self.cell.context.env.now();
+        let is_unused = |server: &ServerLink| waits_at_master || now.since(server.used_at) >= UNUSED_MAX;
+        self.server
+            .take_if(|server| self.master.is_some() && !server.link.is_closed && is_unused(server));
+    }
+
     /// Drops the link to the master after a failure.
     ///
     /// # Errors
@@ -98,7 +109,8 @@ impl<'a> Links<'a> {
     pub(super) async fn open_server(&mut self) -> io::Result<bool> {
         let env = &self.cell.context.env;
         let is_useless = |server: &ServerLink| {
-            server.is_out_of_step || (server.is_provisional && !self.cell.rounds.are_failing())
+            let is_silent = self.cell.status.server.borrow().condition == ServerCondition::Silent;
+            is_silent || server.is_out_of_step || (server.is_provisional && !self.cell.rounds.are_failing())
         };
         self.server
             .take_if(|server| is_useless(server) && !server.link.is_closed);
@@ -107,9 +119,7 @@ impl<'a> Links<'a> {
             return match server.link.is_closed
                 || round.is_some_and(|round| Some(round) != server.settings_round)
             {
-                true => Err(io::Error::other(
-                    "the client's connection to the server has ended",
-                )),
+                true => Err(io::Error::other(SERVER_HAS_CLOSED)),
                 false => Ok(true),
             };
         }
@@ -139,7 +149,7 @@ impl<'a> Links<'a> {
         let is_provisional = !has_users
             && settings_round.is_some()
             && cell.rounds.are_failing()
-            && self.identity.login.is_none();
+            && (self.identity.login.is_none() || self.master.is_some());
         let (true, Ok(permit)) = (
             has_users || is_provisional,
             Arc::clone(&cell.link_permits).try_acquire_owned(),

@@ -4,7 +4,7 @@ use super::batch::{Job, Reads};
 use super::cell::ReplicaCell;
 use super::client::Client;
 use super::commands::{Query, QueryKind};
-use super::expiry::{EXEC, MULTI};
+use super::expiry::{EXEC, MULTI, is_error};
 use super::links::{Links, NoMaster};
 use bytes::Bytes;
 use redoubt_env::simulation;
@@ -163,13 +163,20 @@ impl<'a> Queries<'a> {
                 None => pipeline.extend_from_slice(&query.bytes),
             }
         }
+        let may_block = self
+            .pending
+            .iter()
+            .any(|query| query.kind == QueryKind::BlockingRead);
+        self.links.leave_server_if(may_block);
         let (mut answered, mut bytes) = (0, 0);
         let mut is_linked = self.send_to_master(&pipeline).await?;
         while is_linked && let Some(query) = self.pending.get(answered) {
             let (kind, frames) = (query.kind, query.transaction.map_or(1, |count| count + 2));
-            let mut reply = None;
-            for _ in 0..frames {
-                reply = self.reply_from_master(kind == QueryKind::BlockingRead).await?;
+            let mut reply = self.reply_from_master(kind == QueryKind::BlockingRead).await?;
+            for _ in 1..frames {
+                // The client has got `QUEUED` from this cell, so `EXEC` must bring it the master's first error.
+                let next = self.reply_from_master(false).await?;
+                reply = next.map(|next| reply.filter(|first| is_error(first)).unwrap_or(next));
             }
             is_linked = reply.is_some();
             if let Some(reply) = reply {

@@ -58,6 +58,11 @@ pub(super) struct Requests {
 }
 
 impl Requests {
+    /// Returns how much of an incomplete command is kept.
+    pub(super) fn collected(&self) -> usize {
+        self.body.len()
+    }
+
     /// Takes the next whole command from `input`. `bytes_max` returns the size up to which a command is kept.
     pub(super) fn next(
         &mut self,

@@ -15,7 +15,7 @@ const MIXED: &str = "-EXECABORT Transaction discarded because of: a replica can'
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     queued: Vec<(Request, Route)>,
-    bytes: usize,
+    pub(super) bytes: usize,
     has_failed: bool,
 }
 

@@ -1,6 +1,6 @@
 //! On every supported server, a standby's clock hides no key or field whose deadline the master has extended (H34).
 
-use super::{Cells, SOON, suspend};
+use super::{Cells, SOON};
 use futures_util::future::join_all;
 use redoubt_tests::sharded::CellOptions;
 use redoubt_tests::{
@@ -24,7 +24,7 @@ async fn extend_deadlines_without_a_commit(cells: &Cells, has_field_deadlines: b
             writes.cmd("HPEXPIRE").arg(("h", ms, "FIELDS", 1, "f"));
         }
         writes.set("ms", ms).exec_async(&mut proxy).await.unwrap();
-        suspend(cells.master.proxy.program()).await;
+        cells.master.proxy.program().suspend().await;
         let mut is_in_time: bool = query(&mut server, words_of("PEXPIRE k 600000")).await;
         if has_field_deadlines {
             is_in_time &=

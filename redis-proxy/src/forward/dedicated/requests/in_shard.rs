@@ -4,7 +4,7 @@
 use super::Requests;
 use crate::rewrite::cursors::{CursorTag, ScanReply, cursor_position};
 use crate::settings::passwords::with_repeatable_removals;
-use crate::shard::commands::describes_cluster;
+use crate::shard::commands::shows_owners;
 use bytes::Bytes;
 use redoubt_env::net::BoxFuture;
 use redoubt_resp::request::RequestHead;
@@ -16,10 +16,10 @@ impl Requests {
         Some((tag, std::mem::take(&mut self.scans)))
     }
 
-    /// Returns `true` once for each command that describes the cluster. The command must then wait for [`Requests::map_refresh`].
+    /// Returns `true` once for each command that shows the owners of the slots. The command must then wait for [`Requests::map_refresh`].
     pub(super) fn asks_for_map(&mut self, head: &RequestHead) -> bool {
         self.has_asked_for_map =
-            !self.has_asked_for_map && describes_cluster(head) && self.peers.shard().is_some();
+            !self.has_asked_for_map && shows_owners(head) && self.peers.shard().is_some();
         self.has_asked_for_map
     }
 

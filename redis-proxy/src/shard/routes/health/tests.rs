@@ -57,6 +57,27 @@ fn the_youngest_report_decides_about_a_cell() {
 }
 
 #[test]
+fn a_silent_standby_keeps_its_readers_for_a_restart_but_a_dead_master_does_not() {
+    let mut routes = two_shards();
+    let mut readers_after = |seconds| {
+        let reports = vec![report("a:1", "", 0, seconds), report("b:1", "", 0, seconds)];
+        routes.update_health(&[live(1, Some(true), reports)], at(seconds));
+        Vec::from_iter(
+            routes
+                .health(&routes.own)
+                .unwrap()
+                .cells
+                .values()
+                .map(KnownCell::takes_readers),
+        )
+    };
+    assert_eq!(
+        [0, 14, 15].map(&mut readers_after),
+        [[true, true], [false, true], [false, false]]
+    );
+}
+
+#[test]
 fn cells_stay_as_they_are_until_a_new_leader_has_all_reports() {
     let mut routes = two_shards();
     let reports = vec![report("a:1", "", 0, 0), report("b:1", "", 0, 9)];

@@ -86,6 +86,7 @@ fn a_shard_reads_redirects_and_refuses_as_a_replica_does() {
         ("JSON.GET a", "MasterRead a", moved),
         ("EVAL_RO s 1 a", "MasterRead a", moved),
         ("XREAD BLOCK 0 STREAMS a $", "BlockingRead a", moved),
+        ("XREAD STREAMS a 0", "MasterRead a", moved),
         ("MSET a b {a}c d", moved, moved),
         ("EVAL s 1 a", moved, moved),
         ("WATCH a", moved, moved),

@@ -2,15 +2,16 @@
 
 use super::super::commands::Class;
 use super::super::expiry::is_error;
-use super::super::identity::login_in;
+use super::super::identity::{hides_option, login_in};
 use super::super::links::NoMaster;
 use super::super::queries::RETRY_PAUSE;
-use super::super::requests::Request;
+use super::super::requests::{Request, encode};
 use super::Connection;
 use crate::forward::resp_version::name_in_hello;
 use crate::inspect::{CommandAction, inspect};
 use crate::rewrite::monitor::Monitor;
-use crate::shard::commands::describes_cluster;
+use crate::shard::commands::shows_owners;
+use crate::upstream::DEFAULT_USER;
 use crate::upstream::protected_connections::Peers;
 use bytes::Bytes;
 use redoubt_resp::request::RequestHead;
@@ -20,8 +21,11 @@ use std::time::Duration;
 
 /// How long a command about the standby's server waits for that server. A former master needs a moment to become a replica.
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(3);
-const NO_SERVER: &str = "-LOADING this replica's server is down, or does not have the journal's data yet";
+/// How long a command such as `SAVE` may take.
+const OWN_COMMAND_MAX: Duration = Duration::from_secs(3600);
+const NO_SERVER: &str = "-LOADING this replica's server is down, or may lack the journal's data or users";
 const NO_REDIRECT: &str = "-ERR a replica can't redirect invalidations: use RESP3, or connect to the master";
+const NO_KILL: &str = "-ERR this CLIENT KILL could end the connections that feed the replica: name one client by its ID or ADDR";
 const NO_PAUSE: &str = "-ERR a replica can't pause its clients: send this command to the master";
 
 impl Connection<'_> {
@@ -69,10 +73,12 @@ impl Connection<'_> {
             Ok(reply) => self.queries.client.reply(&reply),
             Err(line) => self.queries.client.reply_line(&line),
         }
+        let links = &mut self.queries.links;
+        links.leave_server_if(links.is_listening());
         Ok(())
     }
 
-    async fn call_server(&mut self, command: &[u8]) -> io::Result<Bytes> {
+    async fn call_server(&mut self, command: &[u8], deadline: Duration) -> io::Result<Bytes> {
         let (env, queries) = (&self.cell.context.env, &mut self.queries);
         let server = queries.links.server.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         server.used_at = env.now();
@@ -80,8 +86,12 @@ impl Connection<'_> {
             server.link.send(command).await?;
             server.link.frame().await
         };
-        // A command such as `SAVE` may take any time.
-        queries.client.during(false, call).await?
+        let call = env.timeout(deadline, call);
+        queries
+            .client
+            .during(false, call)
+            .await?
+            .map_err(io::Error::other)?
     }
 
     /// Sends a command to the master. Repeats it on a new link if that fails, unless the client depends on its link.
@@ -108,6 +118,8 @@ impl Connection<'_> {
         if self.view.is_none() && (head.is(0, "readonly") || head.is(0, "readwrite")) {
             // Clients send these commands to every replica, but Redis accepts them only in cluster mode.
             return Ok(Err("+OK".to_owned()));
+        } else if hides_option(head) {
+            return Ok(Err("-ERR Syntax error in HELLO option".to_owned()));
         }
         let (cell, links, is_login) = (self.cell, &mut self.queries.links, login_in(head).is_some());
         let has_server = !links.is_listening() && links.open_server().await?;
@@ -121,7 +133,7 @@ impl Connection<'_> {
             None => false,
         };
         let reply = match is_here {
-            true => self.call_server(bytes).await?,
+            true => self.call_server(bytes, cell.options.release_deadline).await?,
             false => match self.call_master(bytes).await? {
                 Ok(reply) => as_replica(reply),
                 refusal => return Ok(refusal),
@@ -182,10 +194,19 @@ impl Connection<'_> {
             return Ok(Err(NO_REDIRECT.to_owned()));
         }
         let reply = self.call_master(bytes).await?;
+        self.has_caching_choice |= head.is(1, "caching");
         if head.is(1, "tracking") && reply.as_ref().is_ok_and(|reply| !is_error(reply)) {
             self.queries.links.is_tracking = head.is(2, "on");
         }
         Ok(reply)
+    }
+
+    /// `CLIENT CACHING` applies to the next command. If this cell has answered that command, the master must not apply it to a later read.
+    pub(super) async fn use_up_caching_choice(&mut self) -> io::Result<()> {
+        if self.queries.links.is_tracking {
+            drop(self.call_master(&encode(&["PING"])).await?);
+        }
+        Ok(())
     }
 
     /// Runs a command of [`Class::AnyServer`] or [`Class::OwnServer`], unless the master would refuse it too.
@@ -199,28 +220,37 @@ impl Connection<'_> {
         if let Some(view) = &self.view {
             peers.set_shard(view.clone());
         }
+        if self.cell.options.shared {
+            peers.guard(DEFAULT_USER);
+        }
         let action = inspect(head, || Some(head.clone()), &peers);
         match action {
             CommandAction::Refuse(code) | CommandAction::ForwardUnlessSetRepl(code) => {
                 return Ok(Err(format!("-{}", code.text())));
             }
             CommandAction::Pause(..) => return Ok(Err(NO_PAUSE.to_owned())),
+            _ if head.is(0, "client") && head.is(1, "kill") && !names_one_client(head) => {
+                return Ok(Err(NO_KILL.to_owned()));
+            }
             _ => {}
         }
         if let Some(refresh) = self
             .view
             .as_ref()
-            .filter(|_| describes_cluster(head))
+            .filter(|_| shows_owners(head))
             .and_then(|view| view.refresh())
         {
             refresh.await;
         }
         let reply = match class {
             Class::OwnServer if !self.wait_for_server(head).await? => return Ok(Err(NO_SERVER.to_owned())),
-            Class::OwnServer => self.call_server(bytes).await?,
+            Class::OwnServer => self.call_server(bytes, OWN_COMMAND_MAX).await?,
             _ => match self.open_link(true).await? {
                 Err(line) => return Ok(Err(line)),
-                Ok(()) if self.queries.links.server.is_some() => self.call_server(bytes).await?,
+                Ok(()) if self.queries.links.server.is_some() => {
+                    self.call_server(bytes, self.cell.options.release_deadline)
+                        .await?
+                }
                 Ok(()) => match self.call_master(bytes).await? {
                     Ok(reply) => reply,
                     refusal => return Ok(refusal),
@@ -259,14 +289,23 @@ impl Connection<'_> {
             }
             env.sleep(RETRY_PAUSE).await;
         }
-        if let Some(run_id) = links.server.as_ref().map(|server| server.run_id)
-            && (head.is(0, "acl") || head.is(0, "config"))
-        {
-            // The reply should show an acknowledged change. Without a quorum, an administrator still needs the server's values.
-            cell.has_current_settings(run_id).await;
-        }
-        Ok(true)
+        let Some(run_id) = links.server.as_ref().map(|server| server.run_id) else {
+            return Ok(false);
+        };
+        // A revoked user must run nothing (H32). Without a quorum, an administrator still needs the server's state.
+        Ok(head.is(0, "info")
+            || head.is(0, "role")
+            || cell.has_current_settings(run_id).await
+            || (head.is(0, "config") && head.is(1, "get")))
     }
+}
+
+/// Whether a `CLIENT KILL` has an address, or a filter that only one connection can match.
+fn names_one_client(head: &RequestHead) -> bool {
+    head.arg_count == 3
+        || (2..head.arg_count)
+            .step_by(2)
+            .any(|at| head.is(at, "id") || head.is(at, "addr"))
 }
 
 /// Changes the role in the master's reply to `HELLO`.

@@ -1,4 +1,4 @@
-//! Serves one shard of a dataset. docs/internals/shards.md gives the protocol, and the hazards S1 to S21.
+//! Serves one shard of a dataset. docs/internals/shards.md gives the protocol, and the hazards S1 to S22.
 //!
 //! | modules | job |
 //! |---|---|

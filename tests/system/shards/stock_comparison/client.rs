@@ -4,8 +4,8 @@ use redoubt_resp::reply::{Value, parse_frame};
 use redoubt_tests::RawClient;
 use std::time::Duration;
 
-/// How long the test waits for a reply, or for both systems to agree.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+/// How long the test waits for a reply, or for both systems to agree. `CLUSTER SLOTS` lists a dead standby for 15 s.
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) const CLOSED: &str = "CLOSED";
 pub(super) const SILENT: &str = "SILENT";
 

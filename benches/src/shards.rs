@@ -8,7 +8,7 @@ use crate::load::{Target, fill, key_name};
 use crate::targets::goals::Goals;
 use redoubt_shards::slot_of;
 use redoubt_tests::NodeSet;
-use redoubt_tests::sharded::{CellOptions, ShardCell, Sharded, even_slots};
+use redoubt_tests::sharded::{CellOptions, Sharded, even_slots};
 use std::num::NonZeroUsize;
 
 const KEYS: u64 = 100_000;
@@ -39,14 +39,6 @@ pub(crate) async fn run(args: ShardsArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes a cell that has not started a cell without shards.
-pub(crate) fn turn_off_cluster_mode(cell: &mut ShardCell) {
-    cell.proxy.remove_flag("--shard-bus");
-    cell.server.remove_flag("--cluster-enabled");
-    let replica_of = ["--replicaof", "127.0.0.1", &cell.replay_port.to_string()].map(str::to_owned);
-    cell.server.args.extend(replica_of);
-}
-
 /// Nodes and cells that hold all keys.
 struct System {
     dataset: Sharded,
@@ -65,7 +57,7 @@ impl System {
         let mut dataset = Sharded::start_on(NodeSet::start("").await, 0, 0, CellOptions::default()).await;
         dataset.nodes.create(&[dataset.journal_name(1)]).await;
         let cell = dataset.add_cell(1);
-        turn_off_cluster_mode(cell);
+        cell.turn_off_cluster_mode();
         cell.start().await;
         cell.wait_until_answering().await;
         System::fill(dataset).await

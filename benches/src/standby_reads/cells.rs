@@ -2,7 +2,6 @@
 
 use super::pair::{Pair, VALUE_BYTES};
 use crate::load::{Target, fill, local};
-use crate::shards::turn_off_cluster_mode;
 use redoubt_tests::sharded::{CellOptions, ShardCell};
 use redoubt_tests::{ensure, eventually, free_port, redoubt, succeeded, try_connect, try_exec};
 use redoubt_types::JournalName;
@@ -37,8 +36,8 @@ impl Cells {
             succeeded(redoubt(&["shards", "create", "data", "--shards=1", "--endpoints", endpoints]).await);
             pair.standby.sends_readonly = true;
         } else {
-            turn_off_cluster_mode(&mut master);
-            turn_off_cluster_mode(&mut standby);
+            master.turn_off_cluster_mode();
+            standby.turn_off_cluster_mode();
             pair.standby.address = local(free_port());
             standby.proxy.set_flag("--stale-reads", pair.standby.address);
             standby.proxy.set_flag("--stale-reads-max-ms", 0);

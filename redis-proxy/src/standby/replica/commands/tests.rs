@@ -139,7 +139,7 @@ fn the_port_without_shards_takes_only_reads() {
     assert_eq!(describe(&table, "MGET a b", false), "Read(NoNil) a,b");
     for line in [
         "MSET a b",
-        "EVAL_RO s 0",
+        "EVAL s 0",
         "CONFIG SET maxmemory 1",
         "SPUBLISH a m",
         "x",

@@ -4,7 +4,7 @@
 //!
 //! | module | step |
 //! |---|---|
-//! | `client`, `requests` | Read the client's commands |
+//! | `client`, `rare_events`, `requests` | Read the client's commands |
 //! | `commands`, `keys` | Decide whether this cell or the master answers, or the client is redirected |
 //! | `connection`, `transaction`, `queries` | Run the commands in the client's order |
 //! | `rounds` | Learn a tail that covers every write which was acknowledged before the read arrived (H33) |
@@ -26,6 +26,7 @@ mod keys;
 mod link;
 mod links;
 mod queries;
+mod rare_events;
 mod reader;
 mod requests;
 mod rounds;
@@ -41,13 +42,16 @@ use bytes::BytesMut;
 pub(crate) use cell::ReplicaCell;
 use client::Client;
 use connection::Connection;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use rare_events::{RareEvents, take};
 use reader::Reader;
 use redoubt_env::Task;
 use redoubt_env::net::{Conn, Listener};
 use redoubt_security::limits::PortLimits;
-use std::future::pending;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
 use tokio::sync::mpsc;
 
 /// The reads that may wait for one thread's reader. Each client has at most one request there.
@@ -134,17 +138,22 @@ impl Replica {
         let client = Client::new(env, arrival.conn, arrival.input, self.cell.client_limit.share());
         let reader = self.readers[arrival.thread].clone();
         let connection = Connection::new(&self.cell, reader, client, &arrival.peer, arrival.port);
-        tokio::select! {
-            biased;
-            ended = connection.run(polled_when_woken(drains)) => if let Err(error) = ended {
-                tracing::debug!(arrival.peer, %error, "closed a client of this replica");
-            },
-            () = polled_when_woken(role_changes) => {}
+        let events = poll_fn(|cx| Poll::Ready(RareEvents::of(cx))).await;
+        let (mut drains, mut role_changes) = (Box::pin(drains), Box::pin(role_changes));
+        let mut running = pin!(connection.run(&events));
+        let ended = poll_fn(|cx| {
+            if take(&events.is_stop_due) {
+                if events.poll(|cx| role_changes.as_mut().poll(cx)).is_ready() {
+                    return Poll::Ready(Ok(()));
+                } else if !events.is_draining.load(Ordering::Relaxed) {
+                    let is_draining = events.poll(|cx| drains.as_mut().poll(cx)).is_ready();
+                    events.is_draining.store(is_draining, Ordering::Relaxed);
+                }
+            }
+            running.as_mut().poll(cx)
+        });
+        if let Err(error) = ended.await {
+            tracing::debug!(arrival.peer, %error, "closed a client of this replica");
         }
     }
-}
-
-/// A client's task runs twice for each read, and must not spend that time on an event that comes once.
-async fn polled_when_woken(event: impl Future<Output = ()>) {
-    FuturesUnordered::from_iter([event]).next().await;
 }

@@ -18,8 +18,6 @@ const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// One client's request to the reader.
 pub(super) struct Job {
-    /// The first round that may serve the job.
-    pub(super) round: u64,
     /// The revision of the slot record that a second round must confirm, once the reads have run (S22).
     pub(super) awaited_revision: Option<u64>,
     pub(super) reads: Reads,

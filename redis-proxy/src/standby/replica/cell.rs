@@ -1,6 +1,6 @@
 //! Holds the state that all clients of a replica share.
 
-use super::commands::Commands;
+use super::commands::{Commands, Query};
 use super::rounds::Rounds;
 use crate::accept::client_limit::ClientLimit;
 use crate::accept::thread_state::Options;
@@ -99,6 +99,13 @@ impl ReplicaCell {
         self.shard.is_some() && self.status.writer_location.borrow().is_journal_gone()
     }
 
+    /// Returns the query's slot if it belongs to another shard.
+    pub(super) fn foreign_slot(&self, query: &Query) -> Option<u16> {
+        query
+            .slot
+            .filter(|slot| self.shard.as_ref().is_some_and(|shard| !shard.lists_slot(*slot)))
+    }
+
     /// Returns the server's process and commands, if the last inspection has found a replica whose data can be used.
     pub(super) fn fit_server(&self) -> Option<(RunId, Arc<ServerCommands>)> {
         let (seen, known) = (
@@ -135,8 +142,7 @@ impl ReplicaCell {
         if planted::on("h32_standby_accepts_old_logins") {
             return true;
         }
-        let round = self.rounds.wait_for(self.rounds.request()).await;
-        match round.tail {
+        match self.rounds.next().await {
             Some(tail) => self.has_settings(run_id, tail.settings_revision).await,
             None => false,
         }

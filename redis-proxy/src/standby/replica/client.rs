@@ -8,7 +8,7 @@ use bytes::{Buf, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
 use redoubt_security::limits::close_with;
-use redoubt_types::limits::{CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN};
+use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -18,11 +18,15 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 /// No further command runs while this many bytes of replies are unwritten.
 const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 
+/// The size of a client's first reads. Small buffers lie close together, so they need few pages of memory.
+const FIRST_READ_BYTES: usize = 256;
+
 /// The connection to a client.
 pub(super) struct Client {
     env: Env,
     conn: Box<dyn Conn>,
     pub(super) input: BytesMut,
+    read_bytes: usize,
     /// The bytes of commands that have left `input`, and have not run yet.
     pub(super) collected: usize,
     output: BytesMut,
@@ -40,7 +44,8 @@ impl Client {
         Client {
             env,
             conn,
-            input,
+            input: input[..].into(),
+            read_bytes: FIRST_READ_BYTES,
             collected: 0,
             output: BytesMut::new(),
             largest: 0,
@@ -110,8 +115,11 @@ impl Client {
         if !self.is_sending {
             return Ok(false);
         }
-        self.input.reserve(CLIENT_READ_BYTES_MIN);
+        self.input.reserve(self.read_bytes);
         let read = pin!(self.conn.read_buf(&mut self.input)).poll(cx)?;
+        if matches!(read, Poll::Ready(count) if count >= self.read_bytes) {
+            self.read_bytes = (8 * self.read_bytes).min(CLIENT_READ_BYTES_MAX / 2);
+        }
         self.is_sending = read != Poll::Ready(0);
         Ok(read.is_ready() && self.is_sending)
     }

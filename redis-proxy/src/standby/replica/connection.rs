@@ -5,24 +5,26 @@ mod servers;
 use super::batch::Job;
 use super::cell::{ReplicaCell, ServerCommands};
 use super::client::Client;
-use super::commands::{Class, Query, Route};
+use super::commands::{Class, Route};
 use super::link::Link;
 use super::links::{REMOVED, SERVER_HAS_CLOSED};
 use super::queries::Queries;
+use super::rare_events::{RareEvents, take};
 use super::requests::{Request, Requests};
 use super::transaction::{Execution, Transaction};
 use crate::accept::listeners::PortKind;
 use crate::rewrite::monitor::Monitor;
 use crate::shard::ClusterView;
+use crate::standby::serving_cell::WriterLocation;
 use crate::standby::stale_reads::IS_MASTER;
 use redoubt_resp::reply::FrameEnd;
 use redoubt_resp::request::RequestHead;
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// How much the proxy keeps of a command that no server will get, and of any other command.
 const SMALL_REQUEST_BYTES_MAX: usize = 1024 * 1024;
@@ -36,6 +38,9 @@ pub(super) struct Connection<'a> {
     requests: Requests,
     /// The dataset, as this client sees it.
     view: Option<ClusterView>,
+    /// The writer, whose changes show when `is_removed` is outdated. Reading the cell's value would take a lock that all threads share.
+    location: watch::Receiver<WriterLocation>,
+    is_removed: bool,
     transaction: Option<Transaction>,
     /// The link on which the client has sent `MONITOR`.
     monitor: Option<Box<(Link, Monitor)>>,
@@ -55,11 +60,15 @@ impl<'a> Connection<'a> {
         peer: &'a str,
         port: PortKind,
     ) -> Self {
+        let mut location = cell.status.writer_location.clone();
+        location.mark_changed();
         Connection {
             cell,
             queries: Queries::new(cell, reader, client, peer),
             requests: Requests::default(),
             view: cell.shard.as_ref().map(|shard| shard.view().for_port(port)),
+            location,
+            is_removed: false,
             transaction: None,
             monitor: None,
             skips_one_reply: false,
@@ -68,13 +77,13 @@ impl<'a> Connection<'a> {
         }
     }
 
-    pub(super) async fn run(mut self, drains: impl Future<Output = ()>) -> io::Result<()> {
-        let ended = self.serve(pin!(drains)).await;
-        self.queries.client.close().await;
+    pub(super) async fn run(mut self, events: &Arc<RareEvents>) -> io::Result<()> {
+        let ended = self.serve(events).await;
+        Box::pin(self.queries.client.close()).await;
         ended
     }
 
-    async fn serve(&mut self, mut drains: Pin<&mut impl Future<Output = ()>>) -> io::Result<()> {
+    async fn serve(&mut self, events: &Arc<RareEvents>) -> io::Result<()> {
         let mut is_draining = false;
         loop {
             let has_input_left = self.run_input().await?;
@@ -83,18 +92,18 @@ impl<'a> Connection<'a> {
                 let Queries { client, links, .. } = &mut self.queries;
                 client.write(cx)?;
                 let has_input = !is_draining && !self.has_quit && client.read(cx)?;
-                is_draining = is_draining || drains.as_mut().poll(cx).is_ready();
+                is_draining = events.is_draining.load(Ordering::Relaxed);
                 if has_input || (has_input_left && !client.is_full()) {
                     return Poll::Ready(Ok(true));
                 } else if (is_draining || self.has_quit || !client.is_sending) && !client.has_output() {
                     return Poll::Ready(Ok(false));
                 }
                 match links.server.as_mut().filter(|server| !server.is_out_of_step) {
-                    Some(server) => server
-                        .link
-                        .poll_unrequested(cx)
-                        .map(|_| Err(io::Error::other(SERVER_HAS_CLOSED))),
-                    None => Poll::Pending,
+                    Some(server) if take(&events.is_link_due) || !server.link.is_watched => {
+                        let frame = events.poll(|cx| server.link.poll_unrequested(cx));
+                        frame.map(|_| Err(io::Error::other(SERVER_HAS_CLOSED)))
+                    }
+                    _ => Poll::Pending,
                 }
             });
             if !has_work.await? {
@@ -159,7 +168,7 @@ impl<'a> Connection<'a> {
                 Ok(Some(request)) => self.run_command(request, &known).await?,
                 Ok(None) => break,
                 Err(error) => {
-                    self.reply_after_queries(&format!("-ERR {error}")).await?;
+                    Box::pin(self.reply_after_queries(&format!("-ERR {error}"))).await?;
                     self.has_quit = true;
                 }
             }
@@ -194,7 +203,11 @@ impl<'a> Connection<'a> {
     }
 
     async fn run_command(&mut self, request: Request, known: &ServerCommands) -> io::Result<()> {
-        let is_removed = self.cell.is_removed();
+        if self.location.has_changed().unwrap_or(false) {
+            self.location.mark_unchanged();
+            self.is_removed = self.cell.is_removed();
+        }
+        let is_removed = self.is_removed;
         let links = &self.queries.links;
         if links.server.is_none() && links.master.is_none() && !is_removed {
             Box::pin(self.open_first_link()).await?;
@@ -227,20 +240,15 @@ impl<'a> Connection<'a> {
                         .to_string()
                 ))
             }
-            Route::Query(Query { slot: Some(slot), .. })
-                if self
-                    .cell
-                    .shard
-                    .as_ref()
-                    .is_some_and(|shard| !shard.lists_slot(slot)) =>
-            {
-                Route::Redirect(slot)
-            }
             Route::Query(_) | Route::Other(Class::Subscription | Class::OwnServer)
                 if self.view.is_none() && self.cell.is_master() =>
             {
                 Route::Reply(format!("-{IS_MASTER}"))
             }
+            Route::Query(query) if self.transaction.is_some() => self
+                .cell
+                .foreign_slot(&query)
+                .map_or(Route::Query(query), Route::Redirect),
             route => route,
         };
         let route = match &mut self.transaction {
@@ -261,7 +269,7 @@ impl<'a> Connection<'a> {
             Route::Query(query) if !self.queries.client.is_muted => {
                 self.queries.pending.push(query);
                 match self.queries.is_window_full() {
-                    true => self.queries.answer_all().await,
+                    true => Box::pin(self.queries.answer_all()).await,
                     false => Ok(()),
                 }
             }

@@ -32,6 +32,8 @@ pub(super) struct Link {
     /// Becomes ready when the master is replaced. A master's host may die without closing its connections.
     pub(super) ended: Option<BoxFuture<'static, ()>>,
     pub(super) is_closed: bool,
+    /// Whether the last poll was that for an unrequested frame, whose waker therefore learns of the next bytes.
+    pub(super) is_watched: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -61,6 +63,7 @@ impl Link {
             scanned: 0,
             ended: None,
             is_closed: false,
+            is_watched: false,
             _permit: permit,
         }
     }
@@ -73,6 +76,7 @@ impl Link {
 
     /// Waits for the next frame. Cancel-safe.
     pub(super) async fn frame(&mut self) -> io::Result<Bytes> {
+        self.is_watched = false;
         poll_fn(|cx| self.poll_frame(cx, CLIENT_READ_BYTES_MIN)).await
     }
 
@@ -83,6 +87,7 @@ impl Link {
         } else {
             IDLE_READ_BYTES
         };
+        self.is_watched = true;
         self.poll_frame(cx, read_bytes)
     }
 

@@ -124,10 +124,7 @@ impl<'a> Links<'a> {
             };
         }
         if env.now() >= self.server_due_at {
-            match env
-                .timeout(PROVE_DEADLINE, Box::pin(self.connect_to_server()))
-                .await
-            {
+            match Box::pin(env.timeout(PROVE_DEADLINE, self.connect_to_server())).await {
                 Ok(Ok(server)) => self.server = server,
                 _ => self.server_due_at = env.now().plus(SERVER_PAUSE),
             }

@@ -78,22 +78,30 @@ impl<'a> Queries<'a> {
             if self.read_here().await? {
                 continue;
             }
-            let (cell, until) = (self.cell, *until.get_or_insert_with(|| self.deadline()));
-            match self.client.during(false, self.links.open_master(until)).await? {
-                Ok(()) if Box::pin(self.ask_master()).await? => return Ok(()),
-                Err(NoMaster::Refused(error)) => match self.pending.remove(0).slot {
-                    Some(slot) => self.client.redirect(slot),
-                    None => self.client.reply_line(&format!("-{error}")),
-                },
-                _ if cell.context.env.now() < until => {
-                    self.client
-                        .during(false, cell.context.env.sleep(RETRY_PAUSE))
-                        .await?
-                }
-                _ => {
-                    let line = self.unavailable();
-                    self.pending.drain(..).for_each(|_| self.client.reply_line(&line));
-                }
+            let until = *until.get_or_insert_with(|| self.deadline());
+            Box::pin(self.try_master(until)).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes one attempt to have the master answer the pending queries. After `until`, the client gets errors instead.
+    async fn try_master(&mut self, until: BootTime) -> io::Result<()> {
+        if let Some(slot) = self.cell.foreign_slot(&self.pending[0]) {
+            self.pending.remove(0);
+            self.client.redirect(slot);
+            return Ok(());
+        }
+        let env = &self.cell.context.env;
+        match self.client.during(false, self.links.open_master(until)).await? {
+            Ok(()) if self.ask_master().await? => {}
+            Err(NoMaster::Refused(error)) => match self.pending.remove(0).slot {
+                Some(slot) => self.client.redirect(slot),
+                None => self.client.reply_line(&format!("-{error}")),
+            },
+            _ if env.now() < until => self.client.during(false, env.sleep(RETRY_PAUSE)).await?,
+            _ => {
+                let line = self.unavailable();
+                self.pending.drain(..).for_each(|_| self.client.reply_line(&line));
             }
         }
         Ok(())
@@ -106,16 +114,21 @@ impl<'a> Queries<'a> {
             .iter()
             .take_while(|query| matches!(query.kind, QueryKind::Read(_)))
             .count();
+        // The reader makes the other checks of an open link, once for all its clients.
+        let is_open = self
+            .links
+            .server
+            .as_ref()
+            .is_some_and(|server| !server.is_out_of_step && !server.link.is_closed);
         let is_possible = count > 0
             && !self.links.is_tracking
-            && self.links.open_server().await?
+            && (is_open || self.links.open_server().await?)
             && !self.links.needs_login;
         let Some(server) = self.links.server.take_if(|_| is_possible) else {
             return Ok(false);
         };
         let (later, (done, result)) = (self.pending.split_off(count), oneshot::channel());
         let job = Job {
-            round: self.cell.rounds.request(),
             awaited_revision: None,
             reads: Reads {
                 server,
@@ -144,8 +157,10 @@ impl<'a> Queries<'a> {
             reads.replies.iter().for_each(|reply| self.client.reply(reply));
             self.adapt_window(answered, reads.replies.iter().map(Bytes::len).sum());
         }
-        // The master must not answer a client whose user was deleted.
-        self.links.open_server().await?;
+        if !self.pending.is_empty() {
+            // The master must not answer a client whose user was deleted.
+            self.links.open_server().await?;
+        }
         Ok(self.pending.is_empty() || answered < reads.end)
     }
 

@@ -15,6 +15,9 @@ use redoubt_env::{planted, simulation};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
+/// A batch waits for no further client once it has this many.
+const GATHERED_MAX: usize = 512;
+
 /// The reader of one thread.
 pub(super) struct Reader {
     cell: Arc<ReplicaCell>,
@@ -41,17 +44,25 @@ impl Reader {
             if waiting.is_empty() && arrivals.recv_many(&mut waiting, usize::MAX).await == 0 {
                 return;
             }
-            let first = waiting.iter().map(|job| job.round).min().unwrap_or_default();
-            let round = self.cell.rounds.wait_for(first).await;
-            waiting.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
-            let mut jobs = Vec::new();
-            for mut job in waiting.extract_if(.., |job| job.round <= round.number) {
+            // Under load, one round then serves all clients whose reads have reached the proxy.
+            while waiting.len() < GATHERED_MAX {
+                tokio::task::yield_now().await;
+                let count = waiting.len();
+                waiting.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
+                if waiting.len() == count {
+                    break;
+                }
+            }
+            let tail = self.cell.rounds.next().await;
+            if planted::on("h33_read_joins_running_round") {
+                waiting.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
+            }
+            let mut jobs = Vec::with_capacity(waiting.len());
+            for mut job in waiting.drain(..) {
                 match job.awaited_revision.take() {
-                    Some(revision) if round.tail.is_some_and(|tail| tail.shard_revision == revision) => {
-                        finish(job)
-                    }
+                    Some(revision) if tail.is_some_and(|tail| tail.shard_revision == revision) => finish(job),
                     awaited => {
-                        if awaited.is_some() && round.tail.is_some() {
+                        if awaited.is_some() && tail.is_some() {
                             simulation::reached("a slot record changes during a standby's read");
                         }
                         job.reads.replies.clear();
@@ -60,7 +71,7 @@ impl Reader {
                     }
                 }
             }
-            let outcome = match round.tail {
+            let outcome = match tail {
                 Some(tail) if !jobs.is_empty() => self.read(&mut jobs, &tail).await,
                 _ => None,
             };
@@ -68,7 +79,7 @@ impl Reader {
                 match outcome {
                     None => job.reads.end_at(|_| true),
                     Some(Outcome::NeedsRevision(revision)) if !job.reads.replies.is_empty() => {
-                        (job.round, job.awaited_revision) = (self.cell.rounds.request(), Some(revision));
+                        job.awaited_revision = Some(revision);
                         waiting.push(job);
                         continue;
                     }

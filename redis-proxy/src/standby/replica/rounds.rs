@@ -5,7 +5,6 @@
 
 use crate::context::CellContext;
 use redoubt_client::ConfirmedTail;
-use redoubt_env::planted;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -17,11 +16,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A round that has ended.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Round {
+struct Round {
     /// The first round has the number 1.
-    pub(super) number: u64,
+    number: u64,
     /// `None` if no quorum has answered.
-    pub(super) tail: Option<ConfirmedTail>,
+    tail: Option<ConfirmedTail>,
 }
 
 impl Round {
@@ -42,11 +41,8 @@ pub(super) struct Rounds {
 
 impl Rounds {
     /// Returns the number of a round that begins after this call. Any later round serves the caller too.
-    pub(super) fn request(&self) -> u64 {
+    fn request(&self) -> u64 {
         let begun = self.begun();
-        if planted::on("h33_read_joins_running_round") && self.last.borrow().number < begun {
-            return begun;
-        }
         if self.requested.fetch_max(begun + 1, SeqCst) <= begun {
             self.has_request.notify_one();
         }
@@ -61,17 +57,11 @@ impl Rounds {
         self.last.borrow().has_failed()
     }
 
-    /// Returns the round `number` or a later round. While rounds fail, returns a failure at once.
-    pub(super) async fn wait_for(&self, number: u64) -> Round {
-        let mut rounds = self.last.subscribe();
-        let round = rounds
-            .wait_for(|round| round.number >= number || round.has_failed())
-            .await;
-        let round = round.map(|round| *round).unwrap_or_default();
-        Round {
-            number: round.number.max(number),
-            ..round
-        }
+    /// Returns the result of a round that begins after this call. While rounds fail, returns `None` at once.
+    pub(super) async fn next(&self) -> Option<ConfirmedTail> {
+        let (number, mut rounds) = (self.request(), self.last.subscribe());
+        let round = rounds.wait_for(|round| round.number >= number || round.has_failed());
+        round.await.ok()?.tail
     }
 
     /// Waits until a caller needs a new round, and returns its number.
@@ -114,7 +104,7 @@ mod tests {
         assert_eq!([rounds.request(), rounds.request()], [1, 1]);
         assert_eq!(rounds.begin().now_or_never(), Some(1));
         assert_eq!([rounds.request(), rounds.request()], [2, 2]);
-        assert!(rounds.wait_for(1).now_or_never().is_none());
+        assert!(rounds.next().now_or_never().is_none());
         assert_eq!(rounds.begin().now_or_never(), Some(2));
         assert_eq!(rounds.begin().now_or_never(), None);
     }
@@ -126,7 +116,6 @@ mod tests {
             number: 1,
             tail: None,
         });
-        let round = rounds.wait_for(2).now_or_never().unwrap();
-        assert_eq!((round.number, round.tail), (2, None));
+        assert_eq!(rounds.next().now_or_never(), Some(None));
     }
 }

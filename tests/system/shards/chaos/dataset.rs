@@ -4,7 +4,7 @@ use super::faults::{Host, Part};
 use super::{Cluster, SHARDS, TIMEOUT};
 use redoubt_shards::{DropCause, Slots};
 use redoubt_tests::sharded::{CellOptions, Move, Sharded};
-use redoubt_tests::{NodeSet, Scrape, eventually};
+use redoubt_tests::{NodeSet, eventually};
 use std::ops::Range;
 
 const FIRST_NODE_USER: u32 = 61_000;
@@ -28,10 +28,7 @@ pub(super) async fn start(options: CellOptions) -> Sharded {
 pub(super) async fn reads_by_standbys(dataset: &Sharded) -> u64 {
     let mut reads = 0;
     for cell in &dataset.cells {
-        let address = format!("127.0.0.1:{}", cell.metrics_port);
-        let metrics = eventually("a proxy's metrics", TIMEOUT, || Scrape::fetch(&address)).await;
-        let own = metrics.get(r#"redoubt_proxy_standby_reads_total{answered_by="standby"}"#);
-        reads += own.unwrap_or_default() as u64;
+        reads += cell.standby_reads().await[0];
     }
     reads
 }

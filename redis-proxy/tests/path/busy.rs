@@ -257,12 +257,8 @@ async fn keep_busy_with_a_function(
         lab.commit_forever();
         match &mut loader {
             Some(loader) => loader.expect("$1\r\nl\r\n").await,
-            // The end of the loader's connection may wait for the same barrier as the first reply. The proxy then needs one more barrier.
-            None => {
-                for _ in 0..2 {
-                    client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await;
-                }
-            }
+            // The barrier of this reply comes after the loader has left.
+            None => client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await,
         }
     }
     caller.send_raw("FCALL endless 0\r\n").await;

@@ -33,7 +33,7 @@ pub(super) struct Query {
     pub(super) reads_fields: bool,
 }
 
-/// Who may answer a [`Query`]. Each kind asks for more than the kinds before it.
+/// Says which server may answer a [`Query`], and whether the proxy may repeat the query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueryKind {
     /// The standby's server may answer.

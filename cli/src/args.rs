@@ -1,5 +1,7 @@
 //! The command line.
 
+mod adopt;
+mod archive;
 mod certs;
 mod common;
 mod dev;
@@ -7,11 +9,19 @@ mod health;
 mod journal;
 mod member;
 mod recover;
+mod restore;
 mod settings;
+mod setup;
 mod shard_data;
 mod shards;
+mod tail;
 mod ui;
 
+pub(crate) use adopt::*;
+pub(crate) use archive::*;
+pub(crate) use restore::*;
+pub(crate) use setup::*;
+pub(crate) use tail::*;
 pub(crate) use certs::Certs;
 pub(crate) use common::{Endpoints, Journal, Running, Scratch, Source};
 pub(crate) use dev::{DevCommand, Up};
@@ -26,17 +36,11 @@ pub(crate) use ui::Ui;
 
 use crate::duration;
 use crate::output::Output;
-use crate::timestamp;
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Parser, Subcommand};
-use common::server;
 use redoubt_client::parse_address;
-use redoubt_replay::Moment;
-use redoubt_replay::client_mode::{Endpoint, EndpointError};
 use redoubt_security::ClusterTls;
-use redoubt_types::{ClusterId, JournalName, Offset, Txid, WallTime};
+use redoubt_types::{ClusterId, JournalName};
 use std::ffi::OsString;
-use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -59,6 +63,13 @@ pub(crate) struct Args {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Turn three host names into a whole deployment, and start it on each host.
+    ///
+    /// The first form writes a folder for each host, with its settings, certificates and passwords. It connects to nothing. Copy each
+    /// folder to its host, and run `redoubt setup --install FOLDER` there as root. The last host forms the cluster.
+    ///
+    /// Run the first form again to add or replace a host, or to renew the certificates. It keeps the authority and the passwords.
+    Setup(Setup),
     /// Show the verdict on a journal, and its nodes, leader, tail, writer and replicas.
     Status {
         #[command(flatten)]
@@ -207,80 +218,6 @@ pub(crate) enum Command {
     },
 }
 
-/// The flags of `redoubt tail`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Tail {
-    #[command(flatten)]
-    pub(crate) source: Source,
-    /// Print from this offset on [default: the journal's beginning; with --follow its tail].
-    #[arg(long, value_name = "OFFSET", value_parser = offset, conflicts_with = "since")]
-    pub(crate) from: Option<Offset>,
-    /// Print only commands captured at or after this time in UTC, such as 2026-11-23T09:00:00Z.
-    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
-    pub(crate) since: Option<WallTime>,
-    /// Print only commands captured at or before this time, then exit.
-    #[arg(long, value_name = "TIME", value_parser = timestamp::parse, conflicts_with = "follow")]
-    pub(crate) until: Option<WallTime>,
-    /// Keep printing new commands as they are written.
-    #[arg(long)]
-    pub(crate) follow: bool,
-    /// The output format.
-    #[arg(long, value_enum, default_value = "table")]
-    pub(crate) output: Output,
-}
-
-/// The flags of `redoubt restore`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Restore {
-    #[command(flatten)]
-    pub(crate) source: Source,
-    #[command(flatten)]
-    pub(crate) to: To,
-    /// The server to restore into. HOST:PORT names an empty, unused server that needs no password. It becomes equal to the journal at
-    /// that moment. redis://[[user]:password@]HOST[:PORT] (or rediss:// for TLS) names a server that is in use, such as a proxy of the
-    /// running cluster. The command writes to it as an ordinary client. It must hold no keys, unless you pass --keep or --replace.
-    #[arg(long, value_name = "HOST:PORT|URL", value_parser = destination, required_unless_present = "rdb", conflicts_with = "rdb")]
-    pub(crate) into: Option<Destination>,
-    /// The file, which must not exist.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) rdb: Option<PathBuf>,
-    #[command(flatten)]
-    pub(crate) merge: Merge,
-    #[command(flatten)]
-    pub(crate) scratch: Scratch,
-}
-
-/// The flags of `redoubt export`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Export {
-    #[command(flatten)]
-    pub(crate) source: Source,
-    /// The format of the export.
-    #[arg(long, value_enum, default_value = "rdb")]
-    pub(crate) to: ExportFormat,
-    /// The file or directory, which must not exist.
-    #[arg(value_name = "PATH")]
-    pub(crate) path: PathBuf,
-    #[command(flatten)]
-    pub(crate) scratch: Scratch,
-}
-
-/// The flags of `redoubt adopt`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Adopt {
-    #[command(flatten)]
-    pub(crate) journal: Journal,
-    #[command(flatten)]
-    pub(crate) server: Running,
-    /// The directory that buffers the server's data until the journal has it. It needs space for the RDB and for the writes made
-    /// meanwhile.
-    #[arg(long, value_name = "DIRECTORY", default_value = ".")]
-    pub(crate) dir: PathBuf,
-    /// The maximum rate at which the RDB is uploaded to the journal nodes, in bytes per second.
-    #[arg(long, value_name = "N")]
-    pub(crate) bytes_per_second: Option<NonZeroU64>,
-}
-
 /// The flags of `redoubt events`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Events {
@@ -297,136 +234,9 @@ pub(crate) struct Events {
     pub(crate) output: Output,
 }
 
-/// A moment of the past.
-#[derive(Clone, Copy, Debug, clap::Args)]
-#[group(required = true, multiple = false)]
-pub(crate) struct To {
-    /// Up to this offset.
-    #[arg(long, value_name = "OFFSET", value_parser = offset)]
-    to_offset: Option<Offset>,
-    /// Up to this transaction, as `redoubt tail` numbers them.
-    #[arg(long, value_name = "TXID", value_parser = txid)]
-    to_txid: Option<Txid>,
-    /// Up to this time in UTC, such as 2026-11-23T09:00:00Z.
-    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
-    to_time: Option<WallTime>,
-}
-
-impl To {
-    /// Returns the moment that the flags name.
-    pub(crate) fn moment(self) -> Moment {
-        match (self.to_offset, self.to_txid, self.to_time) {
-            (Some(offset), ..) => Moment::Offset(offset),
-            (_, Some(txid), _) => Moment::Txid(txid),
-            (.., Some(time)) => Moment::Time(time),
-            (None, None, None) => Moment::Tail,
-        }
-    }
-}
-
-/// A server that a dataset is restored into.
-#[derive(Clone, Debug)]
-pub(crate) enum Destination {
-    /// The `host:port` of an empty server. The restore gives it exactly the dataset that the journal had at the chosen moment.
-    Empty(String),
-    /// A server that is in use.
-    InUse(Endpoint),
-}
-
-/// How a dataset of the past is restored into a server that is in use.
-#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
-#[command(next_help_heading = "Into a server that is in use (--into redis://…)")]
-pub(crate) struct Merge {
-    /// Keep the server's existing keys, and restore only the keys that it lacks.
-    #[arg(long, requires = "into", conflicts_with = "replace")]
-    pub(crate) keep: bool,
-    /// Overwrite existing keys that have the name of a restored key. All other keys stay.
-    #[arg(long, requires = "into")]
-    pub(crate) replace: bool,
-    /// Restore only the keys of this database (can be repeated).
-    #[arg(long, value_name = "N", requires = "into")]
-    pub(crate) only_db: Vec<u32>,
-    /// Restore only keys whose names begin with this prefix (can be repeated).
-    #[arg(long, value_name = "PREFIX", requires = "into", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) only_prefix: Vec<String>,
-    /// A file whose only line is the password, which then need not be in the URL.
-    #[arg(long, value_name = "FILE", requires = "into")]
-    pub(crate) password_file: Option<PathBuf>,
-    /// PEM file with the CA certificates that verify the server's certificate, for rediss://.
-    #[arg(long, value_name = "FILE", requires = "into")]
-    pub(crate) into_ca: Option<PathBuf>,
-    /// PEM file with a client certificate for the server, and the certificates of its issuers.
-    #[arg(long, value_name = "FILE", requires_all = ["into_key", "into_ca"])]
-    pub(crate) into_cert: Option<PathBuf>,
-    /// PEM file with the key of --into-cert.
-    #[arg(long, value_name = "FILE", requires = "into_cert")]
-    pub(crate) into_key: Option<PathBuf>,
-    /// The directory where the dataset is built before it is sent. It needs space for the RDB [default: the current directory].
-    #[arg(long, value_name = "DIRECTORY", requires = "into")]
-    pub(crate) dir: Option<PathBuf>,
-}
-
-/// The formats that a plain Redis loads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum ExportFormat {
-    /// One file.
-    Rdb,
-    /// A directory to use as the server's `appenddirname`.
-    Aof,
-}
-
-/// Archives.
-#[derive(Debug, Subcommand)]
-pub(crate) enum ArchiveCommand {
-    /// Show which moments can be restored from an archive.
-    List(Archived),
-    /// Check a whole archive: each object's checksum, that the stream is continuous across objects and bases, and that each base's RDB
-    /// matches its manifest.
-    ///
-    /// Exit codes: 0 intact; 1 damaged; 2 some data could not be checked.
-    Verify(Archived),
-}
-
-/// The arguments that select an archive.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Archived {
-    /// The archive's location: a directory, s3://bucket/path, gs://bucket/path or az://container/path.
-    #[arg(value_name = "URL")]
-    pub(crate) url: String,
-    /// The journal.
-    #[arg(long, default_value = "default", value_parser = JournalName::parse)]
-    pub(crate) journal: JournalName,
-    /// The cluster, if the location holds archives of several clusters.
-    #[arg(long, value_name = "CLUSTER-ID")]
-    pub(crate) cluster: Option<ClusterId>,
-    /// The output format.
-    #[arg(long, value_enum, default_value = "table")]
-    pub(crate) output: Output,
-}
-
-fn offset(text: &str) -> Result<Offset, String> {
-    text.parse()
-        .map(Offset::new)
-        .map_err(|_| format!("{text:?} is not an offset: write a number of bytes"))
-}
-
-fn txid(text: &str) -> Result<Txid, String> {
-    let number = text.parse().ok().and_then(Txid::new);
-    number.ok_or_else(|| format!("{text:?} is not a transaction number: write 1 or more"))
-}
-
-fn destination(text: &str) -> Result<Destination, String> {
-    if text.contains("://") {
-        text.parse()
-            .map(Destination::InUse)
-            .map_err(|e: EndpointError| e.to_string())
-    } else {
-        server(text).map(Destination::Empty)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::common::server;
     use super::*;
     use clap::CommandFactory;
 

@@ -34,6 +34,7 @@ mod recover;
 mod redis;
 mod restore;
 mod settings;
+mod setup;
 mod shards;
 mod small_files;
 mod status;
@@ -71,9 +72,9 @@ async fn main() -> ExitCode {
         .with_writer(std::io::stderr)
         .init();
     let run = async {
-        // `dev` and `certs` use their own certificates, or none.
+        // `dev`, `certs` and `setup` use their own certificates, or none.
         let env = match args.command {
-            Command::Dev { .. } | Command::Certs(_) => Env::real(),
+            Command::Dev { .. } | Command::Certs(_) | Command::Setup(_) => Env::real(),
             _ => args
                 .tls
                 .towards_nodes(&Env::real())
@@ -94,6 +95,7 @@ fn report(failure: &Failure) -> ExitCode {
 
 async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failure> {
     match command {
+        Command::Setup(args) => setup::run(env, args).await,
         Command::Status { journal, output } => status::run(env, journal, output).await,
         Command::Health { journals, output } => health::run(env, &journals, output).await,
         Command::Ui(args) => ui::run(env, args).await,

@@ -1,7 +1,11 @@
 //! Tests compaction, archives and restores.
 
 mod archive;
+mod archive_list;
 mod compaction;
 mod restore;
 mod restore_into_live;
+mod restore_keys;
+mod restore_latest;
+mod restore_saved;
 mod single_cell;

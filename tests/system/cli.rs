@@ -8,6 +8,8 @@ mod health;
 mod journal_commands;
 mod messages;
 mod metrics;
+mod key_history;
 mod reload;
+mod setup;
 mod ui;
 mod warnings;

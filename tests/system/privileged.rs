@@ -4,3 +4,4 @@ mod deploy;
 mod hosts;
 pub(crate) mod packages;
 mod small_disks;
+mod three_hosts;

@@ -2,7 +2,7 @@
 
 use redoubt_client::parse_address;
 use redoubt_env::net::UNIX;
-use redoubt_types::{ClusterId, JournalName};
+use redoubt_types::{ClusterId, JournalName, Offset};
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
@@ -120,4 +120,10 @@ pub(super) fn server(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     parse_address(text)
+}
+
+pub(super) fn offset(text: &str) -> Result<Offset, String> {
+    text.parse()
+        .map(Offset::new)
+        .map_err(|_| format!("{text:?} is not an offset: write a number of bytes"))
 }

@@ -1,0 +1,138 @@
+//! The arguments of `redoubt restore` and `redoubt export`.
+
+use super::common::{Scratch, Source, offset, server};
+use crate::timestamp;
+use clap::builder::NonEmptyStringValueParser;
+use redoubt_replay::Moment;
+use redoubt_replay::client_mode::{Endpoint, EndpointError};
+use redoubt_types::{Offset, Txid, WallTime};
+use std::path::PathBuf;
+
+/// The flags of `redoubt restore`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    pub(crate) source: Source,
+    #[command(flatten)]
+    pub(crate) to: To,
+    /// The server to restore into. HOST:PORT names an empty, unused server that needs no password. It becomes equal to the journal at
+    /// that moment. redis://[[user]:password@]HOST[:PORT] (or rediss:// for TLS) names a server that is in use, such as a proxy of the
+    /// running cluster. The command writes to it as an ordinary client. It must hold no keys, unless you pass --keep or --replace.
+    #[arg(long, value_name = "HOST:PORT|URL", value_parser = destination, required_unless_present = "rdb", conflicts_with = "rdb")]
+    pub(crate) into: Option<Destination>,
+    /// The file, which must not exist.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) rdb: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) merge: Merge,
+    #[command(flatten)]
+    pub(crate) scratch: Scratch,
+}
+
+/// The flags of `redoubt export`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Export {
+    #[command(flatten)]
+    pub(crate) source: Source,
+    /// The format of the export.
+    #[arg(long, value_enum, default_value = "rdb")]
+    pub(crate) to: ExportFormat,
+    /// The file or directory, which must not exist.
+    #[arg(value_name = "PATH")]
+    pub(crate) path: PathBuf,
+    #[command(flatten)]
+    pub(crate) scratch: Scratch,
+}
+
+/// A moment of the past.
+#[derive(Clone, Copy, Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct To {
+    /// Up to this offset.
+    #[arg(long, value_name = "OFFSET", value_parser = offset)]
+    to_offset: Option<Offset>,
+    /// Up to this transaction, as `redoubt tail` numbers them.
+    #[arg(long, value_name = "TXID", value_parser = txid)]
+    to_txid: Option<Txid>,
+    /// Up to this time in UTC, such as 2026-11-23T09:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
+    to_time: Option<WallTime>,
+}
+
+impl To {
+    /// Returns the moment that the flags name.
+    pub(crate) fn moment(self) -> Moment {
+        match (self.to_offset, self.to_txid, self.to_time) {
+            (Some(offset), ..) => Moment::Offset(offset),
+            (_, Some(txid), _) => Moment::Txid(txid),
+            (.., Some(time)) => Moment::Time(time),
+            (None, None, None) => Moment::Tail,
+        }
+    }
+}
+
+/// A server that a dataset is restored into.
+#[derive(Clone, Debug)]
+pub(crate) enum Destination {
+    /// The `host:port` of an empty server. The restore gives it exactly the dataset that the journal had at the chosen moment.
+    Empty(String),
+    /// A server that is in use.
+    InUse(Endpoint),
+}
+
+/// How a dataset of the past is restored into a server that is in use.
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
+#[command(next_help_heading = "Into a server that is in use (--into redis://…)")]
+pub(crate) struct Merge {
+    /// Keep the server's existing keys, and restore only the keys that it lacks.
+    #[arg(long, requires = "into", conflicts_with = "replace")]
+    pub(crate) keep: bool,
+    /// Overwrite existing keys that have the name of a restored key. All other keys stay.
+    #[arg(long, requires = "into")]
+    pub(crate) replace: bool,
+    /// Restore only the keys of this database (can be repeated).
+    #[arg(long, value_name = "N", requires = "into")]
+    pub(crate) only_db: Vec<u32>,
+    /// Restore only keys whose names begin with this prefix (can be repeated).
+    #[arg(long, value_name = "PREFIX", requires = "into", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) only_prefix: Vec<String>,
+    /// A file whose only line is the password, which then need not be in the URL.
+    #[arg(long, value_name = "FILE", requires = "into")]
+    pub(crate) password_file: Option<PathBuf>,
+    /// PEM file with the CA certificates that verify the server's certificate, for rediss://.
+    #[arg(long, value_name = "FILE", requires = "into")]
+    pub(crate) into_ca: Option<PathBuf>,
+    /// PEM file with a client certificate for the server, and the certificates of its issuers.
+    #[arg(long, value_name = "FILE", requires_all = ["into_key", "into_ca"])]
+    pub(crate) into_cert: Option<PathBuf>,
+    /// PEM file with the key of --into-cert.
+    #[arg(long, value_name = "FILE", requires = "into_cert")]
+    pub(crate) into_key: Option<PathBuf>,
+    /// The directory where the dataset is built before it is sent. It needs space for the RDB [default: the current directory].
+    #[arg(long, value_name = "DIRECTORY", requires = "into")]
+    pub(crate) dir: Option<PathBuf>,
+}
+
+/// The formats that a plain Redis loads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum ExportFormat {
+    /// One file.
+    Rdb,
+    /// A directory to use as the server's `appenddirname`.
+    Aof,
+}
+
+fn txid(text: &str) -> Result<Txid, String> {
+    let number = text.parse().ok().and_then(Txid::new);
+    number.ok_or_else(|| format!("{text:?} is not a transaction number: write 1 or more"))
+}
+
+fn destination(text: &str) -> Result<Destination, String> {
+    if text.contains("://") {
+        text.parse()
+            .map(Destination::InUse)
+            .map_err(|e: EndpointError| e.to_string())
+    } else {
+        server(text).map(Destination::Empty)
+    }
+}

@@ -20,7 +20,7 @@ async fn check_clients(server: PathBuf, cli: &Path) {
     let stock_options = options.clone().flags("server", gossip);
     let ours = async {
         let mut dataset = Sharded::start(3, 2, options).await;
-        let shapes = shapes::shapes_at(dataset.port(1).await).await;
+        let shapes = shapes::settled_shapes_at(dataset.port(1).await).await;
         tools::check(&mut dataset, cli).await;
         libraries::check(&mut dataset).await;
         shapes

@@ -94,8 +94,10 @@ impl KnownCell {
         self.health != Health::Failed || (self.was_standby && self.age < RESTART_MAX)
     }
 
-    fn reported(report: &LiveCell, now: BootTime) -> Self {
-        let health = if report.is_silent || report.age > SILENCE_MAX {
+    fn reported(report: &LiveCell, is_served: bool, now: BootTime) -> Self {
+        // A new master's report may hold an observation from before its takeover, or one whose connection the takeover has closed.
+        let is_silent = report.is_silent && !(report.is_writer && is_served);
+        let health = if is_silent || report.age > SILENCE_MAX {
             Health::Failed
         } else if report.is_loading {
             Health::Loading
@@ -170,7 +172,7 @@ impl ShardHealth {
         let mut reports = Vec::from_iter(live.cells.iter().filter(|report| !report.address.is_empty()));
         reports.sort_by_key(|report| Reverse(report.age));
         for report in reports {
-            let mut cell = KnownCell::reported(report, now);
+            let mut cell = KnownCell::reported(report, live.is_served == Some(true), now);
             let (address, master) = (
                 cell.addresses.announced().to_owned(),
                 shard.record.master.as_ref(),

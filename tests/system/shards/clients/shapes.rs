@@ -52,7 +52,7 @@ fn add_shapes(path: &str, value: &Value, shapes: &mut BTreeSet<String>) {
     }
 }
 
-pub(super) async fn shapes_at(port: u16) -> BTreeSet<String> {
+async fn shapes_at(port: u16) -> BTreeSet<String> {
     let mut shapes = BTreeSet::new();
     for protocol in ["resp2", "resp3"] {
         let client = redis::Client::open(format!("redis://127.0.0.1:{port}/?protocol={protocol}")).unwrap();
@@ -65,18 +65,22 @@ pub(super) async fn shapes_at(port: u16) -> BTreeSet<String> {
     shapes
 }
 
+/// Returns a master's shapes once it lists all nodes as online. A stock server learns that by gossip, and a proxy about once a second.
+pub(super) async fn settled_shapes_at(port: u16) -> BTreeSet<String> {
+    eventually("nodes that are all online", TIMEOUT, || async {
+        let shapes = shapes_at(port).await;
+        let is_early = |shape: &&String| {
+            shape.ends_with("loading") || shape.contains("SLOTS[0 of 3][0 of 3]") || shape.contains(",fail")
+        };
+        let early = shapes.iter().find(is_early);
+        ensure(early.is_none(), format!("{early:?}")).map(|()| shapes)
+    })
+    .await
+}
+
 /// Compares a master's shapes with those of a stock master. Both clusters have three masters with a replica each.
 pub(super) async fn check(ours: BTreeSet<String>, stock_port: u16) {
-    // A stock server lists a replica as online only after gossip has reported the replica's offset.
-    let stock = eventually("stock replicas that are online", TIMEOUT, || async {
-        let stock = shapes_at(stock_port).await;
-        let is_early = |shape: &&String| {
-            shape.ends_with("loading") || shape.contains("SLOTS[0 of 3][0 of 3]") || shape.contains("fail?")
-        };
-        let early = stock.iter().find(is_early);
-        ensure(early.is_none(), format!("{early:?}")).map(|()| stock)
-    })
-    .await;
+    let stock = settled_shapes_at(stock_port).await;
     let (missing, extra) = (&stock - &ours, &ours - &stock);
     assert!(
         stock == ours,

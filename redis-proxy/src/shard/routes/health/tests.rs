@@ -57,6 +57,17 @@ fn the_youngest_report_decides_about_a_cell() {
 }
 
 #[test]
+fn a_master_that_serves_has_not_failed_because_of_one_observation() {
+    let mut master = report("a:1", "", 0, 0);
+    (master.is_writer, master.is_silent) = (true, true);
+    for (is_served, health) in [(Some(true), Online), (Some(false), Failed)] {
+        let mut routes = two_shards();
+        routes.update_health(&[live(1, is_served, vec![master.clone()])], at(0));
+        assert_eq!(cells(&routes), [("a:1", health)]);
+    }
+}
+
+#[test]
 fn a_silent_standby_keeps_its_readers_for_a_restart_but_a_dead_master_does_not() {
     let mut routes = two_shards();
     let mut readers_after = |seconds| {

@@ -1,10 +1,21 @@
 //! Lets a shard's clients repeat the removal of a password. This module is pure.
 //!
 //! A cluster client sends `ACL SETUSER app >new <old` to every node. A shard's nodes have one set of users, so its master gets the command
-//! several times, and would refuse to remove `old` again. The proxy therefore sends `>new #<the hash of old> <old`, if `app` has that
-//! password or has just lost it. The server applies all rules in one step, so nobody can log in with `old` in between.
+//! several times, and would refuse to remove `old` again. The proxy therefore replaces `<old` by three rules:
 //!
-//! Adding a password clears `nopass`, and creates a user that does not exist. So no password of such a user counts as removable.
+//! | `app` has that password, or has just lost it | rules | result |
+//! |---|---|---|
+//! | yes | `>old >old <old` | The removal succeeds |
+//! | no | `<old >old <old` | The first rule decides, and the other two cancel each other |
+//!
+//! The server applies all rules in one step, so nobody can log in with `old` in between. Both forms have the same arguments except for one
+//! byte. A client without the right to `ACL SETUSER` can read how many bytes the server has received and buffered, and must not learn from
+//! these numbers whether it has guessed a password.
+//!
+//! Adding a password clears `nopass`, and creates a user that does not exist. So no password of such a user counts as removable. Another
+//! client's `nopass` or `ACL DELUSER` can still overtake a command that the proxy has already forwarded. The user then gets only the
+//! passwords that this command adds, and a deleted user returns with only this command's rules. Making those commands wait would let any
+//! client delay a revocation.
 
 use bytes::Bytes;
 use redoubt_types::BootTime;
@@ -78,8 +89,8 @@ pub(crate) fn with_repeatable_removals(
     let (mut removable, mut replacement) = (removable(&start[2][..]), start.to_vec());
     for rule in rules {
         let removed = match rule.split_first() {
-            Some((b'<', password)) => Some(hash_of(password)),
-            Some((b'!', hash)) => Some(hash.to_vec()),
+            Some((b'<', password)) => Some((hash_of(password), [&b">"[..], password].concat())),
+            Some((b'!', hash)) => Some((hash.to_vec(), [&b"#"[..], hash].concat())),
             _ => None,
         };
         // A removal that follows a reset or the same removal fails on any server, and must fail here too.
@@ -89,12 +100,11 @@ pub(crate) fn with_repeatable_removals(
         {
             removable.clear();
         }
-        replacement.extend(removed.map(|hash| match removable.remove(&hash) {
-            true => Bytes::from([&b"#"[..], &hash[..]].concat()),
-            // An empty rule does nothing. A server limits the number of arguments before a login, so that number must not show whether
-            // the password is right.
-            false => Bytes::new(),
-        }));
+        if let Some((hash, addition)) = removed {
+            let addition = Bytes::from(addition);
+            let first = if removable.remove(&hash) { &addition } else { rule };
+            replacement.extend([first.clone(), addition.clone()]);
+        }
         replacement.push(rule.clone());
     }
     Some(replacement)
@@ -136,16 +146,29 @@ mod tests {
 
     #[test]
     fn only_a_removable_password_is_added_before_its_removal() {
-        assert_eq!(sent(">new <old").unwrap(), ">new,#OLD,<old");
-        assert_eq!(sent("!OLD <wrong").unwrap(), "#OLD,!OLD,,<wrong");
+        assert_eq!(sent(">new <old").unwrap(), ">new,>old,>old,<old");
+        assert_eq!(sent("!OLD <wrong").unwrap(), "#OLD,#OLD,!OLD,<wrong,>wrong,<wrong");
         assert_eq!(sent("on >old"), None);
     }
 
     #[test]
     fn a_removal_that_fails_on_any_server_still_fails() {
-        assert_eq!(sent("<old !OLD").unwrap(), "#OLD,<old,,!OLD");
+        assert_eq!(sent("<old !OLD").unwrap(), ">old,>old,<old,!OLD,#OLD,!OLD");
         for reset in ["reset", "RESETPASS", "nopass"] {
-            assert_eq!(sent(&format!("{reset} <old")).unwrap(), format!("{reset},,<old"));
+            assert_eq!(sent(&format!("{reset} <old")).unwrap(), format!("{reset},<old,>old,<old"));
+        }
+    }
+
+    #[test]
+    fn no_length_shows_whether_a_guess_is_right() {
+        for rules in ["<old", "!OLD", ">new <old !OLD on", "<wrong <old"] {
+            let args = head(&format!("ACL SETUSER app {}", rules.replace("OLD", OLD))).args;
+            let [right, wrong] = [OLD, "another hash"].map(|hash| {
+                with_repeatable_removals(&args, |_| BTreeSet::from([hash.as_bytes().to_vec()])).unwrap()
+            });
+            assert_ne!(right, wrong, "{rules}");
+            let lengths = |args: &[Bytes]| Vec::from_iter(args.iter().map(Bytes::len));
+            assert_eq!(lengths(&right[..]), lengths(&wrong[..]), "{rules}");
         }
     }
 

@@ -13,32 +13,30 @@
 
 pub(super) mod command_kind;
 mod error_trigger;
+mod holding_back;
 mod in_shard;
+mod owed_replies;
+mod routing;
 mod setting_changes;
+mod sharing;
 mod transaction;
 
 use super::client_state::ClientState;
-use crate::forward::identity::Identity;
-use crate::forward::resp_version::name_in_hello;
 use crate::forward::shared::ClientNames;
-use crate::forward::shared::shareable::{ConnectionNeed, ShareableCommands};
+use crate::forward::shared::shareable::ShareableCommands;
 use crate::hold::{BusyState, RequestKind, ServerCommands};
 use crate::inspect::pause::WriteCommands;
 use crate::inspect::wait::Wait;
-use crate::inspect::{CommandAction, RefusalCode, inspect, names_set_repl};
+use crate::inspect::{RefusalCode, names_set_repl};
 use crate::rewrite::cursors::{CursorTag, ScanReply};
 use crate::rewrite::server_info::Redacted;
 use crate::settings::changes::Forwarded;
 use crate::shard::UnansweredCommands;
-use crate::shard::commands::{ASKING_REPLACEMENT, describes_cluster, is_asking};
 use crate::upstream::protected_connections::Peers;
 use bytes::BytesMut;
 use command_kind::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
 use error_trigger::append_error_trigger;
-use redoubt_env::planted;
-use redoubt_resp::reply::FrameEnd;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
-use redoubt_resp::stream::encode_command;
 use redoubt_types::limits::REQUEST_HOLD_BYTES_MAX;
 use setting_changes::SettingChanges;
 use std::sync::Arc;
@@ -105,6 +103,8 @@ struct CommandCounts {
     last_whole_command: u64,
     /// The number of the last command that may block.
     last_blocking_command: u64,
+    /// The number of the last reply.
+    replies: u64,
     /// Whether replies can no longer be matched to commands.
     uncountable: bool,
 }
@@ -223,123 +223,9 @@ impl Requests {
         (!self.counts.uncountable).then_some(asked)
     }
 
-    /// Records a command that the client sent on an earlier connection, and that the proxy repeated on this one.
-    pub(crate) fn record_repeated(&mut self, head: &RequestHead) {
-        self.transaction
-            .track(head, self.write_pause.held_writes.as_deref());
-        // The proxy repeats only commands that the server has accepted. It no longer knows whether they were arrays.
-        self.client_state.record_command(0, head, false, false);
-        self.client_state.identity.on_reply(0, false);
-    }
-
-    /// Continues the requests of a client that comes from a shared connection and may return there. `first` is its next command, whose
-    /// bytes are still in `scanner`.
-    pub(crate) fn continue_from_shared(
-        self,
-        scanner: RequestScanner,
-        first: Option<RequestHead>,
-        plain: Arc<ShareableCommands>,
-        names: ClientNames,
-        identity: Identity,
-    ) -> Self {
-        Requests {
-            client_state: ClientState::after_sharing(identity),
-            scanner,
-            first,
-            names,
-            plain: Some(plain),
-            ..self
-        }
-    }
-
-    /// Returns the client's names, and whether it may have changed its RESP version.
-    pub(crate) fn into_names(self) -> (ClientNames, bool) {
-        (self.names, self.client_state.sent_hello())
-    }
-
-    /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection. `observer` gets each reply's
-    /// number, and whether the reply is an error.
-    pub(crate) fn record_replies(
-        &mut self,
-        reply_count: u64,
-        frames: &[FrameEnd],
-        mut observer: Option<impl FnMut(u64, bool)>,
-    ) {
-        let replies = frames.iter().filter(|frame| !frame.is_push());
-        for (number, reply) in (reply_count + 1..).zip(replies) {
-            let is_error = matches!(reply.kind, b'-' | b'!');
-            self.client_state.identity.on_reply(number, is_error);
-            if let Some(unanswered) = &mut self.unanswered {
-                unanswered.on_replies(number);
-            }
-            if let Some(observer) = &mut observer {
-                observer(number, is_error);
-            }
-        }
-    }
-
-    /// Returns the connection's identity and the table of plain commands, if both are known.
-    pub(crate) fn identity(&self) -> Option<(&Identity, &ShareableCommands)> {
-        self.client_state.identity.get().zip(self.plain.as_deref())
-    }
-
     /// Whether a command is waiting to be forwarded, even without new input.
     pub(crate) fn has_pending(&self) -> bool {
         self.first.is_some()
-    }
-
-    /// Holds back the commands that may write. `None` lets them pass again.
-    pub fn hold_writes(&mut self, writes: Option<Arc<WriteCommands>>) {
-        self.write_pause.held_writes = writes;
-    }
-
-    /// Whether the next command waits because it may write.
-    pub fn is_stalled(&self) -> bool {
-        self.write_pause.stalled
-    }
-
-    /// Records whether a script keeps the server busy. A busy server refuses other scripts with a `BUSY` error. But a script that did run
-    /// could return the same error, so that error would not prove that the script did not run. Scripts are therefore forwarded only to a
-    /// server that is not busy. While the server is busy, the proxy refuses scripts itself, and so knows that they did not run.
-    pub fn server_is(&mut self, busy_state: BusyState) {
-        self.busy_state = busy_state;
-    }
-
-    /// Returns why the next command is not forwarded, if that depends on whether the server is busy.
-    pub fn not_forwarded(&self) -> Option<NotForwarded> {
-        self.not_forwarded
-    }
-
-    /// Drops the next command, which the proxy has refused.
-    pub fn refuse_next(&mut self) {
-        (self.drops_next, self.has_asked_for_map) = (true, false);
-        self.not_forwarded = None;
-    }
-
-    /// Returns the total number of replies that the client must receive before it may return to a shared connection. Returns `None` if the
-    /// client may not return. `small_replies` is the number of small replies that the client has received in a row.
-    pub(crate) fn replies_owed_before_sharing(&self, small_replies: u64) -> Option<u64> {
-        let quiet = self.scanner.at_boundary() && !self.body_due && !self.failed && self.first.is_none();
-        let state = &self.client_state;
-        let is_plain = state.may_share_again() && small_replies >= state.streak_min().into();
-        (self.plain.is_some() && quiet && is_plain).then_some(self.counts.commands)
-    }
-
-    /// Returns the total number of replies that the client is owed for whole commands. `reply_count` is the number of replies that the
-    /// client has received. Returns `None` while the total is unknown, for example for a subscriber.
-    pub(crate) fn replies_owed(&self, reply_count: u64) -> Option<u64> {
-        let blocked = self.paused.is_some() || reply_count < self.counts.last_blocking_command;
-        (!self.counts.uncountable && !blocked).then_some(self.counts.last_whole_command)
-    }
-
-    /// Whether a blocking command is unanswered after `reply_count` replies.
-    pub(crate) fn is_blocked(&self, reply_count: u64) -> bool {
-        reply_count < self.counts.last_blocking_command
-    }
-
-    /// Whether the server has certainly executed every command that was sent to it. `reply_count` is the number of replies so far.
-    pub(crate) fn is_settled(&self, reply_count: u64) -> bool {
-        !self.counts.uncountable && !self.transaction.is_open() && reply_count >= self.counts.commands
     }
 
     pub(crate) fn has_subscribed(&self) -> bool {
@@ -349,17 +235,6 @@ impl Requests {
     /// Whether a command that changes functions was forwarded since the last call.
     pub(crate) fn take_function_change(&mut self) -> bool {
         std::mem::take(&mut self.changes_functions)
-    }
-
-    /// Whether the client has sent so many changes of settings that its next command must wait for a barrier. Each barrier reads and commits
-    /// all of them, and the replies of other clients wait for it too. A transaction can't be divided.
-    pub(crate) fn awaits_commit(&self) -> bool {
-        self.settings.needs_barrier() && !self.transaction.is_open()
-    }
-
-    /// Ends [`Requests::awaits_commit`].
-    pub(crate) fn on_settings_committed(&mut self) {
-        self.settings.on_committed();
     }
 
     pub(crate) fn take_setting_changes(&mut self) -> Vec<Forwarded> {
@@ -459,152 +334,7 @@ impl Requests {
         if let Some(unanswered) = &mut self.unanswered {
             unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());
         }
-        if let Some(plain) = &self.plain {
-            let need = plain.anonymous_need(head);
-            // Libraries try SETINFO on every server. It sets no state on a server that does not know it.
-            let is_unknown_setinfo =
-                head.is(0, "client") && head.is(1, "setinfo") && !plain.knows("client|setinfo");
-            let remembers = need == ConnectionNeed::Names && self.client_state.is_executed();
-            if remembers {
-                self.names.remember(head);
-            }
-            if let Some(name) = name_in_hello(head) {
-                self.names.remember_name(name);
-            }
-            let is_plain = need == ConnectionNeed::Plain || remembers || is_unknown_setinfo;
-            // A command that sets a name leaves no state behind, but it does not count as a step towards sharing.
-            let sets_name = is_plain && need != ConnectionNeed::Plain;
-            let is_whole_array = !sets_name && self.scanner.holds_whole_multibulk();
-            self.client_state
-                .record_command(self.counts.commands, head, is_plain, is_whole_array);
-        }
-    }
-
-    /// Decides what happens to a command's bytes. Appends the command that replaces it, if there is one, to `output`.
-    fn route_command(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
-        match inspect(head, || self.scanner.whole_head(), &self.peers) {
-            CommandAction::Forward if is_asking(head) && self.peers.shard().is_some() => {
-                encode_command(ASKING_REPLACEMENT, output);
-                Route::Drop
-            }
-            CommandAction::Forward => {
-                let number = (!self.counts.uncountable).then_some(self.counts.commands);
-                match self
-                    .settings
-                    .track(head, &self.scanner, number, self.transaction.is_open())
-                {
-                    Ok(()) => match self.replacement_in_shard(head, number) {
-                        Some(args) => {
-                            encode_command(&Vec::from_iter(args.iter().map(|arg| &arg[..])), output);
-                            Route::Drop
-                        }
-                        None => self.redact(head, output, passed),
-                    },
-                    Err(code) => self.refuse(code, output, passed),
-                }
-            }
-            CommandAction::ForwardMonitor => {
-                passed.monitor = true;
-                Route::Forward
-            }
-            CommandAction::ForwardUnlessSetRepl(code) => Route::ForwardUnlessSetRepl(code),
-            CommandAction::Answer(wait) => {
-                // The proxy's own script replaces the WAIT, and that script returns only a fixed reply.
-                self.replace_last_kind(RequestKind::Command);
-                passed.pause = wait.pause;
-                match wait.pause {
-                    Some(_) => self.paused = Some(wait),
-                    None => wait.encode(output),
-                }
-                Route::Drop
-            }
-            CommandAction::Pause(asked, _) if !self.transaction.is_open() => {
-                let marker = format!("{}{}", self.marker_prefix, asked.code());
-                // `CLIENT KILL` needs the same permissions as `CLIENT PAUSE`. It kills no client here, because the marker is
-                // not a valid client type. If the user has the permissions, the server replies with an error that repeats the
-                // marker.
-                encode_command(&[b"CLIENT", b"KILL", b"TYPE", marker.as_bytes()], output);
-                self.replace_last_kind(RequestKind::Command);
-                passed.markers += 1;
-                passed.asked = true;
-                Route::Drop
-            }
-            CommandAction::Pause(_, code) | CommandAction::Refuse(code) => self.refuse(code, output, passed),
-        }
-    }
-
-    /// Returns why this command must not be forwarded now, or `None` if it may be. A command must wait if the server may be busy and a
-    /// `BUSY` error could be confused with the command's own replies. For example, a script can return any reply, and MONITOR can return
-    /// any number of replies.
-    fn why_not_forwarded(&self, head: &RequestHead) -> Option<NotForwarded> {
-        let reason = match self.busy_state {
-            BusyState::Free => return None,
-            BusyState::Busy => NotForwarded::Refusable,
-            BusyState::Unasked => NotForwarded::Unasked,
-        };
-        let asked = self.server.as_ref().map(|server| server.kind_of(head));
-        let loses_count = matches!(reply_pattern(head), ReplyPattern::NoneOrMany);
-        let must_wait = !self.counts.uncountable
-            && !self.transaction.is_open()
-            && (asked == Some(RequestKind::Anything) || (loses_count && asked.is_some()));
-        must_wait.then_some(reason)
-    }
-
-    /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in
-    /// place of the client's command. For example, `SLOWLOG LEN` becomes `SLOWLOG GET -1`.
-    fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
-        let redacted = if let Some(of_queued) = self.transaction.take_redaction(head) {
-            Some(of_queued)
-        } else if describes_cluster(head) && self.peers.shard().is_some() {
-            Some(Redacted::Info)
-        } else {
-            Redacted::of(head)
-        };
-        let Some(redacted) = redacted else {
-            return Route::Forward;
-        };
-        if self.counts.uncountable {
-            passed.redacts_any = true;
-            return Route::Forward;
-        }
-        let replacement = redacted.question(head);
-        if self.transaction.is_open() {
-            self.transaction.redact_last(redacted);
-        } else {
-            passed.redacted.push((self.counts.commands, redacted));
-        }
-        let Some(replacement) = replacement else {
-            return Route::Forward;
-        };
-        let replacement: Vec<&[u8]> = replacement.iter().map(|arg| &arg[..]).collect();
-        encode_command(&replacement, output);
-        Route::Drop
-    }
-
-    /// Whether a write pause holds this command back.
-    fn is_held(&self, head: &RequestHead) -> bool {
-        let Some(writes) = &self.write_pause.held_writes else {
-            return false;
-        };
-        writes.may_write(head) || (head.is(0, "exec") && self.transaction.may_write())
-    }
-
-    /// Records that the server gets another command in place of the client's last one.
-    fn replace_last_kind(&mut self, asked: RequestKind) {
-        if let Some(last) = self.asked.last_mut() {
-            *last = asked;
-        }
-    }
-
-    fn refuse(&mut self, code: RefusalCode, output: &mut BytesMut, passed: &mut Passed) -> Route {
-        self.replace_last_kind(RequestKind::NoData);
-        if planted::on("refused_without_a_reply") {
-            return Route::Drop;
-        }
-        let name = format!("{}{:02}", self.marker_prefix, code.get());
-        encode_command(&[name.as_bytes()], output);
-        passed.markers += 1;
-        Route::Drop
+        self.track_sharing(head);
     }
 
     fn handle_protocol_error(&mut self, error: RequestError, output: &mut BytesMut) -> ProtocolError {

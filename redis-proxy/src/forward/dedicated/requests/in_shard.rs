@@ -45,7 +45,8 @@ impl Requests {
         }
         if head.is(0, "acl") && head.is(1, "setuser") {
             // The user may have `nopass`, or be gone, by the time that the server executes this command.
-            if self.transaction.is_open() || self.settings.may_drop_passwords() {
+            let may_run_late = self.transaction.is_open() || self.is_blocked(self.counts.replies);
+            if may_run_late || self.settings.may_drop_passwords() {
                 return None;
             }
             let args = self.scanner.whole_head()?.args;
@@ -71,6 +72,7 @@ mod tests {
     use crate::test_support::encoded;
     use crate::upstream::protected_connections::Peers;
     use bytes::BytesMut;
+    use redoubt_resp::reply::FrameEnd;
     use redoubt_types::Epoch;
 
     /// The cursor 17, with the tags of the epochs 1 and 2.
@@ -121,12 +123,23 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_stays_unchanged_behind_nopass_and_in_a_transaction() {
+    fn a_removal_stays_unchanged_behind_nopass_or_a_blocked_command_and_in_a_transaction() {
         let removal = "ACL SETUSER a <old\n";
-        assert_eq!(pass(true, removal).0, encoded("ACL SETUSER a  <old"));
-        for before in ["ACL SETUSER a nopass\n", "ACL DELUSER a\n", "MULTI\n"] {
+        assert_eq!(pass(true, removal).0, encoded("ACL SETUSER a <old >old <old"));
+        for before in ["ACL SETUSER a nopass\n", "ACL DELUSER a\n", "BLPOP k 0\n", "MULTI\n"] {
             let lines = format!("{before}{removal}");
             assert_eq!(pass(true, &lines).0, lines.as_bytes());
         }
+    }
+
+    #[test]
+    fn a_removal_is_repeatable_once_the_blocked_command_has_its_reply() {
+        let mut requests = Requests::new(Peers::default(), "MARKER-".into());
+        requests.cursor_tag = Some(CursorTag::of(Epoch::FIRST));
+        requests.pass(&mut BytesMut::from("BLPOP k 1\n"), &mut BytesMut::new(), usize::MAX);
+        requests.record_replies(0, &[FrameEnd { end: 5, kind: b'*' }], None::<fn(u64, bool)>);
+        let mut output = BytesMut::new();
+        requests.pass(&mut BytesMut::from("ACL SETUSER a <old\n"), &mut output, usize::MAX);
+        assert_eq!(output, encoded("ACL SETUSER a <old >old <old"));
     }
 }

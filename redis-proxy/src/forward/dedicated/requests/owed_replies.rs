@@ -1,0 +1,45 @@
+//! Matches the server's replies to the commands of a dedicated connection, and says which replies are still owed.
+
+use super::Requests;
+use redoubt_resp::reply::FrameEnd;
+
+impl Requests {
+    /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection. `observer` gets each reply's
+    /// number, and whether the reply is an error.
+    pub(crate) fn record_replies(
+        &mut self,
+        reply_count: u64,
+        frames: &[FrameEnd],
+        mut observer: Option<impl FnMut(u64, bool)>,
+    ) {
+        let replies = frames.iter().filter(|frame| !frame.is_push());
+        for (number, reply) in (reply_count + 1..).zip(replies) {
+            let is_error = matches!(reply.kind, b'-' | b'!');
+            self.counts.replies = number;
+            self.client_state.identity.on_reply(number, is_error);
+            if let Some(unanswered) = &mut self.unanswered {
+                unanswered.on_replies(number);
+            }
+            if let Some(observer) = &mut observer {
+                observer(number, is_error);
+            }
+        }
+    }
+
+    /// Returns the total number of replies that the client is owed for whole commands. `reply_count` is the number of replies that the
+    /// client has received. Returns `None` while the total is unknown, for example for a subscriber.
+    pub(crate) fn replies_owed(&self, reply_count: u64) -> Option<u64> {
+        let blocked = self.paused.is_some() || reply_count < self.counts.last_blocking_command;
+        (!self.counts.uncountable && !blocked).then_some(self.counts.last_whole_command)
+    }
+
+    /// Whether a blocking command is unanswered after `reply_count` replies.
+    pub(crate) fn is_blocked(&self, reply_count: u64) -> bool {
+        reply_count < self.counts.last_blocking_command
+    }
+
+    /// Whether the server has certainly executed every command that was sent to it. `reply_count` is the number of replies so far.
+    pub(crate) fn is_settled(&self, reply_count: u64) -> bool {
+        !self.counts.uncountable && !self.transaction.is_open() && reply_count >= self.counts.commands
+    }
+}

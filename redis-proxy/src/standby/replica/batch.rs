@@ -5,7 +5,7 @@
 
 use super::commands::{Query, QueryKind};
 use super::expiry::{Evidence, Probed, decode_probed, encode_probed, is_error, probe_length};
-use super::link::{ServerLink, UNUSED_MAX};
+use super::link::{LinkState, ServerLink, UNUSED_MAX};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::{planted, simulation};
 use redoubt_types::BootTime;
@@ -45,7 +45,8 @@ impl Reads {
     }
 }
 
-/// Runs the jobs' reads. Afterwards, a link is out of step if this future was dropped too early.
+/// Runs the jobs' reads. A job must have no reads left unless its link is ready. Afterwards, a link is out of step if this future was
+/// dropped too early.
 pub(super) async fn run(jobs: &mut [Job], may_probe: bool, now: BootTime) {
     let mut bytes_left = REPLY_BYTES_MAX;
     // A read without evidence runs again with a probe, and so do the client's later reads, to keep their order.
@@ -76,7 +77,7 @@ pub(super) async fn run(jobs: &mut [Job], may_probe: bool, now: BootTime) {
         }
         for (carrier, pipeline) in &pipelines {
             let server = &mut jobs[*carrier].reads.server;
-            (server.used_at, server.is_out_of_step) = (now, true);
+            (server.used_at, server.state) = (now, LinkState::OutOfStep);
             // After a failure, the link's first read fails too.
             drop(server.link.send(pipeline).await);
         }
@@ -84,7 +85,7 @@ pub(super) async fn run(jobs: &mut [Job], may_probe: bool, now: BootTime) {
             receive(jobs, (job, carrier), is_probed, &mut bytes_left).await;
         }
         for carrier in pipelines.into_keys() {
-            jobs[carrier].reads.server.is_out_of_step = false;
+            jobs[carrier].reads.server.state = LinkState::Ready;
             jobs[carrier].reads.server.link.shrink();
         }
     }

@@ -33,7 +33,6 @@ const ARGUMENTS_MAX: usize = 1024 * 1024;
 
 /// One client.
 pub(super) struct Connection<'a> {
-    cell: &'a ReplicaCell,
     queries: Queries<'a>,
     requests: Requests,
     /// The dataset, as this client sees it.
@@ -63,7 +62,6 @@ impl<'a> Connection<'a> {
         let mut location = cell.status.writer_location.clone();
         location.mark_changed();
         Connection {
-            cell,
             queries: Queries::new(cell, reader, client, peer),
             requests: Requests::default(),
             view: cell.shard.as_ref().map(|shard| shard.view().for_port(port)),
@@ -98,7 +96,7 @@ impl<'a> Connection<'a> {
                 } else if (is_draining || self.has_quit || !client.is_sending) && !client.has_output() {
                     return Poll::Ready(Ok(false));
                 }
-                match links.server.as_mut().filter(|server| !server.is_out_of_step) {
+                match links.server.as_mut().filter(|server| server.is_in_step()) {
                     Some(server) if take(&events.is_link_due) || !server.link.is_watched => {
                         let frame = events.poll(|cx| server.link.poll_unrequested(cx));
                         frame.map(|_| Err(io::Error::other(SERVER_HAS_CLOSED)))
@@ -149,7 +147,7 @@ impl<'a> Connection<'a> {
         if self.queries.client.input.is_empty() || self.has_quit {
             return Ok(false);
         }
-        let known = self.cell.server_commands.borrow().clone();
+        let known = self.queries.cell.server_commands.borrow().clone();
         let known = match known {
             Some(known) => known,
             None => Box::pin(self.wait_for_commands()).await?,
@@ -181,13 +179,14 @@ impl<'a> Connection<'a> {
     }
 
     async fn wait_for_commands(&mut self) -> io::Result<Arc<ServerCommands>> {
-        let mut tables = self.cell.server_commands.subscribe();
+        let mut tables = self.queries.cell.server_commands.subscribe();
         let known = async { tables.wait_for(Option::is_some).await.ok()?.clone() };
         let known = self
+            .queries
             .cell
             .context
             .env
-            .timeout(self.cell.options.release_deadline, known)
+            .timeout(self.queries.cell.options.release_deadline, known)
             .await;
         known.ok().flatten().ok_or_else(|| {
             let line = self.queries.unavailable();
@@ -205,7 +204,7 @@ impl<'a> Connection<'a> {
     async fn run_command(&mut self, request: Request, known: &ServerCommands) -> io::Result<()> {
         if self.location.has_changed().unwrap_or(false) {
             self.location.mark_unchanged();
-            self.is_removed = self.cell.is_removed();
+            self.is_removed = self.queries.cell.is_removed();
         }
         let is_removed = self.is_removed;
         let links = &self.queries.links;
@@ -241,11 +240,12 @@ impl<'a> Connection<'a> {
                 ))
             }
             Route::Query(_) | Route::Other(Class::Subscription | Class::OwnServer)
-                if self.view.is_none() && self.cell.is_master() =>
+                if self.view.is_none() && self.queries.cell.is_master() =>
             {
                 Route::Reply(format!("-{IS_MASTER}"))
             }
             Route::Query(query) if self.transaction.is_some() => self
+                .queries
                 .cell
                 .foreign_slot(&query)
                 .map_or(Route::Query(query), Route::Redirect),
@@ -259,7 +259,7 @@ impl<'a> Connection<'a> {
             }
             None if matches!(route, Route::Query(_))
                 && is(&["acl", "config"])
-                && Box::pin(self.cell.has_settings_off()).await =>
+                && Box::pin(self.queries.cell.has_settings_off()).await =>
             {
                 Route::Other(Class::OwnServer)
             }

@@ -46,12 +46,45 @@ pub(super) struct ServerLink {
     pub(super) settings_round: Option<u64>,
     /// When the server last got a command on this link.
     pub(super) used_at: BootTime,
-    /// Whether the link was opened without a quorum, so that it must carry no read. It still answers `PING` and `INFO`.
-    pub(super) is_provisional: bool,
-    /// Whether replies are outstanding that nobody waits for.
-    pub(super) is_out_of_step: bool,
-    /// Whether the user lacks the rights for a probe.
+    pub(super) state: LinkState,
+    /// Whether the user lacks the rights for a probe. A link learns this while it is out of step, and keeps it afterwards.
     pub(super) refuses_probes: bool,
+}
+
+/// Says which commands a [`ServerLink`] may carry while its connection is open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LinkState {
+    Ready,
+    /// The link was opened without a quorum, so it must carry no read. It still answers `PING` and `INFO`.
+    Provisional,
+    /// Replies are outstanding that nobody may wait for, so the link must carry nothing.
+    OutOfStep,
+}
+
+impl ServerLink {
+    /// Whether the next frame belongs to the next command.
+    pub(super) fn is_in_step(&self) -> bool {
+        self.state != LinkState::OutOfStep
+    }
+
+    /// Whether the link can carry a command.
+    pub(super) fn is_usable(&self) -> bool {
+        self.is_in_step() && !self.link.is_closed
+    }
+
+    /// Whether the client may read from the server process `run_id`, in this round of settings (H32).
+    pub(super) fn may_read(&self, run_id: RunId, settings_round: Option<u64>) -> bool {
+        self.state == LinkState::Ready && self.run_id == run_id && self.settings_round == settings_round
+    }
+
+    /// Whether a new link could do more than this one.
+    pub(super) fn needs_replacement(&self, has_quorum: impl FnOnce() -> bool) -> bool {
+        match self.state {
+            LinkState::Ready => false,
+            LinkState::Provisional => has_quorum(),
+            LinkState::OutOfStep => true,
+        }
+    }
 }
 
 impl Link {

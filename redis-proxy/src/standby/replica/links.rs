@@ -5,7 +5,7 @@
 
 use super::cell::ReplicaCell;
 use super::identity::Identity;
-use super::link::{Link, LoginResult, ServerLink, UNUSED_MAX};
+use super::link::{Link, LinkState, LoginResult, ServerLink, UNUSED_MAX};
 use super::subscriptions::Subscriptions;
 use crate::accept::incoming::TOO_MANY_CLIENTS;
 use crate::forward::shared::ClientNames;
@@ -110,7 +110,7 @@ impl<'a> Links<'a> {
         let env = &self.cell.context.env;
         let is_useless = |server: &ServerLink| {
             let is_silent = self.cell.status.server.borrow().condition == ServerCondition::Silent;
-            is_silent || server.is_out_of_step || (server.is_provisional && !self.cell.rounds.are_failing())
+            is_silent || server.needs_replacement(|| !self.cell.rounds.are_failing())
         };
         self.server
             .take_if(|server| is_useless(server) && !server.link.is_closed);
@@ -168,8 +168,10 @@ impl<'a> Links<'a> {
             run_id,
             settings_round: settings_round.or(cell.settings_round(run_id)),
             used_at: cell.context.env.now(),
-            is_provisional,
-            is_out_of_step: false,
+            state: match is_provisional {
+                true => LinkState::Provisional,
+                false => LinkState::Ready,
+            },
             refuses_probes: false,
         })))
     }

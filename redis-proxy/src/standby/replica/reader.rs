@@ -106,10 +106,9 @@ impl Reader {
         let before = self.server.catch_up(cell, run_id, tail, checks_fields).await?;
 
         let hides_no_field = !checks_fields || before.hid_no_field_since(&before);
-        let login = (run_id, cell.settings_round(run_id));
+        let settings_round = cell.settings_round(run_id);
         for reads in jobs.iter_mut().map(|job| &mut job.reads) {
-            let is_outdated =
-                (reads.server.run_id, reads.server.settings_round) != login || reads.server.is_provisional;
+            let is_outdated = !reads.server.may_read(run_id, settings_round);
             reads.end_at(|query| {
                 let is_foreign = query
                     .slot

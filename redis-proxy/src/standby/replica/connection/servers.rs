@@ -43,7 +43,8 @@ impl Connection<'_> {
 
     /// Waits for a link to the master, or else to the standby's server if `takes_any` is set. The inner error is the client's reply.
     async fn open_link(&mut self, takes_any: bool) -> io::Result<Result<(), String>> {
-        let (queries, env) = (&mut self.queries, &self.cell.context.env);
+        let env = &self.queries.cell.context.env;
+        let queries = &mut self.queries;
         let until = queries.deadline();
         while !(takes_any && queries.links.open_server().await?) {
             match queries
@@ -79,7 +80,8 @@ impl Connection<'_> {
     }
 
     async fn call_server(&mut self, command: &[u8], deadline: Duration) -> io::Result<Bytes> {
-        let (env, queries) = (&self.cell.context.env, &mut self.queries);
+        let env = &self.queries.cell.context.env;
+        let queries = &mut self.queries;
         let server = queries.links.server.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         server.used_at = env.now();
         let call = async {
@@ -97,7 +99,7 @@ impl Connection<'_> {
     /// Sends a command to the master. Repeats it on a new link if that fails, unless the client depends on its link.
     async fn call_master(&mut self, command: &[u8]) -> io::Result<Result<Bytes, String>> {
         let until = self.queries.deadline();
-        while self.cell.context.env.now() < until {
+        while self.queries.cell.context.env.now() < until {
             if let Err(line) = self.open_link(false).await? {
                 return Ok(Err(line));
             }
@@ -121,7 +123,7 @@ impl Connection<'_> {
         } else if hides_option(head) {
             return Ok(Err("-ERR Syntax error in HELLO option".to_owned()));
         }
-        let (cell, links, is_login) = (self.cell, &mut self.queries.links, login_in(head).is_some());
+        let (cell, links, is_login) = (self.queries.cell, &mut self.queries.links, login_in(head).is_some());
         let has_server = !links.is_listening() && links.open_server().await?;
         let is_here = match links
             .server
@@ -216,11 +218,11 @@ impl Connection<'_> {
         bytes: &[u8],
         class: Class,
     ) -> io::Result<Result<Bytes, String>> {
-        let peers = Peers::new(self.cell.context.upstream.own_user());
+        let peers = Peers::new(self.queries.cell.context.upstream.own_user());
         if let Some(view) = &self.view {
             peers.set_shard(view.clone());
         }
-        if self.cell.options.shared {
+        if self.queries.cell.options.shared {
             peers.guard(DEFAULT_USER);
         }
         let action = inspect(head, || Some(head.clone()), &peers);
@@ -248,7 +250,7 @@ impl Connection<'_> {
             _ => match self.open_link(true).await? {
                 Err(line) => return Ok(Err(line)),
                 Ok(()) if self.queries.links.server.is_some() => {
-                    self.call_server(bytes, self.cell.options.release_deadline)
+                    self.call_server(bytes, self.queries.cell.options.release_deadline)
                         .await?
                 }
                 Ok(()) => match self.call_master(bytes).await? {
@@ -261,7 +263,7 @@ impl Connection<'_> {
             self.queries.links.names.remember(head);
         }
         if action == CommandAction::ForwardMonitor && !is_error(&reply) {
-            let filter = Monitor::new(true, self.cell.context.upstream.login().is_some());
+            let filter = Monitor::new(true, self.queries.cell.context.upstream.login().is_some());
             self.monitor = self
                 .queries
                 .links
@@ -281,7 +283,8 @@ impl Connection<'_> {
 
     /// Returns whether the standby's server can answer the command.
     async fn wait_for_server(&mut self, head: &RequestHead) -> io::Result<bool> {
-        let (cell, env, links) = (self.cell, &self.cell.context.env, &mut self.queries.links);
+        let (cell, links) = (self.queries.cell, &mut self.queries.links);
+        let env = &cell.context.env;
         let until = env.now().plus(SERVER_WAIT_MAX);
         while !links.open_server().await? {
             if env.now() >= until || cell.status.server.borrow().condition == ServerCondition::Loading {

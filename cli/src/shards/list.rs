@@ -113,7 +113,7 @@ impl ShardView {
 
 /// Renders the shards of all `datasets`, and their slots with two owners or none.
 pub(crate) fn render(datasets: &[DatasetView], columns: Option<u16>) -> String {
-    let mut table = output::headed_table(["SHARD", "STATE", "MASTER", "REPLICAS", "SLOTS", "RANGES", "MOVE"]);
+    let mut table = output::headed_table(["SHARD", "STATE", "MASTER", "STANDBYS", "SLOTS", "RANGES", "MOVE"]);
     for dataset in datasets {
         table.add_rows(dataset.shards.iter().map(ShardView::row));
     }

@@ -1,3 +1,5 @@
+# Put text in quotes if YAML could take it for a number or a boolean, such as "1.10", "0700" or "off".
+
 # The programs of Redoubt, as packaging/container/Containerfile makes them.
 image:
   repository: redoubt
@@ -78,7 +80,7 @@ cells:
     command: redis-server
     # The paths of modules, such as /usr/local/lib/redis/modules/rejson.so. Both images need them: compaction loads them too.
     modules: []
-    # Further arguments, such as --maxmemory 4gb. The server must not write an append-only file: that is the journal's work.
+    # Further arguments, such as [--maxmemory, 4gb]. The server must not write an append-only file: that is the journal's work.
     args: []
     resources:
       requests:

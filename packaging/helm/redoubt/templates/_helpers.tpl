@@ -8,7 +8,7 @@
 
 {{- define "redoubt.selector" -}}
 app.kubernetes.io/name: redoubt
-app.kubernetes.io/instance: {{ .root.Release.Name }}
+app.kubernetes.io/instance: {{ quote .root.Release.Name }}
 app.kubernetes.io/component: {{ .component }}
 {{- end -}}
 
@@ -49,10 +49,10 @@ helm.sh/chart: {{ include "redoubt.versionLabel" (printf "%s-%s" .root.Chart.Nam
 {{- $replaced := list "--takeover" "--stale-reads" "--stale-reads-max-ms" -}}
 {{- $previous := "" -}}
 {{- range .Values.cells.proxy.args }}
-{{- if not (or (has (toString . | splitList "=" | first) $replaced) (has $previous $replaced)) }}
-- {{ toString . | quote }}
+{{- if not (or (has (splitList "=" . | first) $replaced) (has $previous $replaced)) }}
+- {{ quote . }}
 {{- end }}
-{{- $previous = toString . }}
+{{- $previous = . }}
 {{- end }}
 - --takeover=never
 - --stale-reads={{ include "redoubt.anyAddress" . }}:6380
@@ -77,7 +77,7 @@ true
 {{- end -}}
 
 {{- define "redoubt.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 {{- end -}}
 
 {{/* What follows the name of a pod in its address. */}}
@@ -166,7 +166,7 @@ Without the label the variable is empty, and the program has no zone. The image 
 volumes:
   - name: tls
     secret:
-      secretName: {{ get .root.Values.tls.secrets .role | default (printf "%s-%s-tls" (include "redoubt.fullname" .root) .role) }}
+      secretName: {{ get .root.Values.tls.secrets .role | default (printf "%s-%s-tls" (include "redoubt.fullname" .root) .role) | quote }}
       defaultMode: 0440
 {{- end -}}
 {{- end -}}

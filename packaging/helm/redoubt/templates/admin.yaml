@@ -1,3 +1,4 @@
+{{- include "redoubt.readValues" . -}}
 {{- $of := dict "root" . "component" "admin" }}
 # An idle pod with the administrator's certificate, in which operators run `redoubt`.
 apiVersion: apps/v1

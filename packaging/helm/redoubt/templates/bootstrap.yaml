@@ -39,6 +39,7 @@ spec:
           memory: 32Mi
 {{- end }}
 
+{{- include "redoubt.readValues" . }}
 {{- if include "redoubt.mayBootstrap" . }}
 {{- $of := dict "root" . "component" "bootstrap" }}
 {{- $name := printf "%s-bootstrap" (include "redoubt.fullname" .) }}
@@ -53,7 +54,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.journal.bootstrapStorageClass | default .Values.journal.storageClass }}
-  storageClassName: {{ . }}
+  storageClassName: {{ quote . }}
   {{- end }}
   resources:
     requests:

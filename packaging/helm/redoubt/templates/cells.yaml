@@ -1,3 +1,4 @@
+{{- include "redoubt.readValues" . -}}
 {{- /* An upgrade with --reuse-values may lack the key. */}}
 {{- if ne (toString .Values.cells.enabled) "false" }}
 {{- $fullname := include "redoubt.fullname" . }}
@@ -103,7 +104,7 @@ spec:
       {{- end }}
         - name: password
           secret:
-            secretName: {{ . }}
+            secretName: {{ quote . }}
             defaultMode: 0440
       {{- end }}
       securityContext:
@@ -159,17 +160,17 @@ spec:
           {{- end }}
         - name: server
           restartPolicy: Always
-          image: {{ .Values.cells.server.image }}
+          image: {{ quote .Values.cells.server.image }}
           {{- with .Values.cells.passwordSecret }}
           env:
             - name: PASSWORD
               valueFrom:
                 secretKeyRef:
-                  name: {{ . }}
+                  name: {{ quote . }}
                   key: password
           {{- end }}
           command:
-            - {{ .Values.cells.server.command }}
+            - {{ quote .Values.cells.server.command }}
             - --port
             - "7201"
             - --bind
@@ -274,7 +275,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.cells.storageClass }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests:

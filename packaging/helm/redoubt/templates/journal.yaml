@@ -1,3 +1,4 @@
+{{- include "redoubt.readValues" . -}}
 {{- $of := dict "root" . "component" "journal" "mode" .Values.journal.antiAffinity }}
 {{- $name := printf "%s-journal" (include "redoubt.fullname" .) }}
 {{- if mod (add (int .Values.journal.nodes) (len (.Values.journal.otherNodes | default list))) 2 | eq 0 }}
@@ -73,8 +74,8 @@ spec:
                 fieldRef:
                   fieldPath: metadata.name
             {{- include "redoubt.zoneEnv" "REDOUBT_NODE_ZONE" | nindent 12 }}
-            {{- /* An upgrade with --reuse-values may lack the key. With --set, off is a string. */}}
-            {{- if has (toString .Values.journal.leaderPlacement) (list "false" "off") }}
+            {{- /* An upgrade with --reuse-values may lack the key. */}}
+            {{- if eq (toString .Values.journal.leaderPlacement) "false" }}
             - name: REDOUBT_NODE_LEADER_PLACEMENT
               value: "off"
             {{- end }}
@@ -130,7 +131,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.journal.storageClass }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests:

@@ -1,6 +1,8 @@
 //! Tests that the Helm chart is valid against the Kubernetes schemas. Also tests that the chart's pods form a cluster when they use the
 //! certificates from docs/setup/helm.md.
 
+mod values;
+
 use super::containers::{Container, Engine, MODULE, as_text, check, documents, tool};
 use super::elements;
 use crate::privileged::packages::page::{Block, Page};

@@ -1,0 +1,110 @@
+{{/*
+Helm parses the values before the chart sees them. From a file, 4294967296 arrives as a float, `yes` and `on` as true, and 1.10 as 1.1.
+From --set, `no` arrives as a string, which a template takes for true. This template restores what the user meant, in .Values itself, or
+fails if that can't be known. Every template file calls it first. Missing and empty values stay as they are.
+*/}}
+{{- define "redoubt.readValues" -}}
+{{- $paths := dict
+  "switch" "ipv6 tls.enabled journal.bootstrap journal.bootstrapOnUpgrade journal.leaderPlacement journal.tcpProbe cells.enabled cells.shareProcessNamespace"
+  "count" "dnsCacheSeconds journal.nodes cells.count cells.readReplicas service.port readService.port"
+  "size" "journal.storage journal.bootstrapStorage cells.storage"
+  "text" "image.repository image.tag clusterDomain journal.storageClass journal.bootstrapStorageClass cells.storageClass cells.passwordSecret cells.server.image cells.server.command"
+  "map" "tls.secrets tls.keys service.annotations readService.annotations"
+  "list" "journal.otherNodes cells.server.modules"
+  "args" "journal.args cells.proxy.args cells.replay.args cells.server.args" -}}
+{{- range $kind, $names := $paths -}}
+  {{- range $name := splitList " " $names -}}
+    {{- $keys := splitList "." $name -}}
+    {{- $parent := $.Values.AsMap -}}
+    {{- range initial $keys }}{{ $parent = get $parent . | default dict }}{{ end -}}
+    {{- $value := get $parent (last $keys) -}}
+    {{- if not (has (toJson $value) (list "null" `""` "[]" "{}")) -}}
+      {{- $read := include (print "redoubt.read." $kind) (dict "name" $name "value" $value) -}}
+      {{- $_ := set $parent (last $keys) (mustFromJson $read) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Each template below gets a .name and a .value, and returns JSON. */}}
+{{- define "redoubt.read.switch" -}}
+{{- $word := toString .value | lower -}}
+{{- if has $word (list "true" "yes" "y" "on" "1") -}}
+true
+{{- else if has $word (list "false" "no" "n" "off" "0") -}}
+false
+{{- else -}}
+{{- fail (printf "%s must be true or false" .name) -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "redoubt.read.count" -}}
+{{- $digits := toJson .value | trimAll `"` -}}
+{{- if not (regexMatch "^(0|[1-9][0-9]*)$" $digits) -}}
+{{- fail (printf "%s must be a whole number" .name) -}}
+{{- end -}}
+{{- toJson $digits -}}
+{{- end -}}
+
+{{/* Only a string, or a whole number from --set, is certainly what the user wrote. */}}
+{{- define "redoubt.read.text" -}}
+{{- if not (or (kindIs "string" .value) (kindIs "int64" .value)) -}}
+{{- $found := get (dict "float64" "a number" "bool" "true or false" "invalid" "null" "slice" "a list") (kindOf .value) | default "a map" -}}
+{{- fail (printf "%s was read as %s, so its text is lost: put it in quotes, or use --set-string" .name $found) -}}
+{{- end -}}
+{{- toString .value | toJson -}}
+{{- end -}}
+
+{{/* Text, or a number whose spelling does not matter. From 2^53 on, a float has lost digits. JSON writes smaller ones in full. */}}
+{{- define "redoubt.read.size" -}}
+{{- if and (kindIs "float64" .value) (lt (maxf .value (mulf .value -1)) 9007199254740992.0) -}}
+{{- toJson .value | toJson -}}
+{{- else -}}
+{{- include "redoubt.read.text" . -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "redoubt.read.map" -}}
+{{- if not (kindIs "map" .value) }}{{ fail (printf "%s must be a map" .name) }}{{ end -}}
+{{- $read := dict -}}
+{{- range $key, $value := .value -}}
+  {{- if not (kindIs "invalid" $value) -}}
+    {{- $_ := include "redoubt.read.text" (dict "name" (print $.name "." $key) "value" $value) | mustFromJson | set $read $key -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $read -}}
+{{- end -}}
+
+{{- define "redoubt.assertList" -}}
+{{- if not (kindIs "slice" .value) }}{{ fail (printf "%s must be a list: [a, b] in a file, or {a,b} with --set" .name) }}{{ end -}}
+{{- end -}}
+
+{{- define "redoubt.read.list" -}}
+{{- include "redoubt.assertList" . -}}
+{{- $read := list -}}
+{{- range $i, $value := .value -}}
+  {{- $read = include "redoubt.read.text" (dict "name" (printf "%s[%d]" $.name $i) "value" $value) | mustFromJson | append $read -}}
+{{- end -}}
+{{- toJson $read -}}
+{{- end -}}
+
+{{/*
+The spelling matters after a flag that takes a password, a name, letters or an octal mode: 007 is not 7. The server spells every switch
+`yes` or `no`. Any other boolean could have been `on`, `yes` or `true`, as in `--user alice on` or `--compact off`.
+*/}}
+{{- define "redoubt.read.args" -}}
+{{- include "redoubt.assertList" . -}}
+{{- $read := list -}}
+{{- range $i, $value := .value -}}
+  {{- $flag := last $read | default "" | regexFind "^--[^= ]+$" -}}
+  {{- $arg := dict "name" (printf "%s[%d]%s" $.name $i (empty $flag | ternary "" (printf " (after %s)" $flag))) "value" $value -}}
+  {{- $kind := "size" -}}
+  {{- if regexMatch "(pass|auth|user|name|file|dir|events|perm|journal|dataset|zone|prefix)$" (lower $flag) -}}
+    {{- $kind = "text" -}}
+  {{- else if and $flag (kindIs "bool" $value) (eq $.name "cells.server.args") -}}
+    {{- $_ := set $arg "value" (ternary "yes" "no" $value) -}}
+  {{- end -}}
+  {{- $read = include (print "redoubt.read." $kind) $arg | mustFromJson | append $read -}}
+{{- end -}}
+{{- toJson $read -}}
+{{- end -}}

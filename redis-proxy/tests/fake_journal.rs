@@ -48,6 +48,7 @@ pub(crate) struct Lab {
     pub(crate) addr: String,
     /// Set to make the proxy drain its clients and stop.
     pub(crate) drain: watch::Sender<bool>,
+    limit: ClientLimit,
     tasks: Vec<Task<()>>,
     barrier_failing_max: Duration,
     capture_paused: Arc<AtomicBool>,
@@ -131,7 +132,7 @@ impl Lab {
         let (_, writer_location) = watch::channel(WriterLocation::new(HolderId::new(1).unwrap(), None));
         let limit = ClientLimit::new(settings.clients_max).with_reply_bytes_max(settings.reply_bytes_max);
         let serving_cell = (current_session, writer_location);
-        let serve = accept::serve(listener, serving_cell, options, limit, env.clone(), draining);
+        let serve = accept::serve(listener, serving_cell, options, limit.clone(), env.clone(), draining);
         let tasks = vec![env.spawn(serve)];
         let mut lab = Lab {
             drain,
@@ -140,6 +141,7 @@ impl Lab {
             session,
             serving,
             addr,
+            limit,
             tasks,
             barrier_failing_max: settings.barrier_failing_max,
             capture_paused: Arc::default(),
@@ -173,6 +175,17 @@ impl Lab {
         };
         let gone = self.env.timeout(within, gone).await;
         gone.expect("clients are still served");
+    }
+
+    /// Waits until the proxy has only `count` clients. A client counts until the proxy has finished all work for it, on whichever thread.
+    pub(crate) async fn wait_for_clients(&self, count: u64) {
+        let reached = async {
+            while self.limit.taken() != count {
+                self.env.sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let reached = self.env.timeout(TIMEOUT, reached).await;
+        reached.expect("the proxy still serves a client that has left");
     }
 
     pub(crate) fn start_barriers(&mut self) {

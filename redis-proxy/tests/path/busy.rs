@@ -257,8 +257,12 @@ async fn keep_busy_with_a_function(
         lab.commit_forever();
         match &mut loader {
             Some(loader) => loader.expect("$1\r\nl\r\n").await,
-            // The barrier of this reply comes after the loader has left.
-            None => client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await,
+            None => {
+                // The loader's thread may see the server's close much later than this test. Only a barrier after that moment proves the
+                // function committed, and a busy server answers no barrier.
+                lab.wait_for_clients(1).await;
+                client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await;
+            }
         }
     }
     caller.send_raw("FCALL endless 0\r\n").await;

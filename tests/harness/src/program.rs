@@ -68,6 +68,13 @@ pub(crate) fn scratch_servers(dir: &Path) -> Vec<u32> {
     pids.filter(is_scratch).collect()
 }
 
+/// Reads the state and the parent's id from the directory of a process or thread in /proc.
+fn state_and_parent(dir: &Path) -> Option<(char, u32)> {
+    let stat = std::fs::read_to_string(dir.join("stat")).ok()?;
+    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+}
+
 /// Sends SIGKILL, unless the process has ended already.
 pub(crate) fn kill(pid: u32) {
     if let Some(pid) = Pid::from_raw(pid as i32) {
@@ -110,6 +117,7 @@ pub async fn redoubt_with_env(env: &[(&'static str, String)], args: &[&str]) -> 
 pub struct Program {
     child: Child,
     log: PathBuf,
+    starts_scratch_servers: bool,
 }
 
 impl Program {
@@ -156,6 +164,7 @@ impl Program {
         Program {
             child,
             log: log.to_owned(),
+            starts_scratch_servers: matches!(name, "redoubt-replay" | "redoubt"),
         }
     }
 
@@ -178,7 +187,32 @@ impl Program {
 
     /// Sends SIGKILL and waits for the exit.
     pub async fn kill(mut self) {
+        self.kill_scratch_servers();
         self.child.kill().await.expect("the program can be killed");
+    }
+
+    /// Kills the program's scratch servers, which would outlive its SIGKILL. Even an idle replay runs one briefly when it starts. The
+    /// program is left suspended, so that it starts no other.
+    fn kill_scratch_servers(&self) {
+        let Some(pid) = self.child.id().filter(|_| self.starts_scratch_servers) else {
+            return;
+        };
+        self.signal(Signal::STOP);
+        let is_running = || {
+            let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
+            let mut states = threads.flatten().filter_map(|thread| state_and_parent(&thread.path()));
+            states.any(|(state, _)| !matches!(state, 'T' | 'Z'))
+        };
+        let end = std::time::Instant::now() + Duration::from_secs(2);
+        while is_running() && std::time::Instant::now() < end {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        for server in scratch_servers(Path::new("/")) {
+            let found = state_and_parent(Path::new(&format!("/proc/{server}")));
+            if found.is_some_and(|(_, parent)| parent == pid) {
+                kill(server);
+            }
+        }
     }
 
     /// Waits until the program exits by itself.
@@ -214,6 +248,7 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
+        self.kill_scratch_servers();
         if std::thread::panicking() {
             eprintln!("--- {}:\n{}", self.log.display(), self.log());
         }

@@ -8,6 +8,9 @@ use redoubt_types::{ClusterId, JournalName};
 #[derive(Debug, Subcommand)]
 pub(crate) enum ArchiveCommand {
     /// Show which moments can be restored from an archive.
+    ///
+    /// If the flags select no single archive, it shows each cluster and journal with its dates. With --output json, that is an object
+    /// with one field, archives. Each item has journal, cluster, since, to, txid and time.
     List(Archived),
     /// Check a whole archive: each object's checksum, that the stream is continuous across objects and bases, and that each base's RDB
     /// matches its manifest.

@@ -17,16 +17,16 @@ use serde::Serialize;
 /// The maximum number of buffered bytes of an incomplete command.
 const JOIN_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How many bytes of each argument are shown when a command is truncated.
-const CUT_ARGUMENT_BYTES: usize = 64;
+pub(super) const CUT_ARGUMENT_BYTES: usize = 64;
 /// How many arguments are shown when a command is truncated.
-const CUT_ARGUMENTS: usize = 16;
+pub(super) const CUT_ARGUMENTS: usize = 16;
 
 /// The journal contains bytes that are not a replication stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the journal's data at offset {at} is not a valid replication stream: {why}")]
 pub(crate) struct Malformed {
-    at: Offset,
-    why: StreamError,
+    pub(super) at: Offset,
+    pub(super) why: StreamError,
 }
 
 /// How the printer treats the next bytes.
@@ -42,32 +42,32 @@ enum StreamState {
 
 /// A command in the JSON output.
 #[derive(Debug, Serialize)]
-struct CommandView<'a> {
+pub(super) struct CommandView<'a> {
     /// The txid of its transaction.
-    txid: u64,
-    offset: u64,
+    pub(super) txid: u64,
+    pub(super) offset: u64,
     /// When it was captured, in UTC.
-    time: String,
+    pub(super) time: String,
     /// The writer's epoch.
-    epoch: u64,
+    pub(super) epoch: u64,
     /// The database that was selected.
-    db: u32,
+    pub(super) db: u32,
     /// Its name and arguments.
-    args: Vec<Arg<'a>>,
+    pub(super) args: Vec<Arg<'a>>,
     /// Whether it was too large to show whole. `args` then has only the beginnings of the first arguments.
-    cut_off: bool,
+    pub(super) cut_off: bool,
 }
 
 /// An argument: a string if it is valid UTF-8, and base64 otherwise.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-enum Arg<'a> {
+pub(super) enum Arg<'a> {
     Text(&'a str),
     Bytes { base64: String },
 }
 
 impl<'a> Arg<'a> {
-    fn from_bytes(bytes: &'a [u8]) -> Self {
+    pub(super) fn from_bytes(bytes: &'a [u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Arg::Text(text),
             Err(_) => Arg::Bytes {
@@ -194,13 +194,7 @@ impl Printer {
         match self.output {
             Output::Table => {
                 lines.push_str(&format!("{} {at} {time}", self.txid));
-                for (shown, length) in args {
-                    lines.push(' ');
-                    quote(shown, lines);
-                    if length > shown.len() {
-                        lines.push_str(&format!("... ({length} bytes)"));
-                    }
-                }
+                write_args(args, lines);
                 if cut_off {
                     lines.push_str(" ... (cut off; the rest of this transaction is not shown)");
                 }
@@ -247,6 +241,17 @@ impl Printer {
     }
 }
 
+/// Appends each argument in quotes, after a space. Each of `args` has the bytes to show, and its full length.
+pub(super) fn write_args<'a>(args: impl IntoIterator<Item = (&'a [u8], usize)>, line: &mut String) {
+    for (shown, length) in args {
+        line.push(' ');
+        quote(shown, line);
+        if length > shown.len() {
+            line.push_str(&format!("... ({length} bytes)"));
+        }
+    }
+}
+
 /// Returns the available arguments of an incomplete command. Each is shortened for display, and paired with its full length.
 fn leading_args(mut bytes: &[u8]) -> Vec<(&[u8], usize)> {
     let mut args = Vec::new();
@@ -273,4 +278,4 @@ fn take_header(bytes: &mut &[u8]) -> Option<usize> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

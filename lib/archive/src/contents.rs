@@ -1,10 +1,11 @@
 //! Lists the contents of an archive and keeps the list up to date.
 
-use crate::limits::LIST_EVERY;
+use crate::limits::{LIST_EVERY, REQUESTS_AT_ONCE};
 use crate::span::{Place, Span};
 use crate::store::{ArchiveError, JournalArchive};
+use futures_util::future::try_join_all;
 use redoubt_env::{Env, Task};
-use redoubt_types::{Base, Offset};
+use redoubt_types::{Base, BaseName, Offset, WallTime};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -43,6 +44,26 @@ impl Contents {
             last,
             bases,
         })
+    }
+
+    /// Reads the time of the first archived write.
+    ///
+    /// # Errors
+    /// When the oldest object can't be read.
+    pub async fn since(&self, archive: &JournalArchive) -> Result<WallTime, ArchiveError> {
+        let first = self.spans.first().copied().unwrap_or_default();
+        archive.first_capture(first).await
+    }
+
+    /// Returns the offset of the newest base, if the archived stream ends before it. No restore can use such a base.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn base_after_end(&self, archive: &JournalArchive) -> Result<Option<Offset>, ArchiveError> {
+        let newest = archive.base_names().await?.0.iter().map(|name| name.at).max();
+        // The stream may have grown since it was listed, and a base may have followed it.
+        let later = archive.spans(self.spans.last().copied()).await?;
+        Ok(newest.filter(|at| *at > self.last.end.at && later.is_empty()))
     }
 
     /// Lists the archive now, and returns a task that keeps the list up to date. Dropping the task stops the updates.
@@ -98,15 +119,19 @@ async fn bases(
     last: &Span,
     cached: &[Base],
 ) -> Result<Vec<Base>, ArchiveError> {
+    let mut names = Vec::from_iter(archive.base_names().await?.0);
+    names.retain(|name| name.at >= beginning.at && last.reaches(name.at));
     let mut bases = Vec::new();
-    for name in archive.base_names().await?.0 {
-        if name.at < beginning.at || !last.reaches(name.at) {
-            continue;
-        }
-        match cached.iter().find(|base| base.name == name) {
-            Some(base) => bases.push(base.clone()),
-            None => bases.push(archive.base(&name).await?),
-        }
+    for names in names.chunks(REQUESTS_AT_ONCE) {
+        let reads = Vec::from_iter(names.iter().map(|name| base(archive, *name, cached)));
+        bases.extend(try_join_all(reads).await?);
     }
     Ok(bases)
+}
+
+async fn base(archive: &JournalArchive, name: BaseName, cached: &[Base]) -> Result<Base, ArchiveError> {
+    if let Some(base) = cached.iter().find(|base| base.name == name) {
+        return Ok(base.clone());
+    }
+    archive.base(&name).await
 }

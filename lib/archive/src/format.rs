@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use redoubt_proto::{InvalidField, v1};
 use redoubt_shards::{Shard, wire};
-use redoubt_types::{Base, BaseChecksum, Offset, payload_crc};
+use redoubt_types::{Base, BaseChecksum, Offset, WallTime, payload_crc};
 
 /// The format's version.
 const VERSION: u32 = 1;
@@ -171,6 +171,27 @@ pub(crate) fn decode_span_header(bytes: &[u8]) -> Result<Span, FormatError> {
 /// Like [`decode_span_header`], but returns the slot record.
 pub(crate) fn decode_shard_header(bytes: &[u8]) -> Result<Option<Shard>, FormatError> {
     shard_in(head(SPAN, bytes)?.0)
+}
+
+/// Like [`decode_span_header`], but returns the time of the first entry. No checksum covers that entry alone, so the time is only for
+/// display. For a span in pieces or a damaged entry, it returns the time of the span's end.
+pub(crate) fn decode_first_capture(bytes: &[u8]) -> Result<WallTime, FormatError> {
+    let span = decode_span_header(bytes)?;
+    if !span.pieces.is_empty() {
+        return Ok(span.captured);
+    }
+    let short = |wanted| FormatError::Short {
+        len: bytes.len(),
+        wanted,
+    };
+    let start = head(SPAN, bytes)?.1;
+    // An entry begins with its length.
+    let entry_length = prost::decode_length_delimiter(&bytes[start..]).map_err(|_| short(2 * bytes.len()))?;
+    let start = start + prost::length_delimiter_len(entry_length);
+    let end = start.saturating_add(entry_length);
+    let first = v1::TailEntry::decode(bytes.get(start..end).ok_or_else(|| short(end))?);
+    let first = first.ok().and_then(|tailed| tailed.entry);
+    Ok(first.map_or(span.captured, |entry| WallTime::from_ms(entry.captured_wall_ms)))
 }
 
 fn shard_in(message: &[u8]) -> Result<Option<Shard>, FormatError> {

@@ -28,7 +28,7 @@ pub use format::FormatError;
 pub use limits::{SPAN_AGE_MAX, SPAN_BYTES, VERIFY_BYTES_PER_SECOND};
 pub use serve::{ENDPOINT, serve};
 pub use span::{Gap, Piece, Place, Span};
-pub use store::{Archive, ArchiveError, JournalArchive};
+pub use store::{Archive, ArchiveError, JournalArchive, Overview};
 pub use verify::{Verified, verify};
 pub use write::{ArchiveConfig, write};
 

@@ -16,6 +16,8 @@ pub(crate) const OVERDUE_AGE_MAX: Duration = Duration::from_secs(1);
 pub(crate) const PIECE_SPANS: usize = 2;
 /// How many bytes a reader requests when it wants only an object's header. Nearly all headers are smaller, so one request is enough.
 pub(crate) const HEADER_BYTES: u64 = 16 * 1024;
+/// The most listings or small reads that a reader sends to the store at the same time.
+pub(crate) const REQUESTS_AT_ONCE: usize = 16;
 /// The most bytes that one request reads. A larger object is read with several requests. Each request is retried separately, so the limit
 /// on retries does not limit the size of an object.
 pub(crate) const READ_BYTES: u64 = 16 * 1024 * 1024;

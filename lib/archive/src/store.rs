@@ -8,19 +8,20 @@
 //! This module only handles the objects. It never talks to the journal's nodes.
 
 mod find;
+mod location;
 mod settings;
+
+pub use find::Overview;
 
 use crate::format::{self, FormatError, StreamChunk};
 use crate::limits::{HEADER_BYTES, PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, READ_BYTES};
 use crate::span::{Piece, Span};
-use crate::url::parse_location;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
-use redoubt_security::redact;
 use redoubt_shards::Shard;
-use redoubt_types::{Base, BaseName, ClusterId, JournalName, Offset};
+use redoubt_types::{Base, BaseName, ClusterId, JournalName, Offset, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::pin::pin;
@@ -56,8 +57,8 @@ pub enum ArchiveError {
     /// Nothing is archived there.
     #[error("there is no archive at {0}")]
     Nothing(String),
-    /// Several clusters have an archive there, and none was chosen.
-    #[error("there are archives of several clusters; choose one with --cluster: {0}")]
+    /// Several clusters have an archive there, and none was chosen. The text has a line with the id and the dates of each.
+    #[error("there are archives of several clusters; choose one with --cluster:{0}")]
     Several(String),
 }
 
@@ -95,44 +96,10 @@ pub struct Archive {
     url: String,
     store: Arc<dyn ObjectStore>,
     root: Path,
+    directory: Option<std::path::PathBuf>,
 }
 
 impl Archive {
-    /// Returns the archives at `url`, without doing any I/O. The URL is `s3://bucket/path`, `gs://bucket/path` or `az://container/path`,
-    /// configured by the usual environment variables. A directory is `file:///path` or a plain path.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Url`] when the URL or the store's configuration is invalid.
-    pub fn at(url: &str) -> Result<Self, ArchiveError> {
-        let (store, root) = parse_location(url).map_err(|why| ArchiveError::Url {
-            url: redact(url),
-            why: redact(&why),
-        })?;
-        // Redact the URL only if it contains a secret, because the URL also identifies the archive. Redacting treats the text before an `@`
-        // as credentials. But in an Azure URL that text is the container's name, which must stay.
-        let has_secret =
-            url::Url::parse(url).is_ok_and(|url| url.password().is_some() || url.query().is_some());
-        Ok(Archive {
-            url: if has_secret { redact(url) } else { url.to_owned() },
-            store,
-            root,
-        })
-    }
-
-    /// Returns the archives in `store`, such as a test's store in memory.
-    pub fn in_store(store: Arc<dyn ObjectStore>) -> Self {
-        Archive {
-            url: "test".to_owned(),
-            store,
-            root: Path::default(),
-        }
-    }
-
-    /// Returns the URL as given, without credentials.
-    pub fn url(&self) -> &str {
-        &self.url
-    }
-
     /// Returns the archive of one journal, which may still be empty.
     pub fn journal_archive(&self, cluster: ClusterId, journal: &JournalName) -> JournalArchive {
         let directory = self.root.clone().join(cluster.to_string()).join(journal.as_str());
@@ -213,6 +180,11 @@ impl JournalArchive {
     /// Reads the slot record in the header of an object. It is valid for all bytes up to that object's end.
     pub(crate) async fn shard(&self, name: Offset) -> Result<Option<Shard>, ArchiveError> {
         self.header(name, format::decode_shard_header).await
+    }
+
+    /// Reads the time of an object's first entry, without the rest of the object.
+    pub(crate) async fn first_capture(&self, name: Offset) -> Result<WallTime, ArchiveError> {
+        self.header(name, format::decode_first_capture).await
     }
 
     async fn header<T>(

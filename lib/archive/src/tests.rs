@@ -5,6 +5,7 @@
     reason = "tests drive real clocks and files, and what fails in them is a failed test"
 )]
 
+mod listing;
 mod mock_s3;
 
 use crate::store::PutPolicy;

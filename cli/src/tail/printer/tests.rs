@@ -3,7 +3,7 @@ use bytes::Bytes;
 use redoubt_resp::stream::encode_command;
 use redoubt_types::{Chain, Db, Epoch, ReplId, WallTime};
 
-fn encoded(commands: &[&[&str]]) -> Bytes {
+pub(in crate::tail) fn encoded(commands: &[&[&str]]) -> Bytes {
     let mut out = BytesMut::new();
     for command in commands {
         let args: Vec<_> = command.iter().map(|a| a.as_bytes()).collect();
@@ -12,7 +12,7 @@ fn encoded(commands: &[&[&str]]) -> Bytes {
     out.freeze()
 }
 
-fn entry(start: u64, bytes: Bytes, first_txid: u64, transactions: u32) -> TailedEntry {
+pub(in crate::tail) fn entry(start: u64, bytes: Bytes, first_txid: u64, transactions: u32) -> TailedEntry {
     TailedEntry {
         start: Offset::new(start),
         bytes,
@@ -36,7 +36,7 @@ fn format_all(printer: &mut Printer, entries: &[TailedEntry]) -> String {
     entries.iter().map(|e| printer.format_entry(e).unwrap()).collect()
 }
 
-const TIME: &str = "2024-02-29T00:00:00.000Z";
+pub(in crate::tail) const TIME: &str = "2024-02-29T00:00:00.000Z";
 
 #[test]
 fn each_command_gets_a_line_with_its_transactions_txid() {
@@ -90,7 +90,7 @@ fn partial_entries_are_skipped_until_a_transaction_begins() {
 }
 
 /// Cuts `bytes` into fragments of one transaction with txid 5.
-fn fragments(bytes: &Bytes, size: usize) -> Vec<TailedEntry> {
+pub(in crate::tail) fn fragments(bytes: &Bytes, size: usize) -> Vec<TailedEntry> {
     let mut entries = Vec::new();
     for start in (0..bytes.len()).step_by(size) {
         let end = bytes.len().min(start + size);

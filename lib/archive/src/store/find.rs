@@ -1,15 +1,27 @@
-//! Finds one journal's archive among all the archives that are stored under the same URL.
+//! Finds and describes the journals' archives that are stored under the same URL.
 
 use super::{Archive, ArchiveError, JournalArchive, list_error};
+use crate::limits::REQUESTS_AT_ONCE;
 use crate::span::Span;
 use futures_util::StreamExt;
 use object_store::path::Path;
 use redoubt_shards::split_shard_name;
-use redoubt_types::{ClusterId, JournalName};
+use redoubt_types::{ClusterId, JournalName, WallTime};
 use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
 
-/// The maximum number of list requests that are sent to the store at the same time.
-const LISTINGS_MAX: usize = 16;
+/// The last second of the year 9999. `humantime` can't format a later time.
+const FORMATTED_MS_MAX: u64 = 253_402_300_799_000;
+
+/// The two ends of one journal's archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Overview {
+    /// The first archived moment.
+    pub since: WallTime,
+    /// The header of the newest object.
+    pub last: Span,
+}
 
 impl Archive {
     /// Returns the archive of `journal` in `cluster`. Without `cluster`, it looks for the only cluster that has archived this journal.
@@ -25,14 +37,67 @@ impl Archive {
             Some(cluster) => vec![cluster],
             None => self.clusters_of(journal).await?,
         };
-        match clusters[..] {
-            [] => Err(ArchiveError::Nothing(self.url.clone())),
-            [only_cluster] => Ok(self.journal_archive(only_cluster, journal)),
-            _ => {
-                let names: Vec<_> = clusters.iter().map(ToString::to_string).collect();
-                Err(ArchiveError::Several(names.join(", ")))
+        if let [only_cluster] = clusters[..] {
+            return Ok(self.journal_archive(only_cluster, journal));
+        }
+        let mut choices = Vec::new();
+        for cluster in clusters {
+            let archive = self.journal_archive(cluster, journal);
+            match archive.overview().await {
+                // A new cluster's replay has only tried whether it can write.
+                Ok(None) => {}
+                Ok(Some(found)) => choices.push((found.last.captured, cluster, dates(&found))),
+                Err(e) if e.is_damage() => choices.push((WallTime::default(), cluster, e.to_string())),
+                Err(e) => return Err(e),
             }
         }
+        choices.sort();
+        match &choices[..] {
+            [] => Err(ArchiveError::Nothing(format!(
+                "{}: compare it with the replay's setting `archive`, or wait for the replay's first upload",
+                self.url
+            ))),
+            [(_, only_cluster, _)] => Ok(self.journal_archive(*only_cluster, journal)),
+            _ => {
+                let lines = choices.iter().map(|(_, cluster, text)| format!("\n  {cluster}  {text}"));
+                Err(ArchiveError::Several(lines.collect()))
+            }
+        }
+    }
+
+    /// Describes every journal of every cluster that has archived a write here. The list is ordered by the journals' names. Of two
+    /// journals with the same name, the one that ends earlier comes first.
+    ///
+    /// # Errors
+    /// When the store fails, or a header is damaged.
+    pub async fn overview(&self) -> Result<Vec<Overview>, ArchiveError> {
+        self.overview_of(self.journals().await?).await
+    }
+
+    /// Works like [`Archive::overview`], for some of [`Archive::journals`]. It lists each stream once, and reads the beginnings of two
+    /// objects.
+    ///
+    /// # Errors
+    /// When the store fails, or a header is damaged.
+    pub async fn overview_of(
+        &self,
+        journals: Vec<(ClusterId, JournalName)>,
+    ) -> Result<Vec<Overview>, ArchiveError> {
+        let reads = journals.into_iter().map(|(cluster, journal)| async move {
+            let archive = self.journal_archive(cluster, &journal);
+            archive.overview().await
+        });
+        let mut reads = futures_util::stream::iter(reads).buffered(REQUESTS_AT_ONCE);
+        let mut found = Vec::new();
+        while let Some(read) = reads.next().await {
+            found.extend(read?);
+        }
+        found.sort_by_key(|found: &Overview| {
+            let journal = &found.last.journal;
+            let (name, number) = split_shard_name(journal).unwrap_or((journal.as_str(), 0));
+            (name.to_owned(), number, found.last.captured)
+        });
+        Ok(found)
     }
 
     /// Returns the newest header of each archive that is named like a shard of `dataset`. This includes removed shards, so a name may
@@ -42,10 +107,8 @@ impl Archive {
     /// When the store fails, or a header is damaged.
     pub async fn find_shards(&self, dataset: &str) -> Result<Vec<Span>, ArchiveError> {
         let mut found = Vec::new();
-        for (cluster, name) in self.journals().await? {
-            if let Ok(journal) = JournalName::parse(&name)
-                && split_shard_name(&journal).is_some_and(|(of, _)| of == dataset)
-            {
+        for (cluster, journal) in self.journals().await? {
+            if split_shard_name(&journal).is_some_and(|(of, _)| of == dataset) {
                 let archive = self.journal_archive(cluster, &journal);
                 if let Some(newest) = archive.spans(None).await?.last() {
                     found.push(archive.span(*newest).await?);
@@ -57,18 +120,21 @@ impl Archive {
         Ok(found)
     }
 
-    /// Returns the cluster id and name of every archived journal.
-    async fn journals(&self) -> Result<Vec<(ClusterId, String)>, ArchiveError> {
+    /// Returns the cluster id and name of every journal that has a folder here. It lists no stream, so some of them may be empty.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn journals(&self) -> Result<Vec<(ClusterId, JournalName)>, ArchiveError> {
         let listings = self.clusters().await?.into_iter().map(|cluster| async move {
             let directory = self.root.clone().join(cluster.to_string());
             (cluster, self.store.list_with_delimiter(Some(&directory)).await)
         });
-        let mut listings = futures_util::stream::iter(listings).buffered(LISTINGS_MAX);
+        let mut listings = futures_util::stream::iter(listings).buffered(REQUESTS_AT_ONCE);
         let mut journals = Vec::new();
         while let Some((cluster, listed)) = listings.next().await {
             let listed = listed.map_err(list_error(&self.url))?;
             let names = listed.common_prefixes.iter().filter_map(Path::filename);
-            journals.extend(names.map(|name| (cluster, name.to_owned())));
+            journals.extend(names.filter_map(|name| Some((cluster, JournalName::parse(name).ok()?))));
         }
         Ok(journals)
     }
@@ -77,10 +143,10 @@ impl Archive {
     async fn clusters_of(&self, journal: &JournalName) -> Result<Vec<ClusterId>, ArchiveError> {
         let (mut found, mut others) = (Vec::new(), BTreeSet::new());
         for (cluster, name) in self.journals().await? {
-            if name == journal.as_str() {
+            if name == *journal {
                 found.push(cluster);
             } else {
-                others.insert(name);
+                others.insert(name.to_string());
             }
         }
         if found.is_empty() && !others.is_empty() {
@@ -98,4 +164,30 @@ impl Archive {
         let named = |path: &Path| path.filename().and_then(|name| name.parse().ok());
         Ok(listed.common_prefixes.iter().filter_map(named).collect())
     }
+}
+
+impl JournalArchive {
+    /// Returns `None` if the archive has no stream yet.
+    async fn overview(&self) -> Result<Option<Overview>, ArchiveError> {
+        let spans = self.spans(None).await?;
+        let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
+            return Ok(None);
+        };
+        Ok(Some(Overview {
+            since: self.first_capture(*first).await?,
+            last: self.span(*last).await?,
+        }))
+    }
+}
+
+fn dates(found: &Overview) -> String {
+    let format = |at: WallTime| {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at.ms().min(FORMATTED_MS_MAX)))
+    };
+    format!(
+        "from {} to {}, last transaction {}",
+        format(found.since),
+        format(found.last.captured),
+        found.last.end.groups
+    )
 }

@@ -16,8 +16,11 @@ impl JournalArchive {
         Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Reads the newest settings.
-    pub(crate) async fn settings(&self) -> Result<Settings, ArchiveError> {
+    /// Reads the newest users and parameters.
+    ///
+    /// # Errors
+    /// When the store fails, or their object is damaged.
+    pub async fn settings(&self) -> Result<Settings, ArchiveError> {
         let mut missing = None;
         while let Some(revision) = self.settings_revisions().await?.pop_last() {
             let path = self.settings_path(revision);

@@ -4,6 +4,7 @@ start_cell a --config "$(block '[replay]')"
 since=$(now)
 is OK client set key earlier
 moment=$(now)
+is OK client set user:42 ann
 is OK client set key later
 await_archived later
 crash {proxy,server,replay}-a journal-{1,2,3}
@@ -15,9 +16,12 @@ run 'redoubt restore' 2026-11-23T09:00:00Z "$moment"
 rdb_has before.rdb key earlier
 run 'redoubt export'
 rdb_has latest.rdb key later
-run 'redoubt tail' 2026-11-23T08:50:00Z "$since" 2026-11-23T09:00:00Z "$moment"
+run '--since' 2026-11-23T08:50:00Z "$since" 2026-11-23T09:00:00Z "$moment"
 printed earlier
 refused grep later "$OUT"
+run '--key'
+printed ann
+refused grep earlier "$OUT"
 
 start_redis target 10.0.0.9 6379
 run '--from-archive'

@@ -1,0 +1,175 @@
+//! Opens an archive with the right credentials, and gives a client that reads it instead of the journal nodes.
+
+use super::variables;
+use crate::args::{Journal, Source};
+use crate::failure::Failure;
+use crate::{output, timestamp};
+use redoubt_archive::{Archive, ArchiveError, ENDPOINT, Overview, serve};
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_env::files::{Mode, read_small};
+use redoubt_types::ClusterId;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Once;
+
+/// The file from which the services of a host get the store's credentials.
+const HOST_VARIABLES: &str = "/etc/redoubt/archive.env";
+/// The largest file of variables.
+const VARIABLES_BYTES_MAX: usize = 1024 * 1024;
+
+/// Returns the archives at `url`, for reading. If the environment has no variable of that store, the host's file gives them.
+///
+/// # Errors
+/// When the URL or the host's file is invalid, or `url` is a directory that does not exist.
+pub(crate) fn at(env: &Env, url: &str) -> Result<Archive, Failure> {
+    let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    let names = Vec::from_iter(set.filter_map(|(name, _)| name.into_string().ok()));
+    let archive = match host_variables(env, url, &names, Path::new(HOST_VARIABLES))? {
+        Some(variables) => at_with(url, &variables)
+            .map_err(|e| e.with_message(format!("{e} (with the variables of {HOST_VARIABLES})")))?,
+        None => Archive::at(url).map_err(to_failure)?,
+    };
+    if let Some(directory) = archive.directory()
+        && let Err(e) = env.files().list(directory)
+        && matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+    {
+        return Err(Failure::failed(format!(
+            "there is no archive at {}, because this machine has no directory {}: check the path, and that its volume is mounted",
+            archive.url(),
+            directory.display()
+        )));
+    }
+    Ok(archive)
+}
+
+/// Returns the variables of `file`, unless `url` needs none, the environment has one of its store, or the file can't be opened.
+/// `environment` has the names of the variables that are set.
+fn host_variables(
+    env: &Env,
+    url: &str,
+    environment: &[String],
+    file: &Path,
+) -> Result<Option<Vec<(String, String)>>, Failure> {
+    static NOTED: Once = Once::new();
+    let Some(prefix) = Archive::variable_prefix(url) else {
+        return Ok(None);
+    };
+    if environment.iter().any(|name| name.starts_with(prefix)) {
+        return Ok(None);
+    }
+    match env.files().open(file, Mode::Read) {
+        Ok(_) => read_variables(env, file).map(Some),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+        // The machine's role may be enough, so this is no error.
+        Err(e) => {
+            let file = file.display();
+            let note = format!("can't read {file}: {e}. If the store needs it, run as root or set the {prefix}* variables");
+            NOTED.call_once(|| output::note(&note));
+            Ok(None)
+        }
+    }
+}
+
+/// Returns the archives at `url`, configured by `variables` alone. It does no I/O.
+pub(crate) fn at_with(url: &str, variables: &[(String, String)]) -> Result<Archive, Failure> {
+    Archive::at_with(url, variables).map_err(to_failure)
+}
+
+/// Reads a file of environment variables. An error names the file and the line, and quotes nothing.
+pub(crate) fn read_variables(env: &Env, file: &Path) -> Result<Vec<(String, String)>, Failure> {
+    let bytes = read_small(&**env.files(), file, VARIABLES_BYTES_MAX).map_err(Failure::at("read", file))?;
+    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| Failure::failed(format!("{} is not text in UTF-8", file.display())))?;
+    variables::parse(&text).map_err(|e| Failure::failed(format!("{}, {e}", file.display())))
+}
+
+/// Returns a client that reads the journal from the archive at `url`.
+pub(crate) async fn client(env: &Env, url: &str, journal: Journal) -> Result<Client, Failure> {
+    let (archive, cluster) = (at(env, url)?, journal.cluster);
+    match client_in(env, &archive, journal).await {
+        Ok(client) => Ok(client),
+        Err(error) => Err(with_choices(&archive, cluster, error).await),
+    }
+}
+
+/// Works like [`client`], in a place that is open already.
+pub(crate) async fn client_in(env: &Env, archive: &Archive, journal: Journal) -> Result<Client, ArchiveError> {
+    let served = serve(env, archive.find(journal.cluster, &journal.journal).await?).await?;
+    let endpoints = vec![ENDPOINT.to_owned()].into();
+    Ok(crate::connect::client(&served, Journal { endpoints, ..journal }))
+}
+
+/// Returns a client that reads from the nodes or from an archive.
+pub(crate) async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
+    let journal = Journal {
+        endpoints: source.endpoints.into(),
+        journal: source.journal,
+        cluster: source.cluster,
+    };
+    match source.archive {
+        None => Ok(crate::connect::client(env, journal)),
+        Some(url) => client(env, &url, journal).await,
+    }
+}
+
+/// Classifies an error. An error of the object store is temporary, because the store may answer later. All other errors are final.
+pub(crate) fn to_failure(error: ArchiveError) -> Failure {
+    match error {
+        ArchiveError::Store { .. } => Failure::unavailable(error.to_string()),
+        _ => Failure::failed(error.to_string()),
+    }
+}
+
+/// Works like [`to_failure`]. If the chosen `cluster` has no such archive, the message shows the archives that exist.
+pub(super) async fn with_choices(archive: &Archive, cluster: Option<ClusterId>, error: ArchiveError) -> Failure {
+    if cluster.is_some()
+        && matches!(error, ArchiveError::Nothing(_))
+        && let Ok(found) = archive.overview().await
+        && !found.is_empty()
+    {
+        let table = describe_all(&found);
+        return Failure::failed(format!("{error}; choose one with --cluster and --journal:\n{table}"));
+    }
+    to_failure(error)
+}
+
+/// Returns a table with the id, journal, dates and last transaction of each archive.
+pub(crate) fn describe_all(found: &[Overview]) -> String {
+    let mut table = output::headed_table(["CLUSTER", "JOURNAL", "FROM", "TO", "LAST TRANSACTION"]);
+    for Overview { since, last, .. } in found {
+        table.add_row([
+            last.cluster.to_string(),
+            last.journal.to_string(),
+            timestamp::format(*since),
+            timestamp::format(last.captured),
+            last.end.groups.to_string(),
+        ]);
+    }
+    // A wrapped id could not be copied.
+    output::render_to_width(&table, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::small_files;
+
+    #[test]
+    fn the_hosts_file_counts_only_without_a_variable_of_that_store() {
+        let (env, dir) = (Env::real(), tempfile::tempdir().unwrap());
+        let file = dir.path().join("archive.env");
+        let read = |url: &str, set: &str| host_variables(&env, url, &[set.to_owned()], &file);
+        assert_eq!(read("s3://bucket", "HOME").unwrap(), None);
+
+        small_files::replace(&**env.files(), &file, b"AWS_REGION=moon\n").unwrap();
+        let variables = vec![("AWS_REGION".to_owned(), "moon".to_owned())];
+        assert_eq!(read("s3://bucket", "GOOGLE_X").unwrap(), Some(variables));
+        assert_eq!(read("s3://bucket", "AWS_ACCESS_KEY_ID").unwrap(), None);
+
+        small_files::replace(&**env.files(), &file, b"A=b\nhunter2\n").unwrap();
+        assert_eq!(read("/backup", "HOME").unwrap(), None);
+        let error = read("s3://bucket", "HOME").unwrap_err().to_string();
+        assert!(error.starts_with(&format!("{}, line 2: ", file.display())), "{error}");
+    }
+}

@@ -1,0 +1,84 @@
+//! Decides whether an argument of a command in the stream is a key. This module is pure.
+//!
+//! An archive has no server that could answer `COMMAND`, so the positions are listed here. A command that is not listed has one key, its
+//! first argument. Of an unknown module's command, every argument counts, because a line too many harms less than a missing line.
+
+/// The modules whose commands with several keys are listed here.
+const KNOWN_MODULES: [&str; 8] = ["JSON", "TS", "BF", "CF", "CMS", "TOPK", "TDIGEST", "FT"];
+
+/// Whether the argument at `index` is a key. The command's name has the index 0. `earlier` has at least the first three of the arguments
+/// before it. `follows_store` says whether the previous argument is the word `STORE` or `STOREDIST`.
+pub(super) fn is_key(earlier: &[&[u8]], index: usize, follows_store: bool) -> bool {
+    let Some(name) = earlier.first() else {
+        return false;
+    };
+    // The argument at `at` gives the number of keys. They follow it, `step` arguments apart.
+    let is_counted = |at: usize, step: usize| {
+        let count = earlier.get(at).and_then(|count| str::from_utf8(count).ok()?.parse::<usize>().ok());
+        let position = index.checked_sub(at + 1).filter(|position| position.is_multiple_of(step));
+        position.zip(count).is_some_and(|(position, count)| position / step < count)
+    };
+    match String::from_utf8_lossy(name).to_ascii_uppercase().as_str() {
+        "SELECT" | "PING" | "REPLCONF" | "PUBLISH" | "SPUBLISH" | "SCRIPT" | "FUNCTION" | "CLUSTER" | "TRIMSLOTS"
+        | "FLUSHALL" | "FLUSHDB" | "SWAPDB" => false,
+        "DEL" | "UNLINK" | "SDIFFSTORE" | "SINTERSTORE" | "SUNIONSTORE" | "PFMERGE" | "PFCOUNT" => true,
+        "MSET" | "MSETNX" => index % 2 == 1,
+        "JSON.MSET" | "TS.MADD" => index % 3 == 1,
+        "RENAME" | "RENAMENX" | "COPY" | "SMOVE" | "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH" | "ZRANGESTORE"
+        | "GEOSEARCHSTORE" | "TS.CREATERULE" | "TS.DELETERULE" => index <= 2,
+        "BITOP" => index >= 2,
+        "XGROUP" | "PFDEBUG" => index == 2,
+        "ZDIFFSTORE" | "ZINTERSTORE" | "ZUNIONSTORE" | "CMS.MERGE" | "TDIGEST.MERGE" => {
+            index == 1 || is_counted(2, 1)
+        }
+        "LMPOP" | "ZMPOP" => is_counted(1, 1),
+        "EVAL" | "EVALSHA" | "FCALL" => is_counted(2, 1),
+        "MSETEX" => is_counted(1, 2),
+        "SORT" | "GEORADIUS" | "GEORADIUSBYMEMBER" => index == 1 || (index > 2 && follows_store),
+        name => index == 1 || name.split_once('.').is_some_and(|(module, _)| !KNOWN_MODULES.contains(&module)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_arguments_in_key_positions_are_keys() {
+        // Each key is called `k`.
+        for command in [
+            "SET k v PXAT 1",
+            "hset k f v",
+            "MOVE k 3",
+            "UNLINK k k",
+            "MSET k v k v",
+            "MSETEX 2 k v k v PXAT 1",
+            "RENAME k k",
+            "COPY k k DB 3",
+            "SMOVE k k member",
+            "LMOVE k k LEFT RIGHT",
+            "BITOP AND k k k",
+            "SUNIONSTORE k k k",
+            "ZUNIONSTORE k 2 k k WEIGHTS 1 2",
+            "LMPOP 1 k LEFT",
+            "SORT k BY w LIMIT 0 1 STORE k",
+            "GEORADIUS k 1 2 3 km STORE k",
+            "XGROUP CREATE k group 0",
+            "PUBLISH channel message",
+            "SELECT 0",
+            "SWAPDB 0 1",
+            "FUNCTION DELETE library",
+            "JSON.MSET k $ v k $ v",
+            "BF.ADD k item",
+            "NEWCOMMAND k v",
+            "module.unknown k k",
+        ] {
+            let args = Vec::from_iter(command.split(' ').map(str::as_bytes));
+            for (index, arg) in args.iter().enumerate() {
+                let follows_store = index > 0 && args[index - 1] == b"STORE";
+                let found = is_key(&args[..index], index, follows_store);
+                assert_eq!(found, *arg == b"k", "argument {index} of {command}");
+            }
+        }
+    }
+}

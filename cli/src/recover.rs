@@ -1,27 +1,24 @@
 //! `redoubt recover`: inspects the surviving nodes of a cluster that has permanently lost its majority, and makes a new cluster from one of
 //! those nodes.
 
+mod live_nodes;
 mod named;
+mod owner;
 
 use crate::args::Recover;
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::timestamp;
 use crate::verify::{progress_bar, set_progress};
-use futures_util::future::join_all;
+use live_nodes::refuse_if_member_answers;
 use named::NamedJournal;
 use redoubt_env::Env;
 use redoubt_journal::recover::{Survivor, SurvivorError, furthest};
 use redoubt_journal::storage::{OpenError, Salvage};
-use redoubt_types::NodeId;
+use redoubt_types::ClusterId;
 use serde::Serialize;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Duration;
-
-/// A member that does not accept a connection within this time counts as lost. The time is long enough for TCP's second and third attempts
-/// to connect.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The command's output. Offsets are in bytes.
 #[derive(Serialize)]
@@ -164,7 +161,10 @@ async fn force_new_cluster(
     let (dir, survivor) = (&args.dirs[0], &survivors[0]);
     let is_done = survivor.is_alone() && view.journals.iter().all(|j| j.pending().is_none());
     if !is_done {
-        let unverified_members = refuse_if_member_answers(env, survivor, &view.journals).await?;
+        // A node that was removed from the journal `default` may still be a member of a named journal.
+        let named = view.journals.iter().filter_map(NamedJournal::pending);
+        let copies = Vec::from_iter([survivor].into_iter().chain(named.map(|(_, copy)| copy)));
+        let unverified_members = refuse_if_member_answers(env, &copies).await?;
         refuse_damaged(dir, survivor)?;
         view.journals.iter().try_for_each(NamedJournal::refuse_damaged)?;
         if !args.accept_loss {
@@ -179,15 +179,20 @@ async fn force_new_cluster(
         ))
     })?;
     // Convert `default` last. If this run is interrupted, the next run needs the old members of `default` for the checks above.
-    view.journals
+    let converted = view
+        .journals
         .iter_mut()
-        .try_for_each(|journal| journal.make_new_cluster(address))?;
-    let new_cluster = match survivor.is_alone() {
-        true => survivor.cluster,
-        false => survivor
-            .make_new_cluster(env, dir, address)
-            .map_err(|e| directory_failure(dir, &e))?,
-    };
+        .try_for_each(|journal| journal.make_new_cluster(address))
+        .and_then(|()| match survivor.is_alone() {
+            true => Ok(survivor.cluster),
+            false => survivor
+                .make_new_cluster(env, dir, address)
+                .map_err(|e| directory_failure(dir, &e)),
+        });
+    // A failed conversion may have created files too.
+    let returned = owner::return_to_owner(env, dir);
+    let new_cluster = converted?;
+    returned?;
     view.new_cluster = Some(new_cluster.to_string());
     if is_done {
         output::note(&format!(
@@ -196,13 +201,24 @@ async fn force_new_cluster(
         ));
     } else if args.output == Output::Table {
         print_losses(view, survivor);
-        output::line(&format!(
-            "{} is now the only node of cluster {new_cluster}. Start it as usual, at {address}, and then add new nodes: redoubt \
-             member add HOST:PORT",
-            survivor.name
-        ));
+        print_next_steps(&survivor.name, new_cluster, address);
     }
     Ok(())
+}
+
+fn print_next_steps(name: &str, cluster: ClusterId, address: &str) {
+    let steps: [&str; 7] = [
+        &format!("{name} is now the only node of cluster {cluster}. Next:"),
+        &format!("1. Start it as usual, at {address}. Under systemd: systemctl start redoubt-journal"),
+        "2. Restart every replay and proxy, with the new id if they have the setting `cluster`. Under systemd: systemctl restart \
+         redoubt-replay redoubt-proxy",
+        "   Don't restart a redis-server: it may hold the lost writes. Its replay or proxy then saves it in its --aside-dir, and logs the \
+         file's name.",
+        "3. Once a cell serves, look for such a file. Under systemd: journalctl --unit 'redoubt-*' | grep 'restore --saved'",
+        "   Bring its writes back: redoubt restore --saved FILE --into redis://PROXY:PORT",
+        "4. Add new nodes: redoubt member add HOST:PORT",
+    ];
+    steps.into_iter().for_each(output::line);
 }
 
 fn print_found(view: &RecoveryReport, best: &Path) {
@@ -265,71 +281,15 @@ fn read(env: &Env, dir: &Path) -> Result<Survivor, SurvivorError> {
 fn directory_failure(dir: &Path, error: &SurvivorError) -> Failure {
     let dir = dir.display();
     Failure::failed(match error {
-        SurvivorError::Open(OpenError::Locked { .. }) => format!("{dir} is in use: stop its node first"),
+        SurvivorError::Open(OpenError::Locked { .. }) => {
+            format!("{dir} is in use: stop its node first. Under systemd: systemctl stop redoubt-journal")
+        }
         SurvivorError::Open(OpenError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
             format!("{dir} is not a data directory of a journal node: it has no identity file")
         }
         SurvivorError::Open(OpenError::Io { source, .. }) => format!("{dir}: {error}: {source}"),
         error => format!("{dir}: {error}"),
     })
-}
-
-/// Fails if any member answers, because that member is not lost and may have more data. Otherwise returns a sentence for each member that
-/// may still be running.
-///
-/// A member counts as lost only if nothing accepts a connection at its address. A process that accepts the connection but does not answer
-/// may still be the member. For example, the member may be repairing its log, or it may require a certificate.
-async fn refuse_if_member_answers(
-    env: &Env,
-    survivor: &Survivor,
-    named: &[NamedJournal],
-) -> Result<Vec<String>, Failure> {
-    // A node that was removed from the journal `default` may still be a member of a named journal.
-    let mut members: Vec<_> = survivor.members.iter().collect();
-    let copies = named.iter().filter_map(NamedJournal::pending);
-    for member in copies.flat_map(|(_, copy)| &copy.members) {
-        if !members.iter().any(|known| known.1.address == member.1.address) {
-            members.push(member);
-        }
-    }
-    let probes = members.into_iter().map(|(id, peer, _)| async move {
-        let at = format!("{} at {}", peer.name, peer.address);
-        let connecting = env.net().connect(&peer.address);
-        match env.timeout(CONNECT_TIMEOUT, connecting).await {
-            Err(_) => None,
-            Ok(Err(e)) if means_no_listener(e.kind()) => None,
-            Ok(Err(e)) => Some(Err(format!("can't check that node {at} is down: {e}"))),
-            Ok(Ok(_)) if is_node_at(env, *id, &peer.address).await => Some(Ok(at)),
-            Ok(Ok(_)) => Some(Err(format!(
-                "a process listens at the address of {at}, so that node may still run: stop it"
-            ))),
-        }
-    });
-    let found: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
-    let answering: Vec<&str> = found.iter().flatten().map(String::as_str).collect();
-    if answering.is_empty() {
-        return Ok(found.into_iter().filter_map(Result::err).collect());
-    }
-    Err(Failure::failed(format!(
-        "can't recover while another node runs: {} still answers. If the remaining nodes are a majority, start this node again and \
-         replace the lost ones (redoubt member replace). Otherwise stop them all, and pass their directories to this command too",
-        answering.join(", ")
-    )))
-}
-
-/// Whether a connection error shows that nothing listens at the address.
-fn means_no_listener(kind: ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::ConnectionRefused | ErrorKind::TimedOut | ErrorKind::HostUnreachable
-    )
-}
-
-/// Whether the node `id` answers at `address`, whichever cluster it now belongs to.
-async fn is_node_at(env: &Env, id: NodeId, address: &str) -> bool {
-    let node = crate::connect::plain_client(env, &[address.to_owned()]);
-    let found = node.identify(address).await;
-    found.is_ok_and(|found| found.node == id)
 }
 
 /// Whether the nodes of these directories could elect a leader of the old cluster.

@@ -96,6 +96,8 @@ pub(crate) const REPLICA_ADDRESSES_MAX: usize = 1024;
 pub(crate) const FAILING_REPLICAS_MAX: usize = 64;
 /// A replica that has not connected again this long after a failed link has stopped trying.
 pub(crate) const REPLICA_RETURN_MAX: Duration = Duration::from_millis(2500);
+/// The pause after a failed download of a replica's dataset. Each attempt makes the replica fork, and may fill the disk for a moment.
+pub(crate) const SAVE_PAUSE: Duration = Duration::from_secs(30);
 /// Nodes refuse a report with more warnings.
 pub(crate) const WARNINGS_REPORTED_MAX: usize = 8;
 /// One report names at most this many replicas that differ from the journal. Nodes accept no more than this number.

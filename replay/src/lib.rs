@@ -39,6 +39,7 @@ pub use source::{HistoryError, Moment};
 
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
+use redoubt_env::net::tls::ClientFiles;
 use std::path::PathBuf;
 
 /// The settings of [`start`] beyond [`Config`]. Begin with the default, and set the fields that you need.
@@ -49,6 +50,13 @@ pub struct Options {
     pub replica_password_file: Option<PathBuf>,
     /// Whether the links to replicas read from the journal's leader, and move with it.
     pub follow_leader: bool,
+    /// The directory in which a replica is saved if it may hold acknowledged writes that a recovery has dropped from the journal. With
+    /// `None`, such a replica is overwritten without a copy.
+    pub aside_dir: Option<PathBuf>,
+    /// The user that logs in to such a replica, with the password in `replica_password_file`. `None` means the default user.
+    pub replica_user: Option<String>,
+    /// The TLS files for the connection to such a replica, if it uses TLS.
+    pub replica_tls: Option<ClientFiles>,
 }
 
 /// Serves replicas until the future is dropped. The future is boxed, so that programs that poll it need not compile the whole replay again.
@@ -58,6 +66,10 @@ pub struct Options {
 pub fn start(config: Config, env: Env, options: Options) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let replay = Replay::bind(config, env).await?;
+        if let Some(dir) = options.aside_dir {
+            let (user, password_file) = (options.replica_user, options.replica_password_file.clone());
+            replay.set_saver(master::Saver::new(dir, user, password_file, options.replica_tls));
+        }
         if let Some(file) = options.replica_password_file {
             replay.set_password_file(file);
         }

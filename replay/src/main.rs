@@ -51,6 +51,10 @@ struct Flags {
     /// a standby's reads wait less. The leader sends the stream once more for each replica.
     #[arg(long)]
     follow_leader: bool,
+    /// Directory in which a replica's dataset is saved before a full sync, if it may hold acknowledged writes that `redoubt recover` has
+    /// dropped from the journal. [default: --compact-dir if that is set, or else the working directory]
+    #[arg(long, value_name = "DIRECTORY", env = "REDOUBT_ASIDE_DIR")]
+    aside_dir: Option<PathBuf>,
     /// Address that serves GET /metrics in the Prometheus text format.
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_METRICS")]
     metrics: Option<String>,
@@ -128,6 +132,10 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
     let mut options = Options::default();
     options.replica_password_file = flags.compaction.replica_password_file.clone();
     options.follow_leader = flags.follow_leader;
+    let aside_dir = flags.aside_dir.or(flags.compaction.compact_dir.clone());
+    options.aside_dir = Some(aside_dir.unwrap_or_else(|| PathBuf::from(".")));
+    options.replica_user = flags.compaction.replica_user.clone();
+    options.replica_tls = client_files.clone();
     let mut config = Config {
         listen: flags.listen,
         access: Access {

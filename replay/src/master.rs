@@ -8,6 +8,7 @@ mod link;
 mod password;
 mod ports;
 mod registry;
+mod save;
 mod serve;
 mod shared;
 
@@ -15,6 +16,7 @@ pub(crate) use accept::accept;
 pub(crate) use link::handshake;
 pub(crate) use ports::listen_on;
 pub(crate) use registry::{Follower, host_and_port};
+pub(crate) use save::Saver;
 pub use serve::Replay;
 pub(crate) use serve::warnings;
 pub(crate) use shared::{Shared, Span};

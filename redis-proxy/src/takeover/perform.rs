@@ -2,13 +2,14 @@
 //! this module does the I/O.
 
 use super::actions::{Action, CaptureStart, Event, Save, journal_error_event};
-use super::save_diverged::save_if_diverged;
+use super::save_diverged::{NotSaved, save_if_diverged};
 use super::server::Server;
 use super::server_state::LastWriter;
 use crate::capture::link::{AttachError, Link, Target};
 use crate::capture::overlap::{self, OverlapError};
 use crate::context::CellContext;
 use crate::limits::{JOURNAL_DEADLINE, RELEASE_LEASE_DEADLINE};
+use crate::service::remedy::START_EMPTY;
 use crate::settings::apply::{Applier, ApplyError, ServingGuard};
 use crate::settings::record::Recorder;
 use crate::shard::{self, START_AGAIN, ShardTakeover};
@@ -29,6 +30,7 @@ const ASIDE_ATTEMPTS: u32 = 3;
 const ASIDE_PAUSE: Duration = Duration::from_secs(2);
 /// The longest pause between attempts of a required save. Each attempt may fill the disk for a moment.
 const ASIDE_PAUSE_MAX: Duration = Duration::from_secs(60);
+const MAY_BE_ACKNOWLEDGED: &str = "may hold acknowledged writes that the journal lacks";
 
 /// Performs the core's actions on the server and the journal, and keeps the capture link until the session begins.
 pub(super) struct Performer {
@@ -248,31 +250,36 @@ impl Performer {
                 path = %path.display(),
                 bytes,
                 "the former master has writes that the journal lacks, so its dataset is saved at this path before it \
-                 becomes a replica. Clients got no reply to those writes, unless a recovery from lost nodes dropped them. Inspect the \
-                 file if data is missing, and then delete it"
+                 becomes a replica. Clients got no reply to those writes, unless a recovery from lost nodes dropped them. If data is \
+                 missing, run `redoubt restore --saved {} --into redis://PROXY:PORT`. Then delete the file",
+                std::path::absolute(&path).as_ref().unwrap_or(&path).display()
             ),
-            Err(why) if save == Save::Required => {
+            Err(NotSaved { why, may_be_acknowledged }) if may_be_acknowledged || save == Save::Required => {
                 env.sleep(ASIDE_PAUSE_MAX.min(ASIDE_PAUSE * self.aside_failures))
                     .await;
                 self.aside_failures += 1;
+                let (data, start_again) = match (save == Save::Required, self.shard.is_some()) {
+                    (true, _) => ("is not from this journal", START_AGAIN),
+                    (false, true) => (MAY_BE_ACKNOWLEDGED, START_AGAIN),
+                    (false, false) => (MAY_BE_ACKNOWLEDGED, START_EMPTY),
+                };
                 // This event makes the cell report a refusal. The cell then tries again.
                 return Err(Event::JournalGone(with_remedy(
+                    &format!("the server's data {data}, and can't be saved in --aside-dir before a full sync: {why}"),
                     &format!(
-                        "the server's data is not from this journal, and can't be saved in --aside-dir before a full sync: {why}"
-                    ),
-                    &format!(
-                        "Free space in the proxy's `--aside-dir`. Or, to use the server without its data: {START_AGAIN}"
+                        "Free space in the proxy's `--aside-dir`, and make it writable. Or, to use the server without its data: \
+                         {start_again}"
                     ),
                 )));
             }
-            Err(why) if self.aside_failures + 1 < ASIDE_ATTEMPTS => {
+            Err(NotSaved { why, .. }) if self.aside_failures + 1 < ASIDE_ATTEMPTS => {
                 self.aside_failures += 1;
                 env.sleep(ASIDE_PAUSE).await;
                 return Err(Event::Failed(format!(
                     "can't save the former master's dataset yet: {why}"
                 )));
             }
-            Err(why) => tracing::error!(
+            Err(NotSaved { why, .. }) => tracing::error!(
                 "the former master's writes that the journal lacks are lost, because its dataset can't be saved in {}: \
                  {why}. Make sure that --aside-dir is writable and has space",
                 config.aside_dir.display()

@@ -30,21 +30,37 @@ const READ_DEADLINE: Duration = Duration::from_secs(5);
 /// The commands that a master writes to its stream by itself.
 const HOUSEKEEPING_COMMANDS: [&str; 3] = ["ping", "select", "replconf"];
 
+/// A failure to save the dataset.
+pub(super) struct NotSaved {
+    /// A message for people.
+    pub(super) why: String,
+    /// Whether the dataset may hold acknowledged writes that a recovery has dropped from the journal (H35).
+    pub(super) may_be_acknowledged: bool,
+}
+
 /// Saves the dataset of the master with `state` in --aside-dir, if the dataset holds a write that the journal lacks. Returns the file's
 /// path, and how many bytes of the stream the journal lacks.
 ///
 /// # Errors
-/// When the dataset can't be saved. The error is a message for people.
+/// When the dataset can't be saved.
 pub(super) async fn save_if_diverged(
     context: &CellContext,
     state: &ServerState,
-) -> Result<Option<(PathBuf, u64)>, String> {
+) -> Result<Option<(PathBuf, u64)>, NotSaved> {
     let (files, dir) = (context.env.files(), &context.config.aside_dir);
     let (run_id, offset) = (state.server.run_id, state.replication.offset);
-    let extra_bytes = match context.client.describe(RPC_DEADLINE).await {
-        Ok(journal) => state.beyond(&LastWriter::from(journal)),
+    let (extra_bytes, may_be_acknowledged) = match context.client.describe(RPC_DEADLINE).await {
+        Ok(journal) => {
+            let (tail, position) = (journal.position.tail, (state.replication.replid, offset));
+            let is_lost = journal.lineage.may_have_lost(journal.cluster, tail, position);
+            (state.beyond(&LastWriter::from(journal)), is_lost)
+        }
         // The journal does not respond, so assume that it has none of the server's bytes.
-        Err(_) => offset.get(),
+        Err(_) => (offset.get(), true),
+    };
+    let not_saved = |why: String| NotSaved {
+        why,
+        may_be_acknowledged,
     };
     if extra_bytes == 0
         || (extra_bytes <= INSPECTED_BYTES_MAX && wrote_only_housekeeping(context, state, extra_bytes).await)
@@ -55,7 +71,7 @@ pub(super) async fn save_if_diverged(
     let path = dir.join(name);
     if files.open(&path, Mode::Read).is_ok() {
         // An earlier attempt has saved the file. It may have stopped right after the rename, so sync the directory.
-        files.sync_dir(dir).map_err(|e| e.to_string())?;
+        files.sync_dir(dir).map_err(|e| not_saved(e.to_string()))?;
         return Ok(Some((path, extra_bytes)));
     }
     redoubt_env::simulation::reached("a former master is saved");
@@ -63,7 +79,7 @@ pub(super) async fn save_if_diverged(
     let _absent = files.remove(&part);
     if let Err(error) = save(context, run_id, &part, &path).await {
         let _absent = files.remove(&part);
-        return Err(error.to_string());
+        return Err(not_saved(error.to_string()));
     }
     Ok(Some((path, extra_bytes)))
 }

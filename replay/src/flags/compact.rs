@@ -36,13 +36,13 @@ pub(crate) struct CompactionFlags {
     /// Working directory for compaction. It needs space for one RDB file. Also accepted as --fold-dir. [default: the directory for
     /// temporary files]
     #[arg(long, alias = "fold-dir", value_name = "DIR")]
-    compact_dir: Option<PathBuf>,
+    pub(crate) compact_dir: Option<PathBuf>,
     /// Maximum upload rate of a new base. Unlimited by default. Also accepted as --fold-bytes-per-second.
     #[arg(long, alias = "fold-bytes-per-second", value_name = "N", value_parser = bytes(clap::value_parser!(u64).range(RATE_MIN..)))]
     compact_bytes_per_second: Option<u64>,
     /// The user that logs in to a live server to compare its data with a new base. It needs PSYNC, REPLCONF and PING.
     #[arg(long, value_name = "NAME", requires = "replica_password_file")]
-    replica_user: Option<String>,
+    pub(crate) replica_user: Option<String>,
     /// File with the password of --replica-user, or of the default user. Only the cells' servers get it, and replicas that have sent it
     /// themselves (`masterauth`).
     #[arg(long, value_name = "FILE")]

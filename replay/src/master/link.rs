@@ -56,6 +56,8 @@ pub(crate) enum LinkError {
     Differs,
     #[error("the replica has stopped reading, so the replay gives its buffer memory to another replica")]
     Stalled,
+    #[error("the link served only to read the replica's dataset, so the replica must reconnect")]
+    UsedForSave,
 }
 
 const SAME_PROGRAM: &str = "Start that replica with the same product and version as the master, and with the master's modules. Give it \
@@ -192,6 +194,7 @@ async fn link(
     let ended = async {
         let quorum = confirmed(&shared.env, &shared.client, &shared.endpoints);
         let description = await_with_keepalive(shared, &mut conn, &mut input, quorum).await?;
+        save_lost_writes(&replica, &request, &handshake, &description, &mut conn, &mut input).await?;
         let (plan, full, share) =
             reply_to_psync(&replica, &request, description, &mut conn, &mut input).await?;
         stream(&replica, &share, plan, full, conn, input).await
@@ -255,6 +258,39 @@ async fn await_with_keepalive<T>(
                 }
             }
         }
+    }
+}
+
+/// Saves the replica's dataset if it may hold acknowledged writes that a recovery has dropped from the journal (H35).
+///
+/// # Errors
+/// Unless the replica may get a full sync on this link.
+async fn save_lost_writes(
+    replica: &Replica,
+    request: &PsyncRequest,
+    handshake: &MasterHandshake,
+    journal: &Description,
+    conn: &mut Box<dyn Conn>,
+    input: &mut BytesMut,
+) -> Result<(), LinkError> {
+    let (shared, address) = (&replica.shared, &replica.address);
+    // A peer that announces no port is no server.
+    let (Some(saver), Some(_), PsyncAsk::Partial { replid, held }) = (shared.saver.get(), request.port, request.ask)
+    else {
+        return Ok(());
+    };
+    let (lineage, position) = (&journal.lineage, (replid, held));
+    if !lineage.may_have_lost(journal.cluster, journal.position.tail, position) {
+        return Ok(());
+    }
+    let preparing = saver.prepare(&shared.env, address, position, handshake);
+    match await_with_keepalive(shared, conn, input, preparing).await? {
+        Ok(None) => Ok(()),
+        Ok(Some(download)) => {
+            download.run(address, conn, request.version.clone()).await;
+            Err(LinkError::UsedForSave)
+        }
+        Err(failure) => refuse(conn, &failure.why, failure.remedy).await,
     }
 }
 

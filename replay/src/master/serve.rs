@@ -3,6 +3,7 @@
 use super::accept::accept;
 use super::password::PortPassword;
 use super::ports::{exposures, listen_on, listen_with_tls};
+use super::save::Saver;
 use super::shared::Shared;
 use crate::compact::run_compactions;
 use crate::config::{CompactionConfig, Config, REPORT_EVERY, WARNINGS_REPORTED_MAX};
@@ -101,6 +102,11 @@ impl Replay {
     /// Names the file with the password of [`CompactionConfig::auth`]. The replay reads it again when a server refuses that password.
     pub(crate) fn set_password_file(&self, file: PathBuf) {
         self.shared.login_file.get_or_init(|| file);
+    }
+
+    /// Makes the links save a replica that holds lost writes, before its full sync (H35).
+    pub(crate) fn set_saver(&self, saver: Saver) {
+        self.shared.saver.get_or_init(|| saver);
     }
 
     /// Sets whether the links to replicas read from the journal's leader.

@@ -5,6 +5,7 @@ use super::failing::FailingReplicas;
 use super::password::PortPassword;
 use super::ports::Exposure;
 use super::registry::Registry;
+use super::save::Saver;
 use crate::compact::CompactionCounters;
 use crate::config::UPSTREAMS_AGE_MAX;
 use redoubt_client::{Client, Upstream, own_network};
@@ -52,6 +53,8 @@ pub(crate) struct Shared {
     pub(super) login_file: OnceLock<PathBuf>,
     /// Connects to servers with TLS.
     pub(crate) tls_to_servers: OnceLock<Env>,
+    /// Saves the replicas that hold lost writes. Without it, they are overwritten.
+    pub(super) saver: OnceLock<Saver>,
     pub(super) failing_replicas: Mutex<FailingReplicas>,
     pub(super) budget: Budget,
     pub(super) upstreams: watch::Sender<Option<(BootTime, Vec<Upstream>)>>,
@@ -76,6 +79,7 @@ impl Shared {
             login: Mutex::default(),
             login_file: OnceLock::new(),
             tls_to_servers: OnceLock::new(),
+            saver: OnceLock::new(),
             failing_replicas: Mutex::default(),
             budget: Budget::default(),
             differing: watch::Sender::new(()),

@@ -2,10 +2,12 @@
 //! every write that was acknowledged while the node took part in the old cluster. If the lost nodes return, they do not affect the new
 //! cluster.
 
+mod lost_writes;
+
 use crate::journal::membership::{Nodes, SOON, Writer, assert_holds, client_of};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason};
 use redoubt_env::Env;
-use redoubt_tests::{eventually, redoubt};
+use redoubt_tests::{Program, certificate, eventually, redoubt, succeeded, wait_for_log, words_of};
 use redoubt_types::JournalName;
 
 /// Runs `redoubt recover`. Returns the exit code and all output.
@@ -129,4 +131,33 @@ async fn h06_a_survivor_forms_a_new_cluster_that_returning_nodes_cannot_disturb(
     for endpoint in nodes.endpoints() {
         assert_holds(&endpoint, &all).await;
     }
+}
+
+#[tokio::test]
+async fn a_tls_listener_stops_the_recovery_and_root_leaves_no_files_of_its_own() {
+    let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
+    nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
+    let first = nodes.kill("n1").await;
+    nodes.kill("n2").await;
+    nodes.kill("n3").await;
+
+    let certs = nodes.data("certs");
+    succeeded(redoubt(&["certs", certs.to_str().unwrap(), "--node", "127.0.0.1"]).await);
+    let variables = certificate(&certs, "node-127.0.0.1").variables();
+    let args = format!("--name n1 --listen {first} --dir {}", nodes.data("n1").display());
+    let node = Program::start_with_env(&variables, "redoubt-journal", &words_of(&args), &nodes.data("tls.log"));
+    wait_for_log("listening", SOON, || node.log()).await;
+    let (code, output) = recover(&nodes, &["n3"], &["--force-new-cluster", "--accept-loss"]).await;
+    assert!(code == 1 && output.contains("requires TLS"), "{code}: {output}");
+    node.kill().await;
+
+    // Only root can give a directory away. For another user, the last check holds anyway.
+    let run = |program: &str, args: &[&str]| std::process::Command::new(program).args(args).output().unwrap();
+    let dir = nodes.data("n3");
+    let dir = dir.to_str().unwrap();
+    run("chown", &["-R", "4711:4711", dir]);
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
+    assert_eq!(code, 0, "{output}");
+    let of_root = run("find", &[dir, "-uid", "0"]).stdout;
+    assert_eq!(String::from_utf8_lossy(&of_root), "");
 }

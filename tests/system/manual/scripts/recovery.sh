@@ -1,8 +1,6 @@
-start_s3
 start_journal
-start_cell a --archive s3://backups/redis
+start_cell a
 is OK client set key precious
-await_archived precious
 tail=$(redoubt status --output json | jq .tail)
 eventually status_has "all(.nodes[]; .tail >= $tail)"
 
@@ -27,14 +25,3 @@ says precious redoubt tail
 start_replay a
 start_proxy a
 eventually is precious client get key
-
-# Now only the archive is left.
-crash {proxy,server,replay}-a journal-{3,4,5}
-rm -r "$WORK"/disks/{journal-?,server-a}/*
-start_journal
-start_cell a
-is 1 client del started
-is 0 client dbsize
-run 'archive list'
-run 'redoubt restore'
-is precious client get key

@@ -1,0 +1,81 @@
+//! Tells which servers may hold acknowledged writes that a recovery from lost nodes has dropped (H35).
+//!
+//! A recovery gives the journal a new cluster id. The second half of that id is derived from the lineage's last replid at that moment. So
+//! every reader of the journal can tell where in the lineage the newest recovery happened.
+//!
+//! Suppose that the lineage is X, Y, Z, and that the journal was recovered while Y was last. The lost nodes may have committed more bytes
+//! under Y, or under a replid that this journal has never seen. Z began after the recovery, so only Z's own master can be past Z's end,
+//! and nobody was told that those bytes are durable.
+
+use crate::{ClusterId, Lineage, Offset, ReplId};
+
+/// The number of bytes at the start of a recovered cluster's id that stay random.
+const RANDOM_BYTES: usize = 8;
+
+fn mark_of(replid: &ReplId) -> [u8; 8] {
+    let number = u64::from_str_radix(&replid.as_str()[..16], 16).unwrap_or_default();
+    (!number).to_be_bytes()
+}
+
+impl ClusterId {
+    /// Turns a random id into the id of a cluster that is recovered from a log with `lineage`.
+    #[must_use]
+    pub fn recovered_from(self, lineage: &Lineage) -> ClusterId {
+        let mut bytes = *self.as_bytes();
+        bytes[RANDOM_BYTES..].copy_from_slice(&mark_of(&lineage.last().replid));
+        ClusterId::new(bytes)
+    }
+}
+
+impl Lineage {
+    /// Whether a server that holds the stream `replid` up to `held` may have acknowledged writes that this journal has lost. `cluster` and
+    /// `tail` are the journal's. The result is always `false` for a journal that was never recovered.
+    pub fn may_have_lost(&self, cluster: ClusterId, tail: Offset, (replid, held): (ReplId, Offset)) -> bool {
+        let mark = &cluster.as_bytes()[RANDOM_BYTES..];
+        let Some(recovered_at) = self.steps().position(|step| mark_of(&step.replid) == mark) else {
+            return false;
+        };
+        let began_later = self.steps().skip(recovered_at + 1).any(|step| step.replid == replid);
+        !began_later && held > self.end_of(&replid, tail).unwrap_or(Offset::ZERO)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Epoch, LineageStep};
+
+    fn id(n: u8) -> ReplId {
+        ReplId::from_random([n; 20])
+    }
+
+    fn push(lineage: &mut Lineage, n: u8, from: u64) {
+        let (replid, from, epoch) = (id(n), Offset::new(from), Epoch::new(n.into()));
+        lineage.push(LineageStep { replid, from, epoch }, from).unwrap();
+    }
+
+    #[test]
+    fn h35_only_bytes_from_before_a_recovery_may_be_lost() {
+        let (mut lineage, original) = (Lineage::new(id(1)), ClusterId::new([2; 16]));
+        push(&mut lineage, 2, 100);
+        let recovered = original.recovered_from(&lineage);
+        let is_lost = |lineage: &Lineage, cluster, tail, n, held| {
+            lineage.may_have_lost(cluster, Offset::new(tail), (id(n), Offset::new(held)))
+        };
+        assert!(is_lost(&lineage, recovered, 200, 2, 201));
+        assert!(!is_lost(&lineage, recovered, 200, 2, 200));
+
+        push(&mut lineage, 3, 200);
+        push(&mut lineage, 4, 900);
+        for (n, held, expected, case) in [
+            (2, 201, true, "the journal has grown past it under another replid"),
+            (2, 200, false, "the journal has all of it"),
+            (9, 50, true, "only the lost nodes knew its replid"),
+            (9, 0, false, "it has no bytes"),
+            (3, 950, false, "a former master of a later failover"),
+        ] {
+            assert_eq!(is_lost(&lineage, recovered, 1000, n, held), expected, "{case}");
+            assert!(!is_lost(&lineage, original, 1000, n, held), "{case}");
+        }
+    }
+}

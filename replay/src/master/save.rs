@@ -1,0 +1,333 @@
+//! Saves a replica's dataset before a full sync overwrites acknowledged writes that a recovery has dropped from the journal (H35).
+//!
+//! A stock replica sends its RDB only while its link to its master is up. So the replay first answers the replica's PSYNC with `+CONTINUE`
+//! under the replica's own replid, and sends no byte on that link. It asks for the RDB on a second connection, and closes the link as soon
+//! as the replica has forked. The replica's data, replid and offset do not change. When the replica asks again, the file exists, and the
+//! full sync may begin.
+//!
+//! The file's name ends with the replica's position. So no position is saved twice, even after a restart of the replay.
+
+use crate::config::{
+    HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SAVE_PAUSE, SERVER_DEADLINE,
+    SERVER_REPLY_BYTES_MAX,
+};
+use crate::keyspace::keys_by_db;
+use bytes::BytesMut;
+use redoubt_env::Env;
+use redoubt_env::files::{File, Files, Mode, read_password};
+use redoubt_env::net::Conn;
+use redoubt_env::net::tls::{ClientFiles, TlsNet};
+use redoubt_rdb::Transfer;
+use redoubt_resp::info::parse_info;
+use redoubt_resp::psync::{HandshakeOutcome, MasterHandshake, PsyncAnswer, ReplicaIdentity};
+use redoubt_resp::reply::Value;
+use redoubt_resp_client::Connection;
+use redoubt_types::{BootTime, Offset, ReplId};
+use std::fmt::Display;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{Mutex, MutexGuard, oneshot};
+
+const DIRECTORY: &str = "Make the `aside-dir` of redoubt-replay a directory that it can write, with space for the dataset's RDB file. \
+                         Don't restart that replica, which would lose the writes.";
+const LOGIN: &str = "Set `replica-password-file` of redoubt-replay to a file with the servers' password, and restart the replay. Run \
+                     `CONFIG SET masterauth PASSWORD` on that replica, with the same password. The replay's user needs PING, REPLCONF \
+                     and PSYNC. Don't restart that replica, which would lose the writes.";
+const BY_HAND: &str = "Send `SAVE` to that replica, and move the RDB file out of its `dir`. Then restart it without RDB and AOF files. \
+                       `redoubt restore --saved FILE` brings the writes back.";
+
+/// Why a replica's dataset is not saved.
+#[derive(Clone, Debug)]
+pub(super) struct NotSaved {
+    pub(super) why: String,
+    pub(super) remedy: &'static str,
+}
+
+fn not_saved(why: impl Display, remedy: &'static str) -> NotSaved {
+    let why = format!("the replica may hold acknowledged writes that the recovered journal lacks, and can't be saved: {why}");
+    NotSaved { why, remedy }
+}
+
+fn unreadable(why: impl Display) -> NotSaved {
+    not_saved(why, BY_HAND)
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> NotSaved {
+    not_saved(format!("{}: {error}", path.display()), DIRECTORY)
+}
+
+/// The last failed download, and the time before which no other download begins.
+type LastFailure = Option<(NotSaved, BootTime)>;
+
+/// Saves one replica at a time.
+pub(crate) struct Saver {
+    dir: PathBuf,
+    user: Option<String>,
+    password_file: Option<PathBuf>,
+    tls: Option<ClientFiles>,
+    with_tls: OnceLock<Env>,
+    turn: Mutex<LastFailure>,
+}
+
+impl Saver {
+    /// Creates a saver that writes into `dir`. The other arguments say how it connects and logs in to replicas.
+    pub(crate) fn new(
+        dir: PathBuf,
+        user: Option<String>,
+        password_file: Option<PathBuf>,
+        tls: Option<ClientFiles>,
+    ) -> Self {
+        Saver {
+            // The log names the file for a command that runs in another directory.
+            dir: std::path::absolute(&dir).unwrap_or(dir),
+            user,
+            password_file,
+            tls,
+            with_tls: OnceLock::new(),
+            turn: Mutex::new(None),
+        }
+    }
+
+    /// Prepares to save the replica at `address`, which has sent `handshake`. Returns `None` if the replica may be overwritten.
+    ///
+    /// # Errors
+    /// When the replica must be saved, but can't be.
+    pub(super) async fn prepare(
+        &self,
+        env: &Env,
+        address: &str,
+        (replid, held): (ReplId, Offset),
+        handshake: &MasterHandshake,
+    ) -> Result<Option<Download<'_>>, NotSaved> {
+        let turn = self.turn.lock().await;
+        let (files, dir) = (env.files(), &self.dir);
+        let ending = format!("-{}-{}.rdb", held.get(), &replid.as_str()[..8]);
+        let names = files.list(dir).unwrap_or_default();
+        if names.iter().any(|name| name.ends_with(&ending)) {
+            // The attempt that saved the file may have stopped right after the rename.
+            files.sync_dir(dir).map_err(|e| unwritable(dir, &e))?;
+            return Ok(None);
+        }
+        let inspecting = env.timeout(SERVER_DEADLINE, self.inspect(env, address, handshake));
+        let (server, info) = inspecting.await.map_err(unreadable)??;
+        if let Some(why) = why_not_needed(info.as_bytes().unwrap_or_default(), replid) {
+            tracing::info!(address, "the replica is not saved before its full sync: {why}");
+            return Ok(None);
+        }
+        if let Some((failure, until)) = &*turn
+            && env.now() < *until
+        {
+            return Err(failure.clone());
+        }
+        // Create the file first, so that the replica does not fork for nothing.
+        let path = dir.join(format!("aside-{}{ending}", env.wall().ms() / 1000));
+        let part = PartialFile::create(files, path.with_extension("part"));
+        Ok(Some(Download {
+            env: env.clone(),
+            turn,
+            server,
+            position: (replid, held),
+            part: part.map_err(|e| unwritable(dir, &e))?,
+            dir,
+            path,
+        }))
+    }
+
+    /// Logs in to the replica, and returns its reply to `INFO`. That is an error reply if the replay's user lacks the right.
+    async fn inspect(
+        &self,
+        env: &Env,
+        address: &str,
+        handshake: &MasterHandshake,
+    ) -> Result<(Connection, Value), NotSaved> {
+        let towards = self.env_towards_replicas(env).map_err(unreadable)?;
+        let conn = towards.net().connect(address).await;
+        let conn = conn.map_err(|e| unreadable(format!("can't connect to {address}: {e}")))?;
+        let mut server = Connection::new(conn, RDB_READ_BYTES).with_reply_limit(SERVER_REPLY_BYTES_MAX);
+        let file = self.password_file.as_deref();
+        let password = file.and_then(|file| read_password(&**env.files(), file).ok());
+        // A replica announces its own address, and may lie. So it gets only a password that it has sent itself (H28).
+        if let Some(password) = password.filter(|password| handshake.has_shown(password)) {
+            let words = [Some("AUTH"), self.user.as_deref(), Some(password.as_str())];
+            let words = Vec::from_iter(words.into_iter().flatten());
+            let reply = server.call(&words).await.map_err(unreadable)?;
+            reply.reject_error(|why| not_saved(crate::server::without_arguments(why), LOGIN))?;
+        }
+        let info = server.call(&["INFO"]).await.map_err(unreadable)?;
+        if let Some(why) = info.as_error().filter(|why| why.starts_with("NOAUTH")) {
+            return Err(not_saved(why, LOGIN));
+        }
+        Ok((server, info))
+    }
+
+    fn env_towards_replicas(&self, env: &Env) -> io::Result<Env> {
+        match (&self.tls, self.with_tls.get()) {
+            (None, _) => Ok(env.clone()),
+            (_, Some(with_tls)) => Ok(with_tls.clone()),
+            (Some(files), None) => {
+                let net = TlsNet::new(env.net().clone(), env.files().clone(), files.clone(), None)?;
+                let with_tls = env.clone().with_net(Arc::new(net));
+                Ok(self.with_tls.get_or_init(|| with_tls).clone())
+            }
+        }
+    }
+}
+
+/// Returns why the replica of the stream `replid` needs no copy, if its reply to `INFO` shows that.
+fn why_not_needed(info: &[u8], replid: ReplId) -> Option<&'static str> {
+    let info = parse_info(info);
+    if info.get("master_replid") != Some(replid.as_str()) {
+        return None;
+    }
+    if keys_by_db(info).all(|(_, keys)| keys == 0) && info.number("number_of_libraries") == Some(0) {
+        return Some("it is empty");
+    }
+    // A server that has had no link since it became a replica was either a master or has restarted. A restarted server has sent no RDB.
+    let had_no_link = info.get("master_link_down_since_seconds") == Some("-1");
+    let has_sent_rdb = info.number("sync_full").is_some_and(|count| count > 0);
+    (had_no_link && has_sent_rdb).then_some("it is a former master, which its proxy saves")
+}
+
+/// A file that is removed unless it has been renamed.
+struct PartialFile {
+    files: Arc<dyn Files>,
+    path: PathBuf,
+    file: Arc<dyn File>,
+}
+
+impl PartialFile {
+    fn create(files: &Arc<dyn Files>, path: PathBuf) -> io::Result<Self> {
+        let file = files.open(&path, Mode::CreateNew)?;
+        let files = Arc::clone(files);
+        Ok(PartialFile { files, path, file })
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        let _absent = self.files.remove(&self.path);
+    }
+}
+
+/// A save that is ready to begin. No other save begins while it exists.
+pub(super) struct Download<'a> {
+    env: Env,
+    turn: MutexGuard<'a, LastFailure>,
+    server: Connection,
+    position: (ReplId, Offset),
+    part: PartialFile,
+    dir: &'a Path,
+    path: PathBuf,
+}
+
+impl Download<'_> {
+    /// Answers the PSYNC on the replica's `link`, saves the dataset, and logs the result. The link is of no further use. After a failure,
+    /// the replica's next link is refused with the reason. `version` is the version that the replica has announced.
+    pub(super) async fn run(mut self, address: &str, link: &mut Box<dyn Conn>, version: Option<String>) {
+        tracing::warn!(
+            address,
+            "the replica may hold acknowledged writes that the recovered journal lacks, so it is saved before its full sync"
+        );
+        match self.save(link, version).await {
+            Ok(()) => {
+                let path = self.path.display();
+                tracing::warn!(
+                    address,
+                    "the replica's dataset is saved. To bring back the lost writes, run `redoubt restore --saved {path} --into \
+                     redis://PROXY:PORT`, and then delete the file"
+                );
+            }
+            Err(failure) => {
+                tracing::error!(address, "{}", failure.why);
+                *self.turn = Some((failure, self.env.now().plus(SAVE_PAUSE)));
+            }
+        }
+    }
+
+    async fn save(&mut self, link: &mut Box<dyn Conn>, version: Option<String>) -> Result<(), NotSaved> {
+        let env = self.env.clone();
+        let requested = env.timeout(LIVE_REPLY_DEADLINE, self.request(link, version)).await;
+        let _closed = env.timeout(HANDSHAKE_DEADLINE, link.shutdown()).await;
+        requested.map_err(unreadable)??;
+
+        let (mut transfer, mut written) = (Transfer::default(), 0);
+        while !transfer.is_whole() {
+            let rdb = self.server.rdb_bytes(&env, &mut transfer, LIVE_SILENCE_MAX, |_| {});
+            let rdb = rdb.await.map_err(unreadable)?;
+            if !rdb.is_empty() {
+                let result = self.part.file.write_at(&[IoSlice::new(&rdb)], written);
+                result.map_err(|e| unwritable(self.dir, &e))?;
+                written += rdb.len() as u64;
+            }
+        }
+        transfer.finish().map_err(unreadable)?;
+
+        let (files, file) = (Arc::clone(&self.part.files), Arc::clone(&self.part.file));
+        let (part, path, dir) = (self.part.path.clone(), self.path.clone(), self.dir.to_owned());
+        let sync = move || -> io::Result<()> {
+            file.sync_data()?;
+            files.rename(&part, &path)?;
+            files.sync_dir(&dir)
+        };
+        // The sync blocks, and the other links must go on meanwhile.
+        let (done, synced) = oneshot::channel();
+        let started = env.spawn_thread("aside", move || drop(done.send(sync())));
+        started.map_err(unreadable)?;
+        let synced = synced.await.map_err(unreadable)?;
+        synced.map_err(|e| unwritable(self.dir, &e))
+    }
+
+    /// Brings the link up, and waits until the replica announces an RDB at its position.
+    async fn request(&mut self, link: &mut Box<dyn Conn>, version: Option<String>) -> Result<(), NotSaved> {
+        let (replid, from) = self.position;
+        let mut answer = BytesMut::new();
+        PsyncAnswer::Continue { replid, from }.encode(true, &mut answer);
+        link.write_all(&answer).await.map_err(unreadable)?;
+        // The replica's first acknowledgement shows that it counts the link as up.
+        let acknowledged = self.env.timeout(HANDSHAKE_DEADLINE, link.read_u8()).await;
+        acknowledged.map_err(unreadable)?.map_err(unreadable)?;
+
+        let identity = ReplicaIdentity {
+            auth: None,
+            listening_port: 0,
+            version,
+            rdb_only: true,
+        };
+        // No server knows this random replid, so the request forces a full sync.
+        let unknown = (ReplId::from_random(self.env.random_bytes()), Offset::ZERO);
+        let asking = self.server.psync(&self.env, identity, unknown, || LIVE_SILENCE_MAX);
+        match asking.await.map_err(unreadable)? {
+            HandshakeOutcome::FullResync { replid, offset } if (replid, offset) == self.position => Ok(()),
+            HandshakeOutcome::Refused(why) if why.starts_with("NOPERM") => Err(not_saved(why, LOGIN)),
+            HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(unreadable(why)),
+            _ => Err(unreadable("another server answers at the address that it announces")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn h35_only_an_empty_server_or_a_former_master_needs_no_copy() {
+        let replid = ReplId::from_random([7; 20]);
+        let is_saved = |id: ReplId, down_since: i64, sent: u64, libraries: u64, keyspace: &str| {
+            let info = format!(
+                "number_of_libraries:{libraries}\r\nsync_full:{sent}\r\nmaster_link_down_since_seconds:{down_since}\r\n\
+                 master_replid:{id}\r\n{keyspace}\r\n"
+            );
+            why_not_needed(info.as_bytes(), replid).is_none()
+        };
+        let keys = "db3:keys=1,expires=0";
+        assert!(is_saved(replid, 4, 1, 0, keys), "a standby");
+        assert!(is_saved(replid, -1, 0, 0, keys), "restarted from its RDB");
+        assert!(is_saved(replid, 4, 0, 1, ""), "it has a function");
+        assert!(is_saved(ReplId::from_random([8; 20]), -1, 1, 0, ""), "another server answers");
+        assert!(!is_saved(replid, -1, 1, 0, keys), "a former master");
+        assert!(!is_saved(replid, 4, 0, 0, ""), "empty");
+        assert_eq!(why_not_needed(b"", replid), None, "INFO is refused");
+    }
+}

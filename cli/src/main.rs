@@ -137,7 +137,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         Command::Events(args) => events::run(env, tls, args).await,
         Command::Failover { journal, to } => failover::run(env, journal, to.as_deref()).await,
         Command::Archive { command } => match command {
-            ArchiveCommand::List(of) => archive::list(of).await,
+            ArchiveCommand::List(of) => archive::list(env, of).await,
             ArchiveCommand::Verify(of) => archive::verify(env, of).await,
         },
         Command::Operator { arguments } => Err(operator::execute(&arguments)),

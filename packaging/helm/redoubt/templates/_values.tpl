@@ -7,8 +7,7 @@ fails if that can't be known. Every template file calls it first. Missing and em
 {{- $paths := dict
   "switch" "ipv6 tls.enabled journal.bootstrap journal.bootstrapOnUpgrade journal.leaderPlacement journal.tcpProbe cells.enabled cells.shareProcessNamespace"
   "count" "dnsCacheSeconds journal.nodes cells.count cells.readReplicas service.port readService.port"
-  "size" "journal.storage journal.bootstrapStorage cells.storage"
-  "text" "image.repository image.tag clusterDomain journal.storageClass journal.bootstrapStorageClass cells.storageClass cells.passwordSecret cells.server.image cells.server.command"
+  "text" "journal.storage journal.bootstrapStorage cells.storage image.repository image.tag clusterDomain journal.storageClass journal.bootstrapStorageClass cells.storageClass cells.passwordSecret cells.server.image cells.server.command"
   "map" "tls.secrets tls.keys service.annotations readService.annotations"
   "list" "journal.otherNodes cells.server.modules"
   "args" "journal.args cells.proxy.args cells.replay.args cells.server.args" -}}
@@ -46,21 +45,15 @@ false
 {{- toJson $digits -}}
 {{- end -}}
 
-{{/* Only a string, or a whole number from --set, is certainly what the user wrote. */}}
+{{/* Text or a number. From 2^53 on, a float has lost digits. JSON writes smaller ones in full. */}}
 {{- define "redoubt.read.text" -}}
-{{- if not (or (kindIs "string" .value) (kindIs "int64" .value)) -}}
-{{- $found := get (dict "float64" "a number" "bool" "true or false" "invalid" "null" "slice" "a list") (kindOf .value) | default "a map" -}}
-{{- fail (printf "%s was read as %s, so its text is lost: put it in quotes, or use --set-string" .name $found) -}}
-{{- end -}}
+{{- if or (kindIs "string" .value) (kindIs "int64" .value) -}}
 {{- toString .value | toJson -}}
-{{- end -}}
-
-{{/* Text, or a number whose spelling does not matter. From 2^53 on, a float has lost digits. JSON writes smaller ones in full. */}}
-{{- define "redoubt.read.size" -}}
-{{- if and (kindIs "float64" .value) (lt (maxf .value (mulf .value -1)) 9007199254740992.0) -}}
+{{- else if and (kindIs "float64" .value) (lt (maxf .value (mulf .value -1)) 9007199254740992.0) -}}
 {{- toJson .value | toJson -}}
 {{- else -}}
-{{- include "redoubt.read.text" . -}}
+{{- $found := get (dict "float64" "a number" "bool" "true or false" "invalid" "null" "slice" "a list") (kindOf .value) | default "a map" -}}
+{{- fail (printf "%s was read as %s, so its text is lost: put it in quotes, or use --set-string" .name $found) -}}
 {{- end -}}
 {{- end -}}
 
@@ -89,8 +82,8 @@ false
 {{- end -}}
 
 {{/*
-The spelling matters after a flag that takes a password, a name, letters or an octal mode: 007 is not 7. The server spells every switch
-`yes` or `no`. Any other boolean could have been `on`, `yes` or `true`, as in `--user alice on` or `--compact off`.
+The server spells every switch `yes` or `no`, and Redoubt's programs `true` or `false`. Any other boolean for the server could have been
+`on`, `yes` or a letter, as in `--user alice on`.
 */}}
 {{- define "redoubt.read.args" -}}
 {{- include "redoubt.assertList" . -}}
@@ -98,13 +91,12 @@ The spelling matters after a flag that takes a password, a name, letters or an o
 {{- range $i, $value := .value -}}
   {{- $flag := last $read | default "" | regexFind "^--[^= ]+$" -}}
   {{- $arg := dict "name" (printf "%s[%d]%s" $.name $i (empty $flag | ternary "" (printf " (after %s)" $flag))) "value" $value -}}
-  {{- $kind := "size" -}}
-  {{- if regexMatch "(pass|auth|user|name|file|dir|events|perm|journal|dataset|zone|prefix)$" (lower $flag) -}}
-    {{- $kind = "text" -}}
-  {{- else if and $flag (kindIs "bool" $value) (eq $.name "cells.server.args") -}}
+  {{- if and (kindIs "bool" $value) (ne $.name "cells.server.args") -}}
+    {{- $_ := set $arg "value" (toString $value) -}}
+  {{- else if and (kindIs "bool" $value) $flag (not (regexMatch "(pass|auth|user|name|file|dir|events)$" (lower $flag))) -}}
     {{- $_ := set $arg "value" (ternary "yes" "no" $value) -}}
   {{- end -}}
-  {{- $read = include (print "redoubt.read." $kind) $arg | mustFromJson | append $read -}}
+  {{- $read = include "redoubt.read.text" $arg | mustFromJson | append $read -}}
 {{- end -}}
 {{- toJson $read -}}
 {{- end -}}

@@ -13,6 +13,8 @@
 //! - A client that knows its cluster (from `--cluster`, or from the first response) is refused by the other cluster.
 //! - The new cluster has its own archive, since the two histories diverge at the end of this log.
 //!
+//! The new id also names the lineage's last replid. Replays and proxies learn from that which servers may hold lost writes (H35).
+//!
 //! Two things stay the same:
 //!
 //! - The node id, which every editlog names. The node votes only in the new cluster, so its votes in the old cluster don't matter.
@@ -223,7 +225,8 @@ impl Survivor {
             execution: Execution::Immediate,
             ..options
         };
-        let release = release_of_last_writer(env, dir)?
+        let admission = read_admission(env, dir)?;
+        let release = release_of_last_writer(&admission)
             .map(|command| EntryPayload::Normal(EncodedCommand(command.encode())));
         let (storage, found) = Storage::open(env, dir, &self.name, options, metadata)?;
         let end = found.last.map(|last| LogEnd {
@@ -237,7 +240,11 @@ impl Survivor {
         let me = self.node.get();
         let cluster = match planted::on("h06_recovered_as_the_old_cluster") {
             true => self.cluster,
-            false => ClusterId::new(env.random_bytes()),
+            false => {
+                let random = ClusterId::new(env.random_bytes());
+                let lineage = admission.lineage();
+                lineage.map_or(random, |lineage| random.recovered_from(lineage))
+            }
         };
         let mut identity = found.identity.clone();
         identity.cluster = Some(ClusterMembershipSeed {
@@ -275,17 +282,21 @@ impl Survivor {
     }
 }
 
-/// Reads the log, and returns the command that releases its last writer's lease, if that writer still holds it.
-fn release_of_last_writer(env: &Env, dir: &Path) -> Result<Option<Command>, SurvivorError> {
+/// Returns the journal's state after the whole log.
+fn read_admission(env: &Env, dir: &Path) -> Result<Admission, SurvivorError> {
     let salvage = Salvage::open(env, dir, &MapMetadata::default(), &mut |_| {})?;
-    let admission = ReplayedLog::from_salvage(&salvage)?.admission;
+    Ok(ReplayedLog::from_salvage(&salvage)?.admission)
+}
+
+/// Returns the command that releases the last writer's lease, if that writer still holds it.
+fn release_of_last_writer(admission: &Admission) -> Option<Command> {
     let writer = admission
         .writer()
         .filter(|writer| !writer.released && !planted::on("h26_recovery_keeps_the_writer"));
-    Ok(writer.map(|writer| Command::Release {
+    writer.map(|writer| Command::Release {
         epoch: writer.epoch,
         holder: writer.holder,
-    }))
+    })
 }
 
 /// Returns the result of a storage operation that completes within the submitting call ([`Execution::Immediate`]).

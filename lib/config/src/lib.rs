@@ -37,7 +37,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command, Parser};
 use file::File;
 use log::Level;
-use redoubt_security::redact;
+use redoubt_security::{ClusterTls, redact};
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -96,6 +96,25 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
             Err(ExitCode::from(2))
         }
     }
+}
+
+/// Returns the TLS settings with which the CLI, or else the node, reaches the journal's nodes according to the host's file. Returns `None`
+/// if that file is unreadable or has none.
+pub fn host_tls() -> Option<ClusterTls> {
+    let file = File::read(Path::new(HOST_FILE)).ok()?;
+    let path = |key: &str| {
+        let tables = [Some(Program::Cli.table()), None, Some(Program::Node.table())];
+        let entry = tables.into_iter().find_map(|table| {
+            let mut entries = file.entries.iter();
+            entries.find(|entry| entry.key == key && entry.table.as_deref() == table)
+        });
+        entry?.values.first().map(PathBuf::from)
+    };
+    Some(ClusterTls {
+        cluster_ca: Some(path("cluster-ca")?),
+        cluster_cert: Some(path("cluster-cert")?),
+        cluster_key: Some(path("cluster-key")?),
+    })
 }
 
 /// Prints an error without credentials. clap quotes a value that it rejects, and that value may be a URL with a password.

@@ -16,6 +16,7 @@ mod lineage;
 mod position;
 mod progress;
 mod quota;
+mod recovery;
 mod settings;
 pub mod version;
 mod vitals;

@@ -95,7 +95,11 @@ impl SharedState {
             return Some(why);
         }
         let tails = self.tails.borrow();
-        let is_foreign = |lineage: &Lineage| lineage.steps().all(|step| step.replid != replication.replid);
+        // A server's link is also up while the replay saves a server that is past the end of its replid (H35).
+        let is_foreign = |lineage: &Lineage| {
+            let end = lineage.end_of(&replication.replid, replication.offset);
+            end.is_none_or(|end| replication.offset > end)
+        };
         if tails.lineage.as_ref().is_some_and(is_foreign) {
             return Some(
                 "STALE the server's data is not from this journal: its replid is unknown".to_owned(),

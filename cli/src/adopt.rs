@@ -1,16 +1,23 @@
 //! Implements `redoubt adopt`, which starts a journal with the dataset of a running Redis server.
+//!
+//! `server`, `sentinels` and `direct_clients` learn who else uses that server. `check` judges their findings for `--check`.
 
-use crate::args::{Adopt, Running};
+mod check;
+mod direct_clients;
+mod sentinels;
+mod server;
+
+pub(crate) use server::upstream;
+
+use crate::args::Adopt;
 use crate::failure::Failure;
 use crate::output;
 use redoubt_client::{Client, ClientError};
 use redoubt_env::Env;
-use redoubt_env::net::Net;
-use redoubt_env::net::tls::{ClientFiles, TlsNet};
 use redoubt_proxy::adopt::{AdoptError, Adoption, adopt};
-use redoubt_proxy::upstream::{Login, Upstream};
+use redoubt_proxy::upstream::Upstream;
 use redoubt_types::JournalName;
-use std::sync::Arc;
+use sentinels::Sentinels;
 
 /// Makes the server's dataset the start of the journal, and waits until a proxy accepts clients for that server.
 ///
@@ -18,17 +25,50 @@ use std::sync::Arc;
 /// When the adoption fails or is interrupted. The server then keeps serving its clients as before.
 pub(crate) async fn run(env: &Env, args: Adopt) -> Result<(), Failure> {
     let client = crate::connect::client(env, args.journal);
+    if args.check {
+        return check::run(env, &client, &args.server).await;
+    }
     let adoption = Adoption {
         upstream: upstream(env, &args.server, &args.server.server)?,
         dir: args.dir,
         bytes_per_second_max: args.bytes_per_second,
     };
+    let sentinels = notice_sentinels(env, &adoption.upstream).await?;
     until_served(env, &client, &adoption, Scope::Server).await?;
-    output::note(
-        "  Now point all clients at the proxy, and configure the server to start as a replica of its replay: see \
-         docs/guides/adoption.md",
-    );
+    let Some(sentinels) = sentinels else {
+        output::note(
+            "  Now point all clients at the proxy, and configure the server to start as a replica of its replay: see \
+             docs/guides/adoption.md",
+        );
+        return Ok(());
+    };
+    output::note(&format!(
+        "  Now stop the Sentinels' failovers, so that there can't be two masters:{}\n  \
+         Then give the applications the proxies' Sentinel addresses. This command with --check says who has not moved yet, and when to \
+         stop the Sentinels: see docs/guides/sentinel.md",
+        sentinels.commands_against_failover()
+    ));
     Ok(())
+}
+
+/// Refuses a Sentinel's address, and names the Sentinels of a master. The adoption itself reports a server that can't be asked.
+async fn notice_sentinels(env: &Env, upstream: &Upstream) -> Result<Option<Sentinels>, Failure> {
+    let info = async { server::ask_for_text(&mut server::connect(env, upstream).await?, &["INFO"]).await };
+    let info = info.await.unwrap_or_default();
+    server::refuse_sentinel(upstream.address(), &info)?;
+    if !server::is_master(&info) {
+        return Ok(None);
+    }
+    let found = Sentinels::find(env, upstream).await.unwrap_or_default();
+    if let Some(sentinels) = &found {
+        let replicas = server::replicas(&info).join(", ");
+        output::note(&format!(
+            "  {}\n  Its replicas: {}\n  Change nothing there yet: the Sentinels protect the data until this command ends",
+            sentinels.describe(),
+            if replicas.is_empty() { "none" } else { &replicas }
+        ));
+    }
+    Ok(found)
 }
 
 /// Whether a command adopts a single server, or all masters of a cluster.
@@ -91,24 +131,6 @@ fn explain(error: &AdoptError, journal: &JournalName, scope: Scope) -> Failure {
     };
     Failure::failed(format!(
         "the adoption can't continue: {why}. If no client has written through a proxy, run {reset} and adopt again"
-    ))
-}
-
-/// Returns the server at `address`, with the login and the CA of `running`.
-pub(crate) fn upstream(env: &Env, running: &Running, address: &str) -> Result<Upstream, Failure> {
-    let read_login =
-        |file| Login::from_file(env, running.user.clone(), file).map_err(Failure::at("read", file));
-    let login = running.password_file.as_deref().map(read_login);
-    let net = running.tls_ca.clone().map(|ca| {
-        let files = ClientFiles { ca, identity: None };
-        let net = TlsNet::new(env.net().clone(), env.files().clone(), files, None);
-        net.map(|net| Arc::new(net) as Arc<dyn Net>)
-            .map_err(|e| Failure::failed(format!("--tls-ca: {e}")))
-    });
-    Ok(Upstream::new(
-        address.to_owned(),
-        login.transpose()?,
-        net.transpose()?,
     ))
 }
 

@@ -118,7 +118,8 @@ async fn adopt_unboxed(
         return Err(AdoptError::Unfit(why));
     }
     if !server_state.is_master() {
-        let why = format!("it is {server_state}; adopt its master");
+        let master = server_state.master_address().unwrap_or_default();
+        let why = format!("it is a replica; adopt its master, {master}");
         return Err(AdoptError::Unfit(why));
     }
     let journal = client.describe(JOURNAL_DEADLINE).await?;

@@ -104,6 +104,7 @@ async fn run_until(
         shard_bus,
         shard_standby,
         takeover,
+        wait_for_adoption,
     }: Arguments,
     env: Env,
     stop: BoxFuture<'static, ()>,
@@ -214,7 +215,8 @@ async fn run_until(
         Arc::clone(&sessions),
     )
     .with_shard(shard.clone())
-    .with_read_replica(takeover == TakeoverPolicy::Never);
+    .with_read_replica(takeover == TakeoverPolicy::Never)
+    .with_adoption_awaited(wait_for_adoption);
     let context = || Arc::clone(&cell.context);
     let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone(), client_limit.clone());
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {

@@ -53,6 +53,8 @@ pub struct Cell {
     signals: Signals,
     /// Whether the cell never asks for the lease.
     is_read_replica: bool,
+    /// Whether only an adoption may begin the journal.
+    waits_for_adoption: bool,
     give_way_limit: GiveWayLimit,
     /// Whether a handover has paused the server's writes since the last session began.
     has_paused_writes: AtomicBool,
@@ -89,6 +91,7 @@ impl Cell {
         Cell {
             signals: Signals::new(&context),
             is_read_replica: false,
+            waits_for_adoption: false,
             give_way_limit: GiveWayLimit::default(),
             has_paused_writes: AtomicBool::new(false),
             serving,
@@ -109,6 +112,12 @@ impl Cell {
     /// Makes the cell a read replica, which never takes over.
     pub(crate) fn with_read_replica(mut self, is_read_replica: bool) -> Self {
         self.is_read_replica = is_read_replica;
+        self
+    }
+
+    /// Keeps the cell from beginning an unused journal.
+    pub(crate) fn with_adoption_awaited(mut self, waits_for_adoption: bool) -> Self {
+        self.waits_for_adoption = waits_for_adoption;
         self
     }
 
@@ -133,6 +142,9 @@ impl Cell {
         self.lease.release_predecessors().await;
         let mut core = Takeover::new(self.context.config.replay.clone());
         core.is_read_replica = self.is_read_replica;
+        if self.waits_for_adoption {
+            core.await_adoption();
+        }
         let mut event = Event::Started;
         let mut writer_changes = self.signals.writer_location.subscribe();
         let (mut log, mut retry) = (ActionLog::default(), self.context.env.retry());

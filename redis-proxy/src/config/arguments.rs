@@ -31,6 +31,11 @@ pub struct Arguments {
     /// Whether this cell may become the master.
     #[arg(long, value_enum, default_value = "auto", help_heading = None)]
     pub takeover: TakeoverPolicy,
+
+    /// Never begin an unused journal from an empty server. The cell waits until `redoubt adopt` has filled the journal, and a proxy has
+    /// served the adopted server.
+    #[arg(long, help_heading = None)]
+    pub wait_for_adoption: bool,
 }
 
 /// How the standby of a shard treats its clients.
@@ -69,6 +74,7 @@ impl Arguments {
             shard_bus: None,
             shard_standby: ShardStandby::Replica,
             takeover: TakeoverPolicy::Auto,
+            wait_for_adoption: false,
         }
     }
 

@@ -19,7 +19,8 @@
 //! A *read replica* stops before step 1, so it only inspects, demotes or refuses its server. It leaves the last session's master alone
 //! until another cell has taken over, because another proxy may still serve clients from that server.
 //!
-//! This file chooses the path. `feeding` has step 2, and `promotion` has steps 3 to 7.
+//! This file chooses the path. `feeding` has step 2, and `promotion` has steps 3 to 7. `adoption` keeps a cell from beginning a journal that
+//! awaits an adoption.
 //!
 //! No two steps may be swapped:
 //!
@@ -33,6 +34,7 @@
 //!   or clients write to a server whose replid the journal does not know.
 //! - The replica's position is checked (H16) after the epoch is granted, because the tail is not final before the grant.
 
+mod adoption;
 mod feeding;
 mod phase;
 mod promotion;
@@ -40,6 +42,7 @@ mod promotion;
 use super::actions::{Action, Event, Moment};
 use super::server_state::{LastWriter, ServerState};
 use crate::session::EndReason;
+use adoption::AwaitedAdoption;
 use phase::{HeldEpoch, Phase};
 use redoubt_client::Grant;
 use redoubt_env::{backoff, planted};
@@ -79,6 +82,8 @@ pub struct Takeover {
     replay: String,
     /// Whether the cell never asks for an epoch.
     pub(super) is_read_replica: bool,
+    /// Set if only an adoption may begin the journal.
+    adoption: Option<AwaitedAdoption>,
     phase: Phase,
     /// The last epoch that was granted to this process.
     last_epoch: Option<Epoch>,
@@ -116,6 +121,7 @@ impl Takeover {
         Takeover {
             replay,
             is_read_replica: false,
+            adoption: None,
             phase: Phase::Idle,
             last_epoch: None,
             other_writer_may_have_served: true,
@@ -317,7 +323,8 @@ impl Takeover {
         {
             return self.refuse(why.clone());
         }
-        if !self.follows_replay(&state) || (state.replication.link_up && self.feed_failure.is_some()) {
+        let has_doubts = self.feed_failure.is_some() || self.adoption == Some(AwaitedAdoption::Pending);
+        if !self.follows_replay(&state) || (state.replication.link_up && has_doubts) {
             self.phase = Phase::Describing(state);
             return Action::Describe;
         }
@@ -352,6 +359,9 @@ impl Takeover {
 
     /// Resumes, demotes or refuses a server that is not a replica of this cell's replay.
     fn on_described(&mut self, state: Box<ServerState>, last_writer: LastWriter) -> Action {
+        if let Some(why) = self.why_adoption_is_awaited(&state, &last_writer) {
+            return self.wait_for_adoption(why);
+        }
         if self.follows_replay(&state) {
             return self.check_replay(&state, &last_writer);
         }
@@ -414,6 +424,10 @@ impl Takeover {
         state: Box<ServerState>,
         moment: Moment,
     ) -> Action {
+        // The journal may have been replaced by an unused one since its last description.
+        if let Some(why) = self.why_adoption_is_awaited(&state, &held.last_writer) {
+            return self.release(held.grant.epoch, why, true);
+        }
         let resumable = self.can_resume(&state, &held.last_writer);
         if held.last_writer.is_unserved() && !resumable {
             // An adoption is unfinished, so the adopted server may hold writes that the journal lacks. Only resuming the adopted server

@@ -1,6 +1,9 @@
 //! Tests adoption: a new journal copies the data of a running Redis server, which keeps serving. The data can later be exported to a plain
 //! Redis again.
 
+mod managed;
+mod sentinels;
+
 use redis::aio::MultiplexedConnection;
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -73,13 +76,14 @@ impl Journal {
 
     /// Starts a proxy in front of `server`. Returns the proxy and its client port.
     fn proxy(&self, server: &Server, name: &str) -> (Program, u16) {
-        let (listen, upstream) = (free_address(), server.address());
-        let args = ["--name", name, "--listen", &listen, "--upstream", &upstream];
-        let args = [
-            &args[..],
-            &["--endpoints", &self.endpoints, "--replay", &self.replay],
-        ]
-        .concat();
+        self.proxy_at(&server.address(), name, &[])
+    }
+
+    fn proxy_at(&self, upstream: &str, name: &str, flags: &[&str]) -> (Program, u16) {
+        let listen = free_address();
+        let args = ["--name", name, "--listen", &listen, "--upstream", upstream];
+        let journal = ["--endpoints", &self.endpoints, "--replay", &self.replay];
+        let args = [&args[..], &journal, flags].concat();
         let log = self.dir.path().join(format!("{name}.log"));
         let port = listen.rsplit(':').next().unwrap().parse().unwrap();
         (Program::start("redoubt-proxy", &args, &log), port)

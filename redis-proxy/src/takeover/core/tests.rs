@@ -1,5 +1,6 @@
 //! Tests the takeover with tables: an event on the left, and the expected action on the right.
 
+mod adoption;
 mod diverged_bytes;
 mod hazards;
 mod read_replica;

@@ -119,7 +119,7 @@ fn subject(role: Role, name: &str, days: u32) -> Subject {
 }
 
 /// Opens or creates the CA in `dir`. Also returns whether it is new.
-fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
+pub(crate) fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
     let read = |name| small_files::read_text(env.files().as_ref(), &dir.join(name));
     let unusable = |error: AuthorityError| {
         Failure::failed(format!(
@@ -186,15 +186,15 @@ fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failu
     }
 }
 
-fn read(env: &Env, path: &Path) -> Result<String, Failure> {
+pub(crate) fn read(env: &Env, path: &Path) -> Result<String, Failure> {
     small_files::read_text(env.files().as_ref(), path).map_err(Failure::at("read", path))
 }
 
-fn write(path: &Path, text: &str) -> Result<(), Failure> {
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
     write_private(path, text.as_bytes()).map_err(Failure::at("write", path))
 }
 
-fn now(env: &Env) -> OffsetDateTime {
+pub(crate) fn now(env: &Env) -> OffsetDateTime {
     let seconds = env.wall().ms() / 1000;
     OffsetDateTime::from_unix_timestamp(seconds as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }

@@ -146,12 +146,19 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
     machine.run(&format!("systemctl start {units}"));
     machine.wait_for_output("redis-cli get greeting", "hello").await;
 
+    // A purge also removes what `redoubt setup --install` adds to systemd's folder.
+    machine.run(
+        "systemctl enable redoubt.target && cd /etc/systemd/system && mkdir redoubt.target.d redoubt-ui.service.d \
+         && touch redoubt.target.d/setup.conf redoubt-ui.service.d/setup.conf",
+    );
     machine.run("dpkg --remove redoubt");
     let left = machine.run("ps -e -o comm= | grep redoubt || true");
     assert_eq!(left, "");
     let printed = purge.run(&machine);
     assert_contains(&printed, &["The data in /var/lib/redoubt is kept"]);
     assert!(!machine.path("/etc/redoubt").exists());
+    let left = machine.run("find /etc/systemd/system -name 'redoubt.target*' -o -name 'redoubt-ui*'");
+    assert_eq!(left, "");
     assert!(machine.path("/var/lib/redoubt/journal").exists());
 }
 

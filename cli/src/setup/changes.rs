@@ -1,0 +1,96 @@
+//! Compares a folder with the installed files. It decides whether the folder may replace them, and which units must stop for that. This
+//! module is pure.
+
+use super::choices::APP_USER;
+use super::plan::{ARCHIVE_ENV, CA, CONFIG, ETC, PASSWORD, SERVER_CONFIG, TOKEN, Texts, Unit, drop_in};
+
+#[cfg(test)]
+mod tests;
+
+/// Returns where a file of the folder is installed.
+pub(super) fn installed_path(name: &str) -> String {
+    match name.strip_prefix("systemd/") {
+        Some(drop_in) => format!("/etc/systemd/system/{drop_in}"),
+        None => format!("{ETC}/{name}"),
+    }
+}
+
+/// Returns whether `new` replaces any `installed` file. The error is a sentence for the user.
+pub(super) fn check(installed: &Texts, new: &Texts, may_replace: bool) -> Result<bool, String> {
+    let other_deployment = "Use the folder of the deployment that runs here. To give this host to another deployment, run `systemctl stop \
+                            'redoubt-*'`, and move away /etc/redoubt/tls, /etc/redoubt/secrets and the folders in /var/lib/redoubt";
+    if let Some((old, new)) = installed.get(CA).zip(new.get(CA)) {
+        let (old, new, path) = (old.trim(), new.trim(), installed_path(CA));
+        let first_certificate = old.split_inclusive("-----END CERTIFICATE-----").next();
+        if !new.contains(first_certificate.unwrap_or_default()) {
+            return Err(format!("{path} is another authority, which is never overwritten. {other_deployment}"));
+        }
+        if old != new && old.starts_with(new) {
+            return Err(format!(
+                "{path} has revocations that the folder lacks: run `redoubt setup DIR` again, and copy the new folder"
+            ));
+        }
+    }
+    if let Some(old) = installed.get(PASSWORD)
+        && new.get(PASSWORD) != Some(old)
+    {
+        let path = installed_path(PASSWORD);
+        return Err(format!("{path} is another password, which is never overwritten. {other_deployment}"));
+    }
+    let differs = |name: &&String| {
+        let old = installed.get(*name).filter(|old| *name != CONFIG || !is_sample(old));
+        old.is_some() && old != new.get(*name)
+    };
+    let differing = Vec::from_iter(new.keys().filter(differs).map(|name| installed_path(name)));
+    match differing.is_empty() || may_replace {
+        true => Ok(!differing.is_empty()),
+        false => Err(format!(
+            "the folder differs from {}: add --replace to install it",
+            differing.join(", ")
+        )),
+    }
+}
+
+/// Whether a configuration is the package's sample, of any release. The sample sets only the paths of the certificates.
+fn is_sample(config: &str) -> bool {
+    effective_lines(config).all(|line| line.starts_with('[') || line.starts_with("cluster-"))
+}
+
+fn effective_lines(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().map(str::trim);
+    lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
+/// Returns the units whose settings change, and those that the host does not run. `wanted` has the units that it runs.
+pub(super) fn units_to_stop(installed: &Texts, new: &Texts, wanted: &[Unit]) -> Vec<Unit> {
+    let must_stop = |unit: Unit| !wanted.contains(&unit) || settings(unit, installed) != settings(unit, new);
+    // The proxy hands over when it stops, so it must stop before its server.
+    let with_server = |unit: &Unit| must_stop(*unit) || (*unit == Unit::Proxy && must_stop(Unit::Server));
+    Vec::from_iter(Unit::ALL.into_iter().filter(with_server))
+}
+
+/// Returns the lines of `files` that `unit` reads only at its start. Every service reads new certificates by itself.
+pub(super) fn settings(unit: Unit, files: &Texts) -> Vec<&str> {
+    let lines = |name: &str| effective_lines(files.get(name).map_or("", String::as_str));
+    let (table, unused_keys, other_file): (&str, &[&str], &str) = match unit {
+        Unit::Journal => ("[node]", &["endpoints", "redis-server"], ""),
+        Unit::Ui => ("[cli]", &["redis-server"], TOKEN),
+        Unit::Replay => ("[replay]", &[], ARCHIVE_ENV),
+        Unit::Proxy => ("[proxy]", &["redis-server"], ""),
+        Unit::Server => ("", &[], SERVER_CONFIG),
+    };
+    let mut found = Vec::from_iter(lines(&drop_in(unit.name())));
+    // The applications' password changes by `ACL SETUSER`, and the journal's copy of that user then overrides the file.
+    let app_user = format!("user \"{APP_USER}\" ");
+    found.extend(lines(other_file).filter(|line| !line.starts_with(&app_user)));
+    // The shared keys come before the first table. The server does not read this file.
+    let mut applies = unit != Unit::Server;
+    for line in lines(CONFIG) {
+        if line.starts_with('[') {
+            applies = line == table;
+        } else if applies && !unused_keys.iter().any(|key| line.starts_with(*key)) {
+            found.push(line);
+        }
+    }
+    found
+}

@@ -1,0 +1,169 @@
+//! `redoubt setup --install`: checks the folder and the host, installs the files, starts the units, and forms the cluster if this host is
+//! the last one. It is safe to repeat, and to run on all hosts at once. It never touches a data directory.
+
+use super::changes;
+use super::folder::{BOOTSTRAP, CERTIFICATES, Folder, Manifest};
+use super::host::listed;
+use super::machine::{self, Machine, systemctl};
+use super::membership::Membership;
+use super::plan::{self, NODE_PORT, TARGET, Texts, Unit};
+use super::steps;
+use super::wait::Watch;
+use crate::args::Journal;
+use crate::connect::{self, REQUEST_TIMEOUT};
+use crate::failure::Failure;
+use crate::{bootstrap, duration, output};
+use redoubt_archive::Archive;
+use redoubt_env::Env;
+use redoubt_security::Role;
+use redoubt_types::BootTime;
+use redoubt_verdict::Level;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+const STORE_DEADLINE: Duration = Duration::from_secs(30);
+
+pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Duration) -> Result<(), Failure> {
+    let mut folder = Folder::read(env, path)?;
+    for (name, role) in CERTIFICATES {
+        folder.check_certificate(env, name, role).await?;
+    }
+    let addresses = machine::own_addresses(env, &folder.manifest.host).await?;
+    if addresses.iter().any(IpAddr::is_ipv6) {
+        plan::accept_ipv6(&mut folder.files);
+    }
+    let machine = Machine::find(env).await?;
+    let installed = machine.installed(&folder.files)?;
+    let is_update = changes::check(&installed, &folder.files, may_replace).map_err(Failure::failed)?;
+    machine.check_programs(&folder).await?;
+    machine.check_ports(&folder, &installed).await?;
+    // Only a replay uses the archive.
+    if folder.units().contains(&Unit::Replay) {
+        if let Some(store) = &folder.store {
+            check_store(env, store).await?;
+        }
+        if let Some(directory) = folder.manifest.choices.archive_directory() {
+            machine.prepare_archive(directory).await?;
+        }
+    }
+    let watch = Watch::new(env, &folder, timeout)?;
+    let before = if is_update { Some(watch.level().await) } else { None };
+    let started = env.timeout(timeout, apply(&machine, &folder, &installed)).await;
+    started.map_err(|_| {
+        Failure::unavailable(format!(
+            "the services have not started after {}: read `systemctl status 'redoubt-*'`, and repeat this command",
+            duration::format(timeout)
+        ))
+    })??;
+    let outcome = join(env, &folder, &watch, before, env.now()).await?;
+    output::line(&outcome);
+    output::line(&format!(
+        "The copy {} holds secrets, and the services don't need it. Delete it once the deployment runs.",
+        path.display()
+    ));
+    Ok(())
+}
+
+async fn check_store(env: &Env, store: &Archive) -> Result<(), Failure> {
+    let cause = match env.timeout(STORE_DEADLINE, store.check_access()).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("it gives no answer in {}", duration::format(STORE_DEADLINE)),
+    };
+    Err(Failure::failed(format!(
+        "this host can't use the archive {}: {cause}\nCheck that the bucket exists and that this host reaches it. To correct the URL or \
+         the credentials, run `redoubt setup DIR --archive URL --archive-env FILE`, and copy the folder again",
+        store.url()
+    )))
+}
+
+/// Installs the files, and starts the host's units.
+async fn apply(machine: &Machine<'_>, folder: &Folder, installed: &Texts) -> Result<(), Failure> {
+    let names = |units: &[Unit]| Vec::from_iter(units.iter().map(|unit| unit.name()));
+    // Stop before writing. If the command were interrupted in the other order, its next run would see no change, and leave a unit
+    // running with its old settings.
+    let outdated = changes::units_to_stop(installed, &folder.files, folder.units());
+    if !outdated.is_empty() {
+        systemctl("stop", &names(&outdated)).await?;
+    }
+    machine.write(&folder.files)?;
+    systemctl("daemon-reload", &[]).await?;
+    systemctl("enable", &[TARGET]).await?;
+    let units = names(folder.units());
+    systemctl("start", &[&units[..], &[TARGET]].concat()).await?;
+    output::line(&format!("{} runs {}", folder.manifest.host, units.join(", ")));
+    Ok(())
+}
+
+/// Forms the cluster if that is needed, and waits for the verdict. Returns what the administrator must know. `before` is the verdict's
+/// level before the installed settings were replaced.
+async fn join(
+    env: &Env,
+    folder: &Folder,
+    watch: &Watch<'_>,
+    mut before: Option<Level>,
+    started: BootTime,
+) -> Result<String, Failure> {
+    let Manifest { host, choices, .. } = &folder.manifest;
+    let (membership, causes) = watch.membership().await?;
+    match membership {
+        Membership::NeedsBootstrap => {
+            folder.check_certificate(env, BOOTSTRAP, Role::Admin).await?;
+            let nodes = Journal::default_at(plan::endpoints(choices).into(), None);
+            let admin = connect::client(&folder.towards_nodes(env, BOOTSTRAP)?, nodes);
+            bootstrap::run(&admin, REQUEST_TIMEOUT).await?;
+            before = None;
+        }
+        Membership::Awaits(silent) => {
+            return Ok(format!(
+                "This host waits for {}:{causes}\nInstall the other folders. The last host forms the cluster. If all are installed, let \
+                 the hosts reach each other's port {NODE_PORT}, and repeat this command.",
+                listed(&silent)
+            ));
+        }
+        Membership::Outside { old, has_majority } => {
+            return Ok(how_to_join(&folder.manifest, old.as_deref(), has_majority));
+        }
+        Membership::Member { cluster, missing } if !missing.is_empty() && before.is_none() => {
+            return Ok(format!(
+                "{host} is a member of cluster {cluster}, which lacks {}. `redoubt health` says what to do.{causes}",
+                listed(&missing)
+            ));
+        }
+        Membership::Member { .. } | Membership::Unknown => {}
+        Membership::Divided => {
+            return Err(Failure::failed(
+                "this host is installed, but the hosts' nodes belong to several clusters. `redoubt status` names the odd nodes. Stop \
+                 them, move their /var/lib/redoubt/journal away, and repeat this command there",
+            ));
+        }
+    }
+    if let Some(before) = before {
+        let level = watch.until_as_well_as(before, started).await?;
+        return Ok(format!("The new files are in use, and the verdict is {level}."));
+    }
+    if let Some((old, first)) = choices.adopt.as_ref().zip(choices.hosts.first()) {
+        let command = steps::adopt_command(choices, old);
+        return Ok(format!("The cells wait for the old master's data. Run this on {first}:\n    {command}"));
+    }
+    output::note("  waiting until the deployment is well");
+    let reason = match watch.until_well().await? {
+        Level::Well => "well".to_owned(),
+        level => format!("{level}, because there is no password"),
+    };
+    let archived = choices.archive.as_ref().map_or("", |_| " The archive works.");
+    Ok(format!("The verdict is {reason}.{archived}\n{}", steps::usage(choices, host)))
+}
+
+fn how_to_join(manifest: &Manifest, old: Option<&str>, has_majority: bool) -> String {
+    if !has_majority {
+        return "A cluster exists, but most of its members are down or have lost their data. Start those that have their disks, or else \
+                recover the survivor (docs/run/disasters.md). Then repeat this command."
+            .to_owned();
+    }
+    format!(
+        "A cluster exists, and this host's node is not a member yet. Run this on the administrator's machine:\n    {}",
+        steps::member_command(&manifest.admin_config, old, &manifest.host)
+    )
+}

@@ -1,0 +1,169 @@
+//! Asks the deployment's nodes for their membership and the verdict, until the answer is as wanted or the time is up.
+
+use super::choices::Choices;
+use super::folder::{Folder, READER};
+use super::host::Host;
+use super::membership::{self, Answer, Membership};
+use super::plan::{self, NODE_PORT};
+use crate::args::Health;
+use crate::connect::{self, NodeResponse};
+use crate::declared::DeclaredReader;
+use crate::duration;
+use crate::failure::{Failure, cause_of};
+use crate::health::Survey;
+use redoubt_client::{Client, Follows, NodeStatus};
+use redoubt_env::Env;
+use redoubt_types::{BootTime, JournalName};
+use redoubt_verdict::{Facts, Kind, Level, archived_end};
+use std::time::Duration;
+
+const POLL_EVERY: Duration = Duration::from_millis(250);
+
+/// Watches the deployment from one host.
+pub(super) struct Watch<'a> {
+    env: Env,
+    nodes: Client,
+    needs: Health,
+    host: &'a Host,
+    choices: &'a Choices,
+    timeout: Duration,
+}
+
+impl<'a> Watch<'a> {
+    /// Each wait ends after `timeout`.
+    pub(super) fn new(env: &Env, folder: &'a Folder, timeout: Duration) -> Result<Watch<'a>, Failure> {
+        let (env, choices) = (folder.towards_nodes(env, READER)?, &folder.manifest.choices);
+        let needs = Health {
+            endpoints: plan::endpoints(choices).into(),
+            journal: Some(JournalName::default()),
+            standbys: choices.standbys(),
+        };
+        Ok(Watch {
+            nodes: connect::client(&env, needs.nodes()),
+            env,
+            needs,
+            host: &folder.manifest.host,
+            choices,
+            timeout,
+        })
+    }
+
+    /// Returns the state of this host's node, once it is known. Also returns a line for each silent node, with the cause.
+    pub(super) async fn membership(&self) -> Result<(Membership, String), Failure> {
+        let ask = async || {
+            let responses = self.responses().await;
+            let answer = |host: &Host| {
+                let response = responses.iter().find(|(endpoint, _)| *endpoint == host.at(NODE_PORT));
+                (host.clone(), response.and_then(|(_, status)| status.as_ref().ok()).map(Answer::from))
+            };
+            let errors = responses.iter().filter_map(|(at, status)| Some((at, status.as_ref().err()?)));
+            let causes = String::from_iter(errors.map(|(at, error)| format!("\n  {at}: {}", cause_of(error))));
+            match membership::decide(self.host, &Vec::from_iter(self.choices.hosts.iter().map(answer))) {
+                Membership::Unknown => Err(format!("{causes}\n  Read `journalctl --unit redoubt-journal`.")),
+                known => Ok((known, causes)),
+            }
+        };
+        self.repeat("this host's node does not know its cluster", ask).await
+    }
+
+    /// Returns the present level of the verdict.
+    pub(super) async fn level(&self) -> Level {
+        // The first request also waits for the look-ups of the hosts' names.
+        self.responses().await;
+        self.survey().await.level
+    }
+
+    /// Waits until the deployment has no problem, and its archive has an object. Returns the verdict's level.
+    pub(super) async fn until_well(&self) -> Result<Level, Failure> {
+        let ask = async || {
+            let survey = self.survey().await;
+            // The administrator has chosen to leave out the password, and the verdict warns of that for ever.
+            let mut problems = survey.views().flat_map(|view| &view.verdict.problems);
+            if problems.any(|problem| problem.kind != Kind::Setting || self.choices.user.is_some()) {
+                return Err(describe(&survey));
+            }
+            let (name, responses) = (JournalName::default(), self.responses().await);
+            let is_archived = archived_end(&Facts::new(&name, &responses, &[])).is_some_and(|end| end.get() > 0);
+            // A new leader gets the verdict `well` before it has heard from all cells.
+            if leader(&responses).is_none_or(|leader| leader.cells.len() < self.choices.cells().len()) {
+                return Err("\n  Not every cell has reported yet.".to_owned());
+            }
+            match self.choices.archive.is_none() || is_archived {
+                true => Ok(survey.level),
+                false => Err("\n  The archive has no object yet. Read `journalctl --unit redoubt-replay`.".to_owned()),
+            }
+        };
+        self.repeat("the deployment is not well", ask).await
+    }
+
+    /// Waits until this host does its part again, and the verdict is no worse than `before`. Its units run since `started`. Returns the
+    /// verdict's level.
+    pub(super) async fn until_as_well_as(&self, before: Level, started: BootTime) -> Result<Level, Failure> {
+        let ask = async || {
+            let elapsed = self.env.now().since(started);
+            let is_back = leader(&self.responses().await).is_some_and(|leader| self.is_back(leader, elapsed));
+            // The verdict comes second, so that it includes the reports that show this host as back.
+            let survey = self.survey().await;
+            match survey.level <= before && (is_back || before == Level::Down) {
+                true => Ok(survey.level),
+                false if is_back => Err(describe(&survey)),
+                false => Err(format!("\n  The node or the cell of {} has not caught up.{}", self.host, describe(&survey))),
+            }
+        };
+        self.repeat("the deployment is not as well as before", ask).await
+    }
+
+    /// Whether the node follows and the cell is fit. A report that is older than `elapsed` may come from a stopped process.
+    fn is_back(&self, leader: &NodeStatus, elapsed: Duration) -> bool {
+        let name = self.host.as_str();
+        let mut standings = leader.standings.iter();
+        let follows = standings.any(|it| it.member.name == name && it.follows() == Follows::Level);
+        // During a move, a cell may have to wait for the adoption.
+        let mut reports = leader.cells.iter().filter(|(cell, age)| cell.name == name && *age < elapsed);
+        let is_fit = reports.any(|(cell, _)| cell.unfit.is_empty() || self.choices.adopt.is_some());
+        follows && (is_fit || !self.choices.cells().contains(self.host))
+    }
+
+    async fn responses(&self) -> Vec<NodeResponse> {
+        loop {
+            let responses = self.nodes.status().await;
+            // Ask again if host names were still being looked up.
+            if !self.env.net().finish_look_ups().await {
+                return responses;
+            }
+        }
+    }
+
+    async fn survey(&self) -> Survey {
+        let mut declared = DeclaredReader::new(&self.env, &self.nodes);
+        Survey::take(&self.env, &self.nodes, &self.needs, &mut declared).await
+    }
+
+    /// Repeats `ask` until it succeeds. Its error has a line for each remaining problem.
+    async fn repeat<T>(&self, failure: &str, ask: impl AsyncFn() -> Result<T, String>) -> Result<T, Failure> {
+        let until = self.env.now().plus(self.timeout);
+        loop {
+            match ask().await {
+                Ok(answer) => return Ok(answer),
+                Err(problems) if self.env.now() >= until => {
+                    return Err(Failure::unavailable(format!(
+                        "this host is installed, but {failure} after {}:{problems}\nThe services keep running. Repeat this command to \
+                         wait again",
+                        duration::format(self.timeout)
+                    )));
+                }
+                Err(_) => self.env.sleep(POLL_EVERY).await,
+            }
+        }
+    }
+}
+
+fn leader(responses: &[NodeResponse]) -> Option<&NodeStatus> {
+    let mut statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
+    statuses.find(|status| status.role == "leader")
+}
+
+fn describe(survey: &Survey) -> String {
+    let problems = survey.views().flat_map(|view| &view.verdict.problems);
+    String::from_iter(problems.map(|problem| format!("\n  {}\n    {}", problem.message, problem.remedy)))
+}

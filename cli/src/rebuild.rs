@@ -4,7 +4,8 @@
 //! process exits.
 
 use crate::failure::Failure;
-use crate::restore::{moment_failure, warn_if_shard};
+use crate::restore::notes::{COPY_SETTINGS, note_left_out_settings, warn_if_shard};
+use crate::restore::scratch::moment_failure;
 use crate::{output, redis, timestamp};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -23,6 +24,16 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// When the server is unsuitable, or the rebuild does not finish. The error says in which state the server was left.
 pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
+    fill(env, client, into, moment, "").await
+}
+
+/// Works like [`run`], for `redoubt restore`. That command can also write to a server that is in use, so a refusal says how.
+pub(crate) async fn restore(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
+    let hint = ". To restore into a server that is in use or has a password, pass --into redis://HOST:PORT";
+    fill(env, client, into, moment, hint).await
+}
+
+async fn fill(env: &Env, client: Client, into: String, moment: Moment, hint: &str) -> Result<(), Failure> {
     warn_if_shard(&client).await;
     let was_master = role(env, &into).await == Some(Role::Master);
     let mut reported_at: Option<BootTime> = None;
@@ -45,14 +56,13 @@ pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment)
                     timestamp::format_as_suffix(report.captured),
                     report.keys
                 ));
+                note_left_out_settings(std::slice::from_ref(&client), COPY_SETTINGS).await;
                 Ok(())
             }
             Err(RebuildError::Moment(e)) => Err(moment_failure(&e)),
-            // The hint in this message applies only when the user restores an earlier moment. A rebuild up to the tail is meant for a new
-            // server, not for one that is in use.
-            Err(e @ RebuildError::Unfit { .. }) if moment != Moment::Tail => Err(Failure::failed(format!(
-                "{e}. To restore into a server that is in use, through its proxy, pass --into redis://HOST:PORT"
-            ))),
+            Err(e @ (RebuildError::Unfit { .. } | RebuildError::Unreachable { .. })) => {
+                Err(Failure::failed(format!("{e}{hint}")))
+            }
             Err(e) => Err(Failure::failed(e.to_string())),
         },
         _ = tokio::signal::ctrl_c() => Err(Failure::killed(detach_server(env, &into, was_master).await)),

@@ -1,23 +1,39 @@
 //! The arguments of `redoubt restore` and `redoubt export`.
 
 use super::common::{Scratch, Source, offset, server};
+use super::shard_data::ShardArchives;
 use crate::timestamp;
+use clap::ArgGroup;
 use clap::builder::NonEmptyStringValueParser;
 use redoubt_replay::Moment;
 use redoubt_replay::client_mode::{Endpoint, EndpointError};
-use redoubt_types::{Offset, Txid, WallTime};
+use redoubt_types::{JournalName, Offset, Txid, WallTime};
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The flags of `redoubt restore`.
 #[derive(Debug, clap::Args)]
+#[command(group(
+    ArgGroup::new("what").required(true).multiple(true).args(["to_offset", "to_txid", "to_time", "latest", "saved"])
+))]
 pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) source: Source,
     #[command(flatten)]
     pub(crate) to: To,
+    /// Bring back the writes that this RDB file of a saved server holds and the journal lacks. Keys that were written since are kept and
+    /// listed, unless you pass --replace. Name a moment only if the command asks for the point where the histories part.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["rdb", "latest", "dataset", "keep", "with_settings"])]
+    pub(crate) saved: Option<PathBuf>,
+    /// Read all shards of this sharded dataset, each slot from its owner. It needs a URL in --into, and --to-time or --latest.
+    #[arg(long, value_name = "NAME", value_parser = JournalName::parse, conflicts_with_all = ["journal", "rdb", "to_offset", "to_txid"])]
+    pub(crate) dataset: Option<JournalName>,
+    #[command(flatten)]
+    pub(crate) archives: ShardArchives,
     /// The server to restore into. HOST:PORT names an empty, unused server that needs no password. It becomes equal to the journal at
     /// that moment. redis://[[user]:password@]HOST[:PORT] (or rediss:// for TLS) names a server that is in use, such as a proxy of the
-    /// running cluster. The command writes to it as an ordinary client. It must hold no keys, unless you pass --keep or --replace.
+    /// running cluster, or any node of a sharded dataset. The command writes to it as an ordinary client. It must hold no keys, unless you
+    /// pass --keep, --replace or --only-key.
     #[arg(long, value_name = "HOST:PORT|URL", value_parser = destination, required_unless_present = "rdb", conflicts_with = "rdb")]
     pub(crate) into: Option<Destination>,
     /// The file, which must not exist.
@@ -46,7 +62,7 @@ pub(crate) struct Export {
 
 /// A moment of the past.
 #[derive(Clone, Copy, Debug, clap::Args)]
-#[group(required = true, multiple = false)]
+#[group(multiple = false)]
 pub(crate) struct To {
     /// Up to this offset.
     #[arg(long, value_name = "OFFSET", value_parser = offset)]
@@ -56,7 +72,10 @@ pub(crate) struct To {
     to_txid: Option<Txid>,
     /// Up to this time in UTC, such as 2026-11-23T09:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
-    to_time: Option<WallTime>,
+    pub(crate) to_time: Option<WallTime>,
+    /// The newest state. Of several clusters in an archive, this takes the last one, but not the target's own.
+    #[arg(long)]
+    pub(crate) latest: bool,
 }
 
 impl To {
@@ -96,6 +115,15 @@ pub(crate) struct Merge {
     /// Restore only keys whose names begin with this prefix (can be repeated).
     #[arg(long, value_name = "PREFIX", requires = "into", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) only_prefix: Vec<String>,
+    /// Restore only the key with exactly this name (can be repeated).
+    #[arg(long, value_name = "KEY", conflicts_with = "rdb")]
+    pub(crate) only_key: Vec<OsString>,
+    /// Also restore the newest users and parameters that the journal keeps.
+    #[arg(long, conflicts_with = "rdb")]
+    pub(crate) with_settings: bool,
+    /// Change nothing, and list each key that would be created, replaced or kept.
+    #[arg(long, conflicts_with = "rdb")]
+    pub(crate) dry_run: bool,
     /// A file whose only line is the password, which then need not be in the URL.
     #[arg(long, value_name = "FILE", requires = "into")]
     pub(crate) password_file: Option<PathBuf>,

@@ -28,7 +28,8 @@ pub(crate) enum DataCommand {
     },
     /// Create a new dataset with the keys, functions and users of another. Start its cells afterwards.
     ///
-    /// If the command is interrupted, run it again with the same --to-time.
+    /// If the command is interrupted, run it again with the same --to-time. If the new dataset's cells already serve, use `redoubt restore
+    /// --dataset` instead.
     Restore {
         #[command(flatten)]
         source: DatasetSource,
@@ -60,14 +61,21 @@ pub(crate) struct DatasetSource {
     /// Read this archive instead of the nodes: a directory, s3://bucket/path, gs://bucket/path or az://container/path.
     #[arg(long, value_name = "URL")]
     pub(crate) archive: Option<String>,
+    #[command(flatten)]
+    pub(crate) archives: ShardArchives,
+    #[command(flatten)]
+    pub(crate) scratch: Scratch,
+}
+
+/// Which of the shards' archives are accepted.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ShardArchives {
     /// Ignore the archived journal with this cluster id (can be repeated).
     #[arg(long, value_name = "CLUSTER-ID", value_delimiter = ',', requires = "archive")]
     pub(crate) skip: Vec<ClusterId>,
     /// Refuse an archive in which some slots end this much earlier than the others.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
     pub(crate) lag_max: Duration,
-    #[command(flatten)]
-    pub(crate) scratch: Scratch,
 }
 
 /// The dataset that a restore creates.

@@ -4,19 +4,17 @@ use crate::context::Context;
 use crate::declaration::{Instance, MARK_SETTING};
 use crate::observe::ServerState;
 use redoubt_env::Env;
-use redoubt_env::files::{Files, read_through, trim_boms};
+use redoubt_env::files::read_password;
 use redoubt_executor::{Command, Failure, Pool, Weight};
 use redoubt_rdb::Transfer;
 use redoubt_resp::info::{Role, parse_info, parse_replication};
 use redoubt_resp::reply::Value;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 const REPLY_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 16 * 1024;
 const CHUNK_BYTES: usize = 1 << 20;
-const SECRET_BYTES_MAX: usize = 4096;
 /// The longest silence during the transfer of a dataset. A master sends a newline each second while it prepares its dataset.
 const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// A replica counts as connected to its master if their last contact is at most this old. A master pings each second, and a replica reports
@@ -49,11 +47,8 @@ impl Servers {
         let mut server = Connection(conn.with_reply_limit(REPLY_BYTES_MAX));
         if let Some(secret) = &self.secret {
             let path = self.context.flags.secrets_dir.join(secret);
-            let read = |_: &dyn Files, path: &Path| read_through(path, SECRET_BYTES_MAX);
-            let bytes = self.context.on_disk(path, read).await?;
-            let text = String::from_utf8_lossy(&bytes);
-            let password = trim_boms(&text).lines().next().unwrap_or_default();
-            server.call(&["AUTH", password]).await?;
+            let password = self.context.on_disk(path, read_password).await?;
+            server.call(&["AUTH", &password]).await?;
         }
         // Check that the server belongs to this instance. Making somebody else's server a replica would erase its data.
         let mark = server.call(&["CONFIG", "GET", MARK_SETTING]).await?;

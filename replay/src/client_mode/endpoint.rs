@@ -120,6 +120,20 @@ impl Endpoint {
         self
     }
 
+    /// Returns the endpoint of another node of the same cluster, with the same login.
+    pub(crate) fn at(&self, address: &str) -> Self {
+        Endpoint {
+            address: address.to_owned(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the user as which a connection acts.
+    pub(crate) fn user(&self) -> &str {
+        let user = self.user.as_deref().filter(|_| self.has_password());
+        user.unwrap_or("default")
+    }
+
     /// Returns the AUTH command that a connection begins with, if any.
     pub(crate) fn auth(&self) -> Option<Vec<&[u8]>> {
         let password = self.password.as_ref()?.as_bytes();

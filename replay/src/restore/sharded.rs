@@ -10,8 +10,8 @@ mod owners;
 pub use merge::MergedRdb;
 pub use owners::{Origin, OwnerError, Part};
 
+use super::dataset::{RestoreError, make_dataset_at};
 use super::point::{MomentError, RestorePoint, locate, require_a_write};
-use super::{RestoreError, make_dataset_at};
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
 use crate::source::Moment;
 use futures_util::future::try_join_all;
@@ -128,6 +128,12 @@ impl DatasetMoment {
     /// Returns the parts, each with its last capture time unless it is read at the tail. Every slot is in exactly one part.
     pub fn parts(&self) -> impl Iterator<Item = (&Part, Option<WallTime>)> {
         self.parts.iter().map(|(part, point)| (part, point.captured))
+    }
+
+    /// Returns the journal, slots and point of each part.
+    pub(super) fn points(&self) -> impl Iterator<Item = (&Client, &Slots, &RestorePoint)> {
+        let parts = self.parts.iter();
+        parts.map(|(part, point)| (&self.shards[part.shard], &part.slots, point))
     }
 
     /// Makes one RDB for each item of `layout`, with the keys of those slots and all function libraries. Dropping the future leaves no

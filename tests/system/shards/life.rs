@@ -3,6 +3,7 @@
 mod adoption;
 mod bases;
 mod restore;
+mod restore_in_use;
 
 use super::{assert_fails, run};
 use redoubt_rdb::Summary;

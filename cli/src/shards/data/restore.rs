@@ -1,17 +1,18 @@
 //! `redoubt shards export` and `redoubt shards restore`.
 
-use crate::args::{DatasetSource, Endpoints, Journal, NewDataset};
+use crate::args::{DatasetSource, NewDataset};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
-use crate::{archive, duration, output, restore, timestamp};
-use redoubt_archive::{Archive, Span};
+use crate::restore::choose::Own;
+use crate::restore::dataset::{Found, failure, find};
+use crate::restore::{notes, scratch};
+use crate::{output, restore};
 use redoubt_client::Client;
 use redoubt_dataset::{Dataset, Error, plan};
 use redoubt_env::Env;
-use redoubt_replay::restore::sharded::{DatasetMoment, MergedRdb, Origin, OwnerError, ShardedError};
+use redoubt_replay::restore::sharded::{DatasetMoment, MergedRdb};
 use redoubt_shards::{SlotMap, Slots};
 use std::path::Path;
-use std::time::Duration;
 
 pub(super) async fn export(
     env: &Env,
@@ -21,11 +22,13 @@ pub(super) async fn export(
 ) -> Result<(), Failure> {
     restore::check_absent(path)?;
     let dir = restore::directory_of(path);
-    let (_, moment) = find_moment(env, nodes, source).await?;
-    for rdb in merge(env, &moment, source, &[Slots::all()], dir).await? {
-        rdb.keep_as(path).map_err(restore::failure)?;
+    let found = find(env, nodes, source, Own::default()).await?;
+    for rdb in merge(env, &found.moment, source, &[Slots::all()], dir).await? {
+        rdb.keep_as(path).map_err(scratch::failure)?;
         output::line(&format!("{}: {}", path.display(), describe(&rdb)));
     }
+    notes::say_age(env, found.time);
+    notes::note_left_out_settings(&found.shards, notes::COPY_SETTINGS).await;
     Ok(())
 }
 
@@ -47,11 +50,16 @@ pub(super) async fn into_new_dataset(
     }
     if let Some(shard) = existing.shards.iter().find(|shard| shard.record.master.is_some()) {
         return Err(Failure::failed(format!(
-            "shard {} has already been in service: restore into a dataset with a new name",
-            shard.journal
+            "shard {} has already been in service: restore into a dataset with a new name, or through its proxies with `redoubt restore \
+             --dataset {} --into redis://HOST:PORT`",
+            shard.journal, source.name
         )));
     }
-    let (shards, moment) = find_moment(env, nodes, source).await?;
+    let own = Own {
+        clusters: existing.shards.iter().map(|shard| shard.cluster).collect(),
+        ..Own::default()
+    };
+    let Found { shards, moment, time } = find(env, nodes, source, own).await?;
     let mut owners = Vec::from_iter(shards.iter().map(|client| (client, Slots::default())));
     for (part, _) in moment.parts() {
         owners[part.shard].1 = &owners[part.shard].1 | &part.slots;
@@ -93,6 +101,7 @@ pub(super) async fn into_new_dataset(
         );
     }
     dataset.finish_loading().await?;
+    notes::say_age(env, time);
     output::note("  now start the cells of these shards: docs/setup/shards.md");
     Ok(())
 }
@@ -113,75 +122,6 @@ async fn is_partly_finished(nodes: &Client, map: &SlotMap) -> Result<bool, Error
     Ok(true)
 }
 
-/// Finds the moment, and prints where each slot comes from.
-async fn find_moment(
-    env: &Env,
-    nodes: &Client,
-    source: &DatasetSource,
-) -> Result<(Vec<Client>, DatasetMoment), Failure> {
-    let (name, mut shards, mut archived) = (source.name.as_str(), Vec::new(), Vec::new());
-    let origin = if let Some(url) = &source.archive {
-        let found = async { Archive::at(url)?.find_shards(name).await };
-        archived = found.await.map_err(archive::to_failure)?;
-        archived.retain(|last| !source.skip.contains(&last.cluster));
-        for last in &archived {
-            let journal = Journal {
-                endpoints: Endpoints::default(),
-                journal: last.journal.clone(),
-                cluster: Some(last.cluster),
-            };
-            shards.push(archive::client(env, url, journal).await?);
-        }
-        Origin::Archive
-    } else {
-        let map = Dataset::new(env, nodes, name).map().await?;
-        shards.extend(map.shards.iter().map(|shard| nodes.of_journal(&shard.journal)));
-        Origin::Nodes
-    };
-    if shards.is_empty() {
-        let place = match origin {
-            Origin::Nodes => "on these nodes",
-            Origin::Archive => "in this archive",
-        };
-        return Err(Failure::failed(format!("there is no dataset {name} {place}")));
-    }
-    let found = DatasetMoment::find(env, &shards, origin, source.to_time).await;
-    let moment = found.map_err(|error| with_advice(error, &archived))?;
-    let newest = archived.iter().map(|last| last.captured).max();
-    let wanted = newest.map(|newest| newest.min(source.to_time.unwrap_or(newest)));
-    for (part, captured) in moment.parts() {
-        let last = archived.get(part.shard).filter(|last| last.end.at == part.at);
-        let captured = captured.or(last.map(|last| last.captured));
-        let time = timestamp::format_as_suffix(captured);
-        let remark = match last {
-            _ if part.is_given => ", when these slots moved to another shard",
-            Some(_) => ", where the shard's archive ends",
-            None => "",
-        };
-        let text = format!(
-            "reading the keys of {} slots up to offset {}{time}{remark}",
-            part.slots.len(),
-            part.at
-        );
-        output::line_about(shards[part.shard].journal(), &text);
-        let lag_ms = wanted
-            .zip(captured)
-            .map_or(0, |(wanted, captured)| wanted.ms().saturating_sub(captured.ms()));
-        let lag = Duration::from_millis(lag_ms);
-        if (part.is_given || last.is_some()) && lag > source.lag_max {
-            let why = format!(
-                "the archive of the slots {:.200} ends {} before the requested time. Their shard was down or did not archive \
-                 here, or the archive of {} is from an earlier dataset. Raise --lag-max to accept the older keys",
-                part.slots,
-                duration::format(lag),
-                shards[part.shard].journal()
-            );
-            return Err(with_archive_list(&why, &archived));
-        }
-    }
-    Ok((shards, moment))
-}
-
 async fn merge(
     env: &Env,
     moment: &DatasetMoment,
@@ -189,7 +129,7 @@ async fn merge(
     layout: &[Slots],
     dir: &Path,
 ) -> Result<Vec<MergedRdb>, Failure> {
-    let config = restore::config(source.scratch.clone(), dir);
+    let config = scratch::config(source.scratch.clone(), dir);
     let progress = output::progress_printer(env);
     // The printer would drop a warning that differs from the last one only in a number.
     let warn = |text: String| output::note(&format!("  {text}"));
@@ -205,42 +145,4 @@ fn describe(rdb: &MergedRdb) -> String {
         "{} keys, {} bytes of RDB, written by {server}",
         summary.keys, summary.bytes
     )
-}
-
-fn with_archive_list(why: &str, archived: &[Span]) -> Failure {
-    let line = |last: &Span| {
-        format!(
-            "\n  {} {} until {}",
-            last.cluster,
-            last.journal,
-            timestamp::format(last.captured)
-        )
-    };
-    let list = String::from_iter(archived.iter().map(line));
-    Failure::failed(format!(
-        "{why}. To ignore one of the archive's journals, pass --skip CLUSTER-ID. They are:{list}"
-    ))
-}
-
-fn with_advice(error: ShardedError, archived: &[Span]) -> Failure {
-    match error {
-        ShardedError::Owner(_) | ShardedError::NoRecord(_) if !archived.is_empty() => {
-            with_archive_list(&error.to_string(), archived)
-        }
-        ShardedError::Owner(OwnerError::NoOwner(_)) => Failure::failed(format!(
-            "{error}. If those slots were moving at the requested time, choose another time. If their shard was removed since, use --archive"
-        )),
-        error => failure(error),
-    }
-}
-
-fn failure(error: ShardedError) -> Failure {
-    let message = error.to_string();
-    match error {
-        ShardedError::Shard(_, error) => restore::failure(*error).with_message(message),
-        ShardedError::Journal(error) => Error::from(error).into(),
-        ShardedError::Request(error) => Error::from(error).into(),
-        ShardedError::Upload(_) => Failure::unavailable(message),
-        _ => Failure::failed(message),
-    }
 }

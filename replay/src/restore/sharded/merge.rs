@@ -3,7 +3,7 @@
 //! A stock server must load each new file. So a scratch server decides which function libraries fit together, and then loads the file.
 
 use crate::config::{RDB_READ_BYTES, ScratchConfig};
-use crate::restore::{RestoreError, publish};
+use crate::restore::dataset::{RestoreError, publish};
 use crate::scratch::{Scratch, WorkDir};
 use redoubt_env::files::{File, Mode};
 use redoubt_env::{Env, planted};

@@ -1,6 +1,5 @@
 start_journal
 start_cell a
-since=$(now)
 is OK client mset lost old rewritten old
 is OK client -n 3 mset session:1 old other old
 moment=$(now)
@@ -12,12 +11,6 @@ rdb_has before.rdb rewritten old
 start_redis empty 127.0.0.1 6390
 run '--into 127.0.0.1' 2026-11-23T09:00:00Z "$moment"
 is old redis-cli -p 6390 get rewritten
-
-run 'redoubt tail' 2026-11-23T08:50:00Z "$since" 2026-11-23T09:10:00Z "$(now)"
-read -r txid _ <"$OUT"
-run '--keep' 4710 $((txid - 1))
-is old client get lost
-is new client get rewritten
 
 is OK client -n 3 mset session:1 new other new
 run '--replace' 2026-11-23T09:00:00Z "$moment"

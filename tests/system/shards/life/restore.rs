@@ -13,11 +13,11 @@ use redoubt_types::limits::LEASE;
 use redoubt_types::{HolderId, RunId};
 use std::time::Duration;
 
-fn archiving_to(url: &str) -> CellOptions {
+pub(super) fn archiving_to(url: &str) -> CellOptions {
     CellOptions::default().flags("replay", &format!("--archive {url} --archive-every 100ms"))
 }
 
-async fn wait_until_archived(dataset: &Sharded, shard: usize, url: &str) {
+pub(super) async fn wait_until_archived(dataset: &Sharded, shard: usize, url: &str) {
     let tail = tail_of(&dataset.journal(shard), SOON).await.get();
     let line = format!(
         "archive list {url} --journal {} --output json",
@@ -32,7 +32,7 @@ async fn wait_until_archived(dataset: &Sharded, shard: usize, url: &str) {
 }
 
 /// Returns a time that separates earlier writes from later writes.
-async fn now() -> String {
+pub(super) async fn now() -> String {
     let time = Env::real().wall();
     tokio::time::sleep(Duration::from_millis(2)).await;
     format_time(time)

@@ -1,0 +1,171 @@
+//! Chooses among the archives that one place holds under the same name.
+//!
+//! A deployment that replaces a lost one archives to the same place. So the archives fall into *eras*, which follow each other in time. An
+//! era has one deployment, unless two ran at once or one was recovered from the other.
+
+use crate::args::To;
+use crate::{archive, output};
+use redoubt_archive::{Overview, Span};
+use redoubt_types::{ClusterId, JournalName, ReplId, WallTime};
+
+/// The signs by which the target's own archives are known.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Own {
+    pub(crate) clusters: Vec<ClusterId>,
+    pub(crate) replids: Vec<ReplId>,
+}
+
+impl Own {
+    fn has_written(&self, last: &Span) -> bool {
+        let mut steps = last.lineage.steps();
+        self.clusters.contains(&last.cluster) || steps.any(|step| self.replids.contains(&step.replid))
+    }
+}
+
+/// The archive that the user wants.
+pub(super) enum Wish {
+    /// The newest, but not the target's own if there is another.
+    Latest(Own),
+    /// The one that was being written at this time, or else the last before it.
+    At(WallTime),
+    /// An offset or a txid exists in every archive, so it can't choose.
+    TheOnly,
+}
+
+impl Wish {
+    /// `replids` are those of the target.
+    pub(super) fn of(to: To, replids: Vec<ReplId>) -> Self {
+        let clusters = Vec::new();
+        match to.to_time {
+            Some(time) => Wish::At(time),
+            None if to.latest => Wish::Latest(Own { clusters, replids }),
+            None => Wish::TheOnly,
+        }
+    }
+}
+
+/// Returns the archives that fit `wish`, in their order. If they are not all, it prints the choice and the `remedy` for a wrong one.
+pub(super) fn among(all: &[Overview], wish: &Wish, remedy: &str) -> Vec<Overview> {
+    let periods = all.iter().map(|found| Period {
+        journal: found.last.journal.clone(),
+        since: found.since,
+        until: found.last.captured,
+        is_own: matches!(wish, Wish::Latest(own) if own.has_written(&found.last)),
+    });
+    let indexes = choose(&Vec::from_iter(periods), wish);
+    let (mut chosen, mut others) = (Vec::new(), Vec::new());
+    for (index, found) in all.iter().enumerate() {
+        match indexes.contains(&index) {
+            true => chosen.push(found.clone()),
+            false => others.push(found.clone()),
+        }
+    }
+    if !others.is_empty() {
+        output::note(&format!(
+            "choosing from the archive:\n{}\nand ignoring ({remedy}):\n{}",
+            archive::describe_all(&chosen),
+            archive::describe_all(&others)
+        ));
+    }
+    chosen
+}
+
+/// The time that one archive covers.
+struct Period {
+    journal: JournalName,
+    since: WallTime,
+    until: WallTime,
+    is_own: bool,
+}
+
+/// Returns the indexes of the periods that fit `wish`. Several with one name mean that the user must choose.
+fn choose(periods: &[Period], wish: &Wish) -> Vec<usize> {
+    let has_others = periods.iter().any(|period| !period.is_own);
+    let indexes = (0..periods.len()).filter(|index| !has_others || !periods[*index].is_own);
+    let mut eras = eras(periods, indexes.collect());
+    match wish {
+        Wish::TheOnly => eras.concat(),
+        Wish::Latest(_) => eras.pop().unwrap_or_default(),
+        Wish::At(time) => {
+            let begun = eras.iter().rposition(|era| periods[era[0]].since <= *time);
+            let era = eras.into_iter().nth(begun.unwrap_or(0)).unwrap_or_default();
+            let covers = |index: &usize| (periods[*index].since..=periods[*index].until).contains(time);
+            let covering = Vec::from_iter(era.iter().copied().filter(covers));
+            // The shards of a dataset are all needed, even those that were added or removed at another time.
+            let has_one_name = era.iter().all(|index| periods[*index].journal == periods[era[0]].journal);
+            if has_one_name && !covering.is_empty() { covering } else { era }
+        }
+    }
+}
+
+/// Divides the periods into eras, oldest first. An era ends at a time that no archive covers, if a name appears on both sides.
+fn eras(periods: &[Period], mut indexes: Vec<usize>) -> Vec<Vec<usize>> {
+    indexes.sort_by_key(|index| periods[*index].since);
+    let mut overlapping = Vec::<Vec<usize>>::new();
+    for index in indexes {
+        match overlapping.last_mut() {
+            Some(run) if run.iter().any(|other| periods[*other].until >= periods[index].since) => run.push(index),
+            _ => overlapping.push(vec![index]),
+        }
+    }
+    let mut eras = Vec::<Vec<usize>>::new();
+    for run in overlapping {
+        let is_in_run = |earlier: &usize| run.iter().any(|later| periods[*later].journal == periods[*earlier].journal);
+        match eras.last_mut() {
+            Some(era) if !era.iter().any(is_in_run) => era.extend(&run),
+            _ => eras.push(run.clone()),
+        }
+    }
+    eras
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Chooses among archives with a name, a start and an end. Those from index `own` on are the target's.
+    fn chosen(archives: &[(&str, u64, u64)], own: usize, wish: &Wish) -> Vec<usize> {
+        let periods = archives.iter().enumerate().map(|(index, (name, since, until))| Period {
+            journal: JournalName::parse(name).unwrap(),
+            since: WallTime::from_ms(*since),
+            until: WallTime::from_ms(*until),
+            is_own: index >= own,
+        });
+        choose(&Vec::from_iter(periods), wish)
+    }
+
+    fn at(ms: u64) -> Wish {
+        Wish::At(WallTime::from_ms(ms))
+    }
+
+    #[test]
+    fn the_latest_is_the_last_cluster_besides_the_target() {
+        let (latest, in_turn) = (Wish::Latest(Own::default()), [("a", 10, 20), ("a", 30, 40), ("a", 50, 60)]);
+        assert_eq!(chosen(&in_turn, 3, &latest), [2]);
+        assert_eq!(chosen(&in_turn, 2, &latest), [1]);
+        assert_eq!(chosen(&in_turn[..1], 0, &latest), [0]);
+        assert_eq!(chosen(&in_turn, 3, &Wish::TheOnly), [0, 1, 2]);
+        let at_once = [("a", 1, 2), ("a", 10, 40), ("a", 30, 60)];
+        assert_eq!(chosen(&at_once, 3, &latest), [1, 2]);
+        assert_eq!(chosen(&at_once, 2, &latest), [1]);
+    }
+
+    #[test]
+    fn a_time_chooses_the_cluster_that_ran_then_or_before() {
+        let archives = [("a", 10, 20), ("a", 30, 50), ("a", 40, 60)];
+        for (time, expected) in [(5, vec![0]), (25, vec![0]), (35, vec![1]), (45, vec![1, 2]), (55, vec![2])] {
+            assert_eq!(chosen(&archives, 3, &at(time)), expected, "{time}");
+        }
+    }
+
+    #[test]
+    fn the_shards_of_one_dataset_stay_together() {
+        let latest = Wish::Latest(Own::default());
+        let two_datasets = [("d-1", 10, 11), ("d-2", 12, 13), ("d-1", 20, 21), ("d-2", 22, 23)];
+        assert_eq!(chosen(&two_datasets, 4, &latest), [2, 3]);
+        assert_eq!(chosen(&two_datasets, 2, &latest), [0, 1]);
+        assert_eq!(chosen(&two_datasets, 4, &at(11)), [0, 1]);
+        let reused_number = [("d-1", 10, 90), ("d-2", 11, 20), ("d-2", 30, 90)];
+        assert_eq!(chosen(&reused_number, 3, &latest), [0, 1, 2]);
+    }
+}

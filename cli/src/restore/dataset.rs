@@ -1,0 +1,152 @@
+//! Finds one moment of a sharded dataset, on the nodes or in an archive.
+
+use super::choose::{self, Own, Wish};
+use super::{notes, scratch, source};
+use crate::args::DatasetSource;
+use crate::failure::Failure;
+use crate::{archive, duration, output, timestamp};
+use redoubt_archive::{Archive, Span};
+use redoubt_client::Client;
+use redoubt_dataset::{Dataset, Error};
+use redoubt_env::Env;
+use redoubt_replay::restore::sharded::{DatasetMoment, Origin, OwnerError, ShardedError};
+use redoubt_shards::split_shard_name;
+use redoubt_types::{ClusterId, JournalName, WallTime};
+use std::time::Duration;
+
+/// A moment of a dataset.
+pub(crate) struct Found {
+    pub(crate) shards: Vec<Client>,
+    pub(crate) moment: DatasetMoment,
+    /// The time of the oldest part. It is `None` at the nodes' tails.
+    pub(crate) time: Option<WallTime>,
+}
+
+/// Finds the moment, and prints where each slot comes from. `own` describes the dataset that will get the keys.
+pub(crate) async fn find(env: &Env, nodes: &Client, source: &DatasetSource, own: Own) -> Result<Found, Failure> {
+    let (name, mut shards, mut archived) = (source.name.as_str(), Vec::new(), Vec::new());
+    let (origin, place) = if let Some(url) = &source.archive {
+        let store = archive::at(env, url)?;
+        for (cluster, journal) in choose_archives(&store, source, own).await? {
+            let (client, last) = source::open_archived(env, &store, cluster, &journal).await?;
+            shards.push(client);
+            archived.push(last);
+        }
+        (Origin::Archive, "in this archive")
+    } else {
+        let map = Dataset::new(env, nodes, name).map().await?;
+        shards.extend(map.shards.iter().map(|shard| nodes.of_journal(&shard.journal)));
+        (Origin::Nodes, "on these nodes")
+    };
+    if shards.is_empty() {
+        return Err(Failure::failed(format!("there is no dataset {name} {place}")));
+    }
+    let found = DatasetMoment::find(env, &shards, origin, source.to_time).await;
+    let moment = found.map_err(|error| with_advice(error, &archived))?;
+    let time = review_parts(&moment, &shards, &archived, source)?;
+    Ok(Found { shards, moment, time })
+}
+
+/// Returns the archives of one dataset's shards. The place may also hold those of earlier and later datasets with the same name.
+async fn choose_archives(
+    store: &Archive,
+    source: &DatasetSource,
+    own: Own,
+) -> Result<Vec<(ClusterId, JournalName)>, Failure> {
+    let mut journals = store.journals().await.map_err(archive::to_failure)?;
+    journals.retain(|(cluster, journal)| {
+        let is_shard = split_shard_name(journal).is_some_and(|(of, _)| of == source.name.as_str());
+        is_shard && !source.archives.skip.contains(cluster)
+    });
+    let all = store.overview_of(journals).await.map_err(archive::to_failure)?;
+    let wish = source.to_time.map_or(Wish::Latest(own), Wish::At);
+    let chosen = choose::among(&all, &wish, "--skip CLUSTER-ID leaves one out");
+    Ok(chosen.into_iter().map(|found| (found.last.cluster, found.last.journal)).collect())
+}
+
+/// Prints each part, and refuses a part that is too old. Returns the time of the oldest part.
+fn review_parts(
+    moment: &DatasetMoment,
+    shards: &[Client],
+    archived: &[Span],
+    source: &DatasetSource,
+) -> Result<Option<WallTime>, Failure> {
+    let newest = archived.iter().map(|last| last.captured).max();
+    let wanted = newest.map(|newest| newest.min(source.to_time.unwrap_or(newest)));
+    let (mut times, mut ends) = (Vec::new(), Vec::new());
+    for (part, captured) in moment.parts() {
+        let last = archived.get(part.shard).filter(|last| last.end.at == part.at);
+        let captured = captured.or(last.map(|last| last.captured));
+        let time = timestamp::format_as_suffix(captured);
+        let remark = match last {
+            _ if part.is_given => ", when these slots moved to another shard",
+            Some(_) => ", where the shard's archive ends",
+            None => "",
+        };
+        let text = format!(
+            "reading the keys of {} slots up to offset {}{time}{remark}",
+            part.slots.len(),
+            part.at
+        );
+        output::line_about(shards[part.shard].journal(), &text);
+        let lag_ms = wanted
+            .zip(captured)
+            .map_or(0, |(wanted, captured)| wanted.ms().saturating_sub(captured.ms()));
+        let lag = Duration::from_millis(lag_ms);
+        if (part.is_given || last.is_some()) && lag > source.archives.lag_max {
+            let why = format!(
+                "the archive of the slots {:.200} ends {} before the requested time. Their shard was down or did not archive \
+                 here, or the archive of {} is from an earlier dataset. Raise --lag-max to accept the older keys",
+                part.slots,
+                duration::format(lag),
+                shards[part.shard].journal()
+            );
+            return Err(with_archive_list(&why, archived));
+        }
+        // A shard that was never written has no time.
+        times.extend(captured.filter(|time| *time > WallTime::default()));
+        ends.extend(last.map(|last| last.captured));
+    }
+    if let Some(end) = ends.into_iter().min() {
+        notes::warn_if_older(end, source.to_time);
+    }
+    Ok(times.into_iter().min())
+}
+
+fn with_archive_list(why: &str, archived: &[Span]) -> Failure {
+    let line = |last: &Span| {
+        format!(
+            "\n  {} {} until {}",
+            last.cluster,
+            last.journal,
+            timestamp::format(last.captured)
+        )
+    };
+    let list = String::from_iter(archived.iter().map(line));
+    Failure::failed(format!(
+        "{why}. To ignore one of the archive's journals, pass --skip CLUSTER-ID. They are:{list}"
+    ))
+}
+
+fn with_advice(error: ShardedError, archived: &[Span]) -> Failure {
+    match error {
+        ShardedError::Owner(_) | ShardedError::NoRecord(_) if !archived.is_empty() => {
+            with_archive_list(&error.to_string(), archived)
+        }
+        ShardedError::Owner(OwnerError::NoOwner(_)) => Failure::failed(format!(
+            "{error}. If those slots were moving at the requested time, choose another time. If their shard was removed since, use --archive"
+        )),
+        error => failure(error),
+    }
+}
+
+pub(crate) fn failure(error: ShardedError) -> Failure {
+    let message = error.to_string();
+    match error {
+        ShardedError::Shard(_, error) => scratch::failure(*error).with_message(message),
+        ShardedError::Journal(error) => Error::from(error).into(),
+        ShardedError::Request(error) => Error::from(error).into(),
+        ShardedError::Upload(_) => Failure::unavailable(message),
+        _ => Failure::failed(message),
+    }
+}

@@ -1,0 +1,200 @@
+//! `redoubt restore --into redis://…`: writes into a server or a sharded dataset that is in use, with ordinary client commands.
+
+use super::choose::{Own, Wish};
+use super::scratch::{config, failure, moment_failure};
+use super::{dataset, notes, source};
+use crate::args::{DatasetSource, Journal, Restore};
+use crate::failure::Failure;
+use crate::output;
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_env::files::read_password;
+use redoubt_env::net::tls::{ClientFiles, Identity};
+use redoubt_replay::Moment;
+use redoubt_replay::client_mode::{Endpoint, Filter};
+use redoubt_replay::restore::into_live::{Existing, GiveError, LiveRestore, Options, Outcome, Past, Recipient};
+use redoubt_types::{Db, WallTime};
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+
+/// Restores the moment, or merges the saved file, that `args` names.
+///
+/// # Errors
+/// When the journal has no such moment, the target holds keys that the flags don't allow, a write fails, or something that the user asked
+/// for is missing at the end. After any error, the user can run `redoubt restore` again.
+pub(super) async fn run(env: &Env, into: Endpoint, args: Restore) -> Result<(), Failure> {
+    let address = into.address().to_owned();
+    let outcome = tokio::select! {
+        biased;
+        done = Box::pin(write(env, into, &args)) => done?,
+        _ = tokio::signal::ctrl_c() => {
+            return Err(Failure::killed(match args.merge.dry_run {
+                true => "interrupted; nothing was changed".to_owned(),
+                false => format!("the restore was interrupted, and {address} may hold a part of the dataset: run the same command to resume"),
+            }));
+        }
+    };
+    for warning in &outcome.warnings {
+        output::note(&format!("warning: {warning}"));
+    }
+    if outcome.given.lacks_module_data {
+        output::note(
+            "  a module's global data (stored outside any key) was not restored, because no command can write it",
+        );
+    }
+    let mut failures = outcome.failures;
+    if outcome.conflicts > 0 {
+        let remedy = match args.merge.replace {
+            true => "",
+            false => ". To take a saved value, run the command again with --replace and --only-key KEY",
+        };
+        failures.push(format!("the {} listed conflicts keep their current values{remedy}", outcome.conflicts));
+    }
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::failed(failures.join("\n  and "))),
+    }
+}
+
+/// Does the work, and prints its result.
+async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Failure> {
+    let address = into.address().to_owned();
+    let mut live = connect(env, into, args).await?;
+    let mut own = Own::default();
+    let is_newest = args.to.latest || args.saved.is_some();
+    if is_newest && args.source.archive.is_some() {
+        own.replids = live.replids().await.map_err(target_failure)?;
+    }
+    let scratch = config(args.scratch.clone(), args.merge.dir.as_deref().unwrap_or(Path::new(".")));
+    let (progress, is_dry_run) = (output::progress_printer(env), args.merge.dry_run);
+    if let Some(saved) = &args.saved {
+        let journal = source::open(env, args.source.clone(), &Wish::Latest(own)).await?.client;
+        let fork = Some(args.to.moment()).filter(|moment| *moment != Moment::Tail);
+        let merged = live.merge(saved, (&journal, fork), &scratch, &progress).await;
+        let outcome = merged.map_err(failure)?;
+        let fork = String::from_iter(outcome.datasets.iter().map(|report| report.at.to_string()));
+        let (changes, file) = (describe_changes(&outcome, is_dry_run), saved.display());
+        let text = format!("{address}: {changes}, from the writes in {file} after offset {fork}");
+        output::line_about(journal.journal(), &text);
+        return Ok(outcome);
+    }
+    let (past, journals, time) = find_past(env, args, own).await?;
+    let outcome = live.restore(&past, &scratch, &progress).await.map_err(failure)?;
+    let keys = match is_dry_run {
+        true => describe_changes(&outcome, true),
+        false => describe_restored_keys(&outcome),
+    };
+    let of = match (&args.dataset, outcome.datasets.first()) {
+        (Some(name), _) => format!(", of dataset {name}"),
+        (None, Some(report)) => format!(", of {}", notes::describe_dataset(report)),
+        (None, None) => String::new(),
+    };
+    output::line_about(&args.source.journal, &format!("{address}: {keys}{of}"));
+    if args.merge.with_settings {
+        let verb = if is_dry_run { "would restore" } else { "restored" };
+        let (users, parameters) = (outcome.users, outcome.parameters);
+        output::line(&format!("{verb} the settings (users: {users}, parameters: {parameters})"));
+    } else if args.merge.only_key.is_empty() {
+        let remedy = "if the target lacks them, run the command with --with-settings, and with --keep once it holds keys";
+        notes::note_left_out_settings(&journals, remedy).await;
+    }
+    let captured = outcome.datasets.iter().filter_map(|report| report.captured).min();
+    notes::say_age(env, time.or(captured));
+    if args.merge.only_key.is_empty() && outcome.datasets.iter().all(|report| report.keys == 0) {
+        output::note("warning: the source had no keys at that moment: check the moment, --archive and --cluster");
+    }
+    Ok(outcome)
+}
+
+/// Reads the files that the flags name, and tries the target.
+async fn connect(env: &Env, mut into: Endpoint, args: &Restore) -> Result<LiveRestore, Failure> {
+    let merge = args.merge.clone();
+    if let Some(file) = &merge.password_file {
+        let password = read_password(env.files().as_ref(), file);
+        into = into.with_password(password.map_err(Failure::at("read", file))?);
+    }
+    let identity = merge.into_cert.zip(merge.into_key);
+    let identity = identity.map(|(cert, key)| Identity { cert, key });
+    let tls = merge.into_ca.map(|ca| ClientFiles { ca, identity });
+    let net = into
+        .net(env, tls)
+        .map_err(|e| Failure::failed(format!("--into: {e}")))?;
+    let to = Recipient {
+        into,
+        existing: match (merge.keep, merge.replace) {
+            (_, true) => Existing::Replace,
+            (true, _) => Existing::Keep,
+            _ => Existing::Refuse,
+        },
+        filter: Filter {
+            dbs: merge.only_db.into_iter().map(Db::new).collect(),
+            prefixes: merge.only_prefix.into_iter().map(String::into_bytes).collect(),
+            ..Filter::default()
+        },
+    };
+    let mut options = Options::default();
+    options.keys = merge.only_key.into_iter().map(OsStringExt::into_vec).collect();
+    (options.is_dry_run, options.is_merge) = (merge.dry_run, args.saved.is_some());
+    if merge.with_settings {
+        options.setting_command = Some(redoubt_proxy::setting_command);
+    }
+    let list = Box::new(|line: String| output::line(&line));
+    let connected = LiveRestore::connect(env, net, &to, options, list).await;
+    connected.map_err(target_failure)
+}
+
+fn target_failure(error: GiveError) -> Failure {
+    failure(error.into())
+}
+
+/// Returns the moment, its journals, and its time if only an archive knows that.
+async fn find_past(env: &Env, args: &Restore, own: Own) -> Result<(Past, Vec<Client>, Option<WallTime>), Failure> {
+    let Some(name) = &args.dataset else {
+        let opened = source::open(env, args.source.clone(), &Wish::of(args.to, own.replids)).await?;
+        let past = Past::of_journal(env, &opened.client, args.to.moment()).await;
+        let past = past.map_err(|error| moment_failure(&error))?;
+        return Ok((past, vec![opened.client], opened.end.filter(|_| args.to.latest)));
+    };
+    let source = DatasetSource {
+        name: name.clone(),
+        to_time: args.to.to_time,
+        archive: args.source.archive.clone(),
+        archives: args.archives.clone(),
+        scratch: args.scratch.clone(),
+    };
+    let nodes = Journal::default_at(args.source.endpoints.clone().into(), args.source.cluster);
+    let found = dataset::find(env, &crate::connect::client(env, nodes), &source, own).await?;
+    Ok((Past::of_dataset(&found.moment), found.shards, found.time))
+}
+
+fn describe_restored_keys(outcome: &Outcome) -> String {
+    let given = outcome.given;
+    let others = [
+        (given.functions, "function libraries"),
+        (given.kept, "existing keys were kept"),
+        (given.over, "expired keys were left out"),
+    ];
+    format!("restored {} keys{}", given.keys, list_counts(&others))
+}
+
+/// Describes a dry run or a merge.
+fn describe_changes(outcome: &Outcome, is_dry_run: bool) -> String {
+    let others = [
+        (outcome.deleted, "deleted"),
+        (outcome.given.kept, "different and kept"),
+        (outcome.equal, "equal"),
+        (outcome.given.over, "expired"),
+        (outcome.conflicts, "in conflict"),
+    ];
+    let (lead, verb) = match is_dry_run {
+        true => ("nothing was changed; ", "would be "),
+        false => ("", ""),
+    };
+    let (created, replaced) = (outcome.created, outcome.replaced);
+    format!("{lead}{created} keys {verb}created, {replaced} replaced{}", list_counts(&others))
+}
+
+fn list_counts(counts: &[(u64, &str)]) -> String {
+    let counts = counts.iter().filter(|(number, _)| *number > 0);
+    counts.map(|(number, label)| format!(", {number} {label}")).collect()
+}

@@ -1,0 +1,120 @@
+//! Opens the journal that a restore or an export reads, on the nodes or in an archive.
+
+use super::choose::{self, Wish};
+use super::notes;
+use crate::args::{Endpoints, Journal, Source};
+use crate::connect::REQUEST_TIMEOUT;
+use crate::failure::Failure;
+use crate::{archive, output};
+use redoubt_archive::{Archive, ArchiveError, Contents, Span};
+use redoubt_client::{Client, ClientError, Reason};
+use redoubt_dataset::Dataset;
+use redoubt_env::Env;
+use redoubt_shards::split_shard_name;
+use redoubt_types::{ClusterId, JournalName, WallTime};
+
+/// A journal that can be read.
+pub(super) struct Opened {
+    pub(super) client: Client,
+    /// The time at which its archive ends. It is `None` on the nodes.
+    pub(super) end: Option<WallTime>,
+}
+
+/// Opens `source`. If the archive has several clusters and `source` names none, `wish` chooses.
+pub(super) async fn open(env: &Env, source: Source, wish: &Wish) -> Result<Opened, Failure> {
+    let Some(url) = source.archive.clone() else {
+        let client = archive::reader(env, source).await?;
+        refuse_dataset(env, &client).await?;
+        return Ok(Opened { client, end: None });
+    };
+    let (store, journal) = (archive::at(env, &url)?, &source.journal);
+    let cluster = match source.cluster {
+        Some(cluster) => cluster,
+        None => choose_cluster(&store, journal, wish).await?,
+    };
+    let (client, last) = open_archived(env, &store, cluster, journal).await?;
+    if let Wish::At(time) = wish {
+        notes::warn_if_older(last.captured, Some(*time));
+    }
+    let end = Some(last.captured);
+    Ok(Opened { client, end })
+}
+
+async fn choose_cluster(store: &Archive, journal: &JournalName, wish: &Wish) -> Result<ClusterId, Failure> {
+    let mut journals = store.journals().await.map_err(archive::to_failure)?;
+    let is_shard = |name: &JournalName| split_shard_name(name).is_some_and(|(of, _)| of == journal.as_str());
+    let is_dataset = journals.iter().any(|(_, name)| is_shard(name));
+    journals.retain(|(_, name)| name == journal);
+    let all = store.overview_of(journals).await.map_err(archive::to_failure)?;
+    match &choose::among(&all, wish, "--cluster CLUSTER-ID names another")[..] {
+        [only] => Ok(only.last.cluster),
+        [] if is_dataset => Err(dataset_failure(journal)),
+        // The search explains what the place holds instead.
+        [] => Err(match store.find(None, journal).await {
+            Err(error) => archive::to_failure(error),
+            Ok(_) => archive::to_failure(ArchiveError::Nothing(format!("{} for journal {journal}", store.url()))),
+        }),
+        several => Err(Failure::failed(format!(
+            "there are archives of several clusters; choose one with --cluster:\n{}",
+            archive::describe_all(several)
+        ))),
+    }
+}
+
+/// Returns a client of one archived journal, and the header of its newest object.
+pub(super) async fn open_archived(
+    env: &Env,
+    store: &Archive,
+    cluster: ClusterId,
+    journal: &JournalName,
+) -> Result<(Client, Span), Failure> {
+    let archived = store.journal_archive(cluster, journal);
+    let contents = match Contents::list(&archived).await {
+        Ok(contents) => contents,
+        Err(error @ ArchiveError::Nothing(_)) => {
+            let advice = "`redoubt archive list` shows the archived clusters";
+            return Err(Failure::failed(format!("{error}: {advice}")));
+        }
+        Err(error) => return Err(archive::to_failure(error)),
+    };
+    let base = contents.base_after_end(&archived).await;
+    if let Some(base) = base.map_err(archive::to_failure)? {
+        output::note(&format!(
+            "warning: the archived stream of journal {journal} ends at offset {}, before its newest base at {base}. So newer writes \
+             existed, and can't be restored: see `redoubt archive verify`",
+            contents.last.end.at
+        ));
+    }
+    let journal = Journal {
+        endpoints: Endpoints::default(),
+        journal: journal.clone(),
+        cluster: Some(cluster),
+    };
+    let client = archive::client_in(env, store, journal).await;
+    Ok((client.map_err(archive::to_failure)?, contents.last))
+}
+
+/// Refuses the name of a dataset in place of a journal's. The caller's own request reports any other problem.
+async fn refuse_dataset(env: &Env, client: &Client) -> Result<(), Failure> {
+    let name = client.journal();
+    if !name.is_default()
+        && let Err(ClientError::Refused {
+            reason: Reason::UnknownJournal,
+            ..
+        }) = client.describe(REQUEST_TIMEOUT).await
+    {
+        let nodes = client.of_journal(&JournalName::default());
+        let map = Dataset::new(env, &nodes, name.as_str()).map().await;
+        if map.is_ok_and(|map| !map.shards.is_empty()) {
+            return Err(dataset_failure(name));
+        }
+    }
+    Ok(())
+}
+
+fn dataset_failure(name: &JournalName) -> Failure {
+    Failure::failed(format!(
+        "{name} is a sharded dataset, not a journal. Use `redoubt restore --dataset {name}` or `redoubt shards export {name}`, or name \
+         one shard, as in --journal {name}-1"
+    ))
+}

@@ -1,0 +1,108 @@
+//! Makes the RDB of one point of a journal, with a scratch server.
+
+use super::into_live::error::GiveError;
+use super::point::{MomentError, RestorePoint};
+use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
+use crate::scratch::{RdbContent, Scratch, ScratchError, remove_orphans};
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_types::{Offset, WallTime};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A description of the restored RDB.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreReport {
+    /// The offset of its dataset.
+    pub at: Offset,
+    /// The number of transactions before `at`.
+    pub groups: u64,
+    /// The latest capture time of any transaction before `at`. It is `None` if the restored moment is the journal's tail.
+    pub captured: Option<WallTime>,
+    /// The number of keys in all databases, including expired keys.
+    pub keys: u64,
+    /// The size of the RDB.
+    pub bytes: u64,
+    /// The server that wrote it, such as `redis 7.4.1`.
+    pub server: String,
+}
+
+/// Why a restore failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// There is no such moment.
+    #[error(transparent)]
+    Moment(#[from] MomentError),
+    /// The scratch server could not make the RDB.
+    #[error("the scratch server failed: {0}")]
+    Scratch(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The RDB can't be stored at the requested path.
+    #[error("can't write the dataset to {path}: {source}")]
+    Write {
+        /// The requested path.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The target server did not receive the whole dataset.
+    #[error(transparent)]
+    Give(#[from] GiveError),
+}
+
+impl From<ScratchError> for RestoreError {
+    fn from(error: ScratchError) -> Self {
+        RestoreError::Scratch(Box::new(error))
+    }
+}
+
+/// A restored RDB in a scratch server's directory. Dropping it removes the directory.
+pub(super) struct RestoredDataset {
+    pub(super) server: Scratch,
+    pub(super) content: RdbContent,
+    pub(super) report: RestoreReport,
+}
+
+pub(super) async fn make_dataset_at(
+    env: &Env,
+    client: &Client,
+    point: RestorePoint,
+    scratch: &ScratchConfig,
+    progress: &(dyn Fn(String) + Send + Sync),
+) -> Result<RestoredDataset, RestoreError> {
+    let position = point.position;
+    progress(format!("restoring offset {}", position.at));
+    let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await;
+    let journal = journal.map_err(MomentError::from)?;
+    // A restore that was killed may have left its files.
+    remove_orphans(env, &scratch.dir);
+    let (mut server, _) = Scratch::start(env, scratch, &journal).await?;
+    let known = std::future::ready(Ok(position));
+    let saved = server.save_at(client, point.base, position.at, known, progress);
+    let (replid, _) = saved.await?;
+    let content = server.finish(replid, &position, progress).await?;
+    let report = RestoreReport {
+        at: position.at,
+        groups: position.transactions,
+        captured: point.captured,
+        keys: content.summary.keys,
+        bytes: content.summary.bytes,
+        server: content.summary.server.clone().unwrap_or_default(),
+    };
+    Ok(RestoredDataset {
+        server,
+        content,
+        report,
+    })
+}
+
+/// Gives a synced file the name `path`. It uses a hard link, because a rename would replace a file that has appeared there meanwhile.
+pub(super) fn publish(env: &Env, file: &Path, path: &Path) -> Result<(), RestoreError> {
+    let linked = std::fs::hard_link(file, path).and_then(|()| {
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        env.files().sync_dir(dir.unwrap_or(Path::new(".")))
+    });
+    linked.map_err(|source| RestoreError::Write {
+        path: path.to_owned(),
+        source,
+    })
+}

@@ -1,0 +1,203 @@
+//! Tries the target before a dataset is built: its address, its login, the user's rights, and whether its keys allow the restore. No
+//! check changes the target.
+
+use super::compare::rdb_version_of;
+use super::error::GiveError;
+use super::options::{Existing, FIRST_DB, MARKER_KEY, Options, Recipient, Selection};
+use super::outcome::{Outcome, Tally};
+use super::router::{Request, Router};
+use super::session::LiveRestore;
+use crate::config::ScratchConfig;
+use crate::keyspace::keys_by_db;
+use crate::restore::dataset::RestoreError;
+use crate::scratch::{Scratch, ScratchError};
+use redoubt_env::Env;
+use redoubt_env::net::{BoxFuture, Net};
+use redoubt_rdb::{KeyName, Summary, empty_dump};
+use redoubt_resp::info::{parse_info, parse_replication};
+use redoubt_types::ReplId;
+use std::sync::Arc;
+
+/// The code of the error for a command or key that the user may not use.
+const NO_RIGHT: &str = "NOPERM";
+
+impl LiveRestore {
+    /// Connects to the target, and checks it. `list` receives a line for each conflict. In a dry run, and if the keys are named, it
+    /// receives a line for every key.
+    ///
+    /// # Errors
+    /// When the target can't be reached, the login lacks a right, or the target holds keys that the options don't allow.
+    pub fn connect<'a>(
+        env: &'a Env,
+        net: Arc<dyn Net>,
+        to: &'a Recipient,
+        options: Options,
+        list: Box<dyn Fn(String) + Send + Sync>,
+    ) -> BoxFuture<'a, Result<Self, GiveError>> {
+        Box::pin(async move {
+            let selection = Selection {
+                filter: to.filter.clone(),
+                keys: options.keys.clone(),
+            };
+            let tally = Tally {
+                outcome: Outcome::default(),
+                is_dry_run: options.is_dry_run,
+                lists_all: options.is_dry_run || selection.is_by_name(),
+                list,
+            };
+            let mut live = LiveRestore {
+                env: env.clone(),
+                router: Router::connect(env, net, &to.into).await?,
+                existing: to.existing,
+                selection,
+                options,
+                tally,
+            };
+            live.check_rights().await?;
+            live.check_settings_rights().await?;
+            live.check_existing(None).await?;
+            Ok(live)
+        })
+    }
+
+    /// Returns the current and the previous replid of each master. They show which archives are the target's own.
+    ///
+    /// # Errors
+    /// When a master does not answer.
+    pub fn replids(&mut self) -> BoxFuture<'_, Result<Vec<ReplId>, GiveError>> {
+        Box::pin(async move {
+            let mut replids = Vec::new();
+            for (_, answer) in self.router.ask_masters(&[b"INFO", b"replication"]).await? {
+                if let Ok(info) = parse_replication(answer.replies[0].as_bytes().unwrap_or_default()) {
+                    replids.push(info.replid);
+                    replids.extend(info.replid2);
+                }
+            }
+            Ok(replids)
+        })
+    }
+
+    /// Returns the key that the checks use. A user who restores named keys may have no right to any other key.
+    fn probe_key(&self) -> Vec<u8> {
+        let named = self.selection.keys.first().filter(|_| self.selection.is_by_name());
+        named.map_or(MARKER_KEY, Vec::as_slice).to_vec()
+    }
+
+    /// Sends each needed command in a form that changes nothing.
+    async fn check_rights(&mut self) -> Result<(), GiveError> {
+        let (key, writes) = (self.probe_key(), !self.options.is_dry_run);
+        let mut request = Request::about(&key);
+        if self.options.is_merge || !writes {
+            request = request.and(&[b"DUMP", &key]).and(&[b"PEXPIRETIME", &key]);
+        }
+        if writes {
+            request = request.and(&[b"RESTORE", &key, b"0", b"no value"]);
+        }
+        if writes && self.options.is_merge {
+            request = request.and(&[b"WATCH", &key]).and(&[b"MULTI"]).and(&[b"DISCARD"]);
+        }
+        if writes && self.needs_marker() {
+            // The server checks the user's rights first, and then refuses the time to live.
+            request = request.and(&[b"SET", &key, b"", b"PX", b"0"]);
+        }
+        let answer = self.router.send(FIRST_DB, &[request]).await?.remove(0);
+        let mut errors = answer.replies.iter().filter_map(|reply| reply.as_error());
+        match errors.find(|error| error.starts_with(NO_RIGHT)) {
+            Some(error) => Err(self.router.unfit(format!(
+                "the user {} lacks a right: {error}. Name another user in the URL, as in redis://USER@HOST:PORT",
+                self.router.seed().user()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses to mix the dataset `name` with existing keys by accident. While the name is unknown, every unfinished restore passes.
+    pub(super) async fn check_existing(&mut self, name: Option<&str>) -> Result<(), GiveError> {
+        if self.existing != Existing::Refuse || self.options.is_merge {
+            return Ok(());
+        } else if !self.needs_marker() {
+            return self.check_named_keys().await;
+        }
+        let target = self.router.seed().address().to_owned();
+        let request = Request::about(MARKER_KEY).and(&[b"GET", MARKER_KEY]);
+        let marker = self.router.call(FIRST_DB, request, "GET").await?;
+        if let Some(found) = marker.replies[0].as_bytes() {
+            let found = String::from_utf8_lossy(found).into_owned();
+            return match name {
+                Some(name) if name != found => Err(GiveError::Unfinished { target, found }),
+                _ => Ok(()),
+            };
+        }
+        let mut keys = 0;
+        for (_, answer) in self.router.ask_masters(&[b"INFO", b"keyspace"]).await? {
+            if let Some(error) = answer.error() {
+                return Err(self.router.refusal("INFO".to_owned(), error));
+            }
+            let info = parse_info(answer.replies[0].as_bytes().unwrap_or_default());
+            keys += keys_by_db(info).map(|(_, keys)| keys).sum::<u64>();
+        }
+        match keys {
+            0 => Ok(()),
+            _ => Err(GiveError::HasKeys { target, keys }),
+        }
+    }
+
+    /// Looks for the named keys in the selected databases, or else in the first. The restore itself notices a key in another database.
+    async fn check_named_keys(&mut self) -> Result<(), GiveError> {
+        let mut dbs = self.selection.filter.dbs.clone();
+        if dbs.is_empty() {
+            dbs.insert(FIRST_DB);
+        }
+        for db in dbs {
+            for name in self.selection.keys.clone() {
+                let request = Request::about(&name).and(&[b"EXISTS", &name]);
+                if self.router.call(db, request, "EXISTS").await?.replies[0].as_int() != Some(0) {
+                    let key = KeyName::new(db, &name);
+                    return Err(self.router.unfit(format!(
+                        "it holds the key {key}. Pass --replace to overwrite it, or --keep to restore only the missing keys"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the scratch server starts, and that the target reads its values.
+    pub(super) async fn check_scratch(&mut self, config: &ScratchConfig) -> Result<(), RestoreError> {
+        let mut scratch = Scratch::load(&self.env, config, None).await?;
+        let dump = scratch.server.function_dump().await.map_err(ScratchError::from)?;
+        let version = rdb_version_of(&dump).unwrap_or_default();
+        if !self.reads_rdb_version(version).await? {
+            let why = format!(
+                "it can't read what {} writes (RDB version {version}): pass a --redis-server of the same product and version as the target",
+                config.server.display()
+            );
+            return Err(self.router.unfit(why).into());
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the target refuses values of this RDB version (H24). The probe has no value, so it writes nothing.
+    pub(super) async fn reads_rdb_version(&mut self, version: u32) -> Result<bool, GiveError> {
+        // A named key may exist, and the server would then refuse the probe without reading it.
+        let key = [b"{", &self.probe_key()[..], b"}:probe"].concat();
+        let key = if self.selection.is_by_name() { &key[..] } else { MARKER_KEY };
+        let request = Request::about(key).and(&[b"RESTORE", key, b"0", &empty_dump(version)]);
+        let answer = self.router.send(FIRST_DB, &[request]).await?.remove(0);
+        // This error has no code of its own.
+        Ok(!answer.error().is_some_and(|error| error.contains("DUMP payload version")))
+    }
+
+    /// Checks that the target has the wanted databases of a dataset.
+    pub(super) async fn check_databases(&mut self, summary: &Summary) -> Result<(), GiveError> {
+        let mut dbs = Vec::from_iter(summary.keys_by_db.keys().copied());
+        dbs.retain(|db| *db != FIRST_DB && self.selection.filter.has_db(*db) && !self.selection.is_by_name());
+        for db in dbs {
+            let request = Request::about(MARKER_KEY).and(&[b"SELECT", db.to_string().as_bytes()]);
+            let request = request.and(&[b"SELECT", b"0"]);
+            let what = format!("database {db}, which has keys to restore (--only-db 0 leaves them out)");
+            self.router.call(FIRST_DB, request, &what).await?;
+        }
+        Ok(())
+    }
+}

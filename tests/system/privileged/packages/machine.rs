@@ -2,9 +2,10 @@
 //! root, because systemd does.
 
 use redoubt_tests::eventually;
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::rc::Rc;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -12,24 +13,30 @@ use tempfile::TempDir;
 /// How long a system may take to start on a busy machine.
 const BOOT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A script that creates a cgroup and starts the machine in it. $0 is the machine's root directory, and $1 is the cgroup's name.
+/// A script that holds the machine's disk in memory, and starts the machine in a new cgroup for each line of input. It prints `off` when
+/// the machine has ended. The disk is freed at the end of the input. $0 is the system's root directory, $1 is the cgroup's name, and $2 is
+/// the inner script.
 const OUTER_SCRIPT: &str = r#"
 set -e
-mount -t cgroup2 cgroup2 "$0/mnt"
-group=$0/mnt/$1
-mkdir "$group"
-sh -c 'echo $$ > "$1/cgroup.procs"; shift; exec "$@"' sh "$group" \
-    unshare --cgroup --pid --net --uts --ipc --mount --fork --kill-child sh -c "$2" "$0" || true
-find "$group" -depth -type d -exec rmdir {} +
-"#;
-
-/// A script that mounts the usual file systems, uses an overlay of $0 as the root directory, and starts systemd.
-const INNER_SCRIPT: &str = r#"
-set -e
-umount "$0/mnt"
 mount -t tmpfs tmpfs "$0/mnt"
 cd "$0/mnt"
-mkdir -m 755 changes work root
+mkdir -m 755 changes work root groups
+mount -t cgroup2 cgroup2 groups
+while read -r line; do
+    mkdir "groups/$1"
+    sh -c 'echo $$ > "$1/cgroup.procs"; shift; exec "$@"' sh "groups/$1" \
+        unshare --cgroup --pid --net --uts --ipc --mount --fork --kill-child sh -c "$2" "$0" || true
+    find "groups/$1" -depth -type d -exec rmdir {} +
+    echo off
+done
+"#;
+
+/// A script that mounts the usual file systems, and uses an overlay of $0 as the root directory. It then prints its process id as the test
+/// sees it, waits for a line of input, and becomes systemd.
+const INNER_SCRIPT: &str = r#"
+set -e
+read -r pid rest < /proc/self/stat
+umount groups
 mount -t overlay -o "lowerdir=$0,upperdir=changes,workdir=work" overlay root
 cd root
 mount -t proc proc proc
@@ -46,6 +53,9 @@ mount -t tmpfs -o mode=755 tmpfs run
 pivot_root . old
 umount -l old
 rmdir old
+echo $pid
+read -r line
+exec < /dev/null >&2
 exec env -i container=redoubt PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/systemd --log-target=journal --unit=multi-user.target
 "#;
 
@@ -57,7 +67,7 @@ pub(crate) fn find_artifact(name: &str, make_target: &str) -> PathBuf {
 }
 
 /// The files of a clean Debian system. Several machines can share them, because each machine keeps its changes in memory.
-pub(crate) struct System(Rc<TempDir>);
+pub(crate) struct System(Arc<TempDir>);
 
 impl System {
     pub(crate) fn unpack() -> System {
@@ -78,7 +88,7 @@ impl System {
         // The machine shares the host's kernel, so the machine must not change the kernel's settings.
         let sysctl = root.path().join("etc/systemd/system/systemd-sysctl.service");
         std::os::unix::fs::symlink("/dev/null", sysctl).unwrap();
-        System(Rc::new(root))
+        System(Arc::new(root))
     }
 
     /// Returns the path for a file that all machines should have. Write the file before the first machine boots.
@@ -87,61 +97,100 @@ impl System {
     }
 }
 
-/// A running machine. Dropping the handle destroys it.
+/// A machine with its disk. Dropping the handle destroys both.
 pub(crate) struct Machine {
     outer_script: Child,
-    /// The process id of the machine's systemd, as the test sees it.
-    init_pid: u32,
-    _system: Rc<TempDir>,
+    script_output: BufReader<ChildStdout>,
+    /// The process id of the machine's systemd, as the test sees it. It is `None` while the machine is off.
+    init_pid: Option<u32>,
+    _system: Arc<TempDir>,
 }
 
 impl Machine {
-    /// Starts a machine.
-    ///
-    /// # Panics
-    /// Panics if the machine does not start.
+    /// Starts a new machine, and waits until it is up.
     pub(crate) fn boot(system: &System) -> Machine {
-        static BOOTED: AtomicU32 = AtomicU32::new(0);
-        let number = BOOTED.fetch_add(1, Ordering::Relaxed);
-        let cgroup = format!("redoubt-test-{}-{number}", std::process::id());
-        let outside = Command::new("unshare")
-            .args(["--mount", "--propagation", "private", "sh", "-c", OUTER_SCRIPT])
-            .arg(system.0.path())
-            .args([&cgroup, INNER_SCRIPT])
-            .stdin(Stdio::null())
-            .spawn()
-            .unwrap();
-        let mut machine = Machine {
-            outer_script: outside,
-            init_pid: 0,
-            _system: Rc::clone(&system.0),
-        };
-        let end = Instant::now() + BOOT_DEADLINE;
-        while !machine.is_up() {
-            let ended = machine.outer_script.try_wait().unwrap();
-            assert!(
-                ended.is_none() && Instant::now() < end,
-                "the system does not start"
-            );
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let mut machine = Machine::new(system);
+        machine.power_on(|_| {});
+        machine.wait_until_up();
         machine
     }
 
-    fn is_up(&mut self) -> bool {
-        let Some(init_pid) = find_descendant(self.outer_script.id(), "systemd") else {
-            return false;
-        };
-        self.init_pid = init_pid;
-        self.command("systemctl is-system-running")
-            .output()
-            .is_ok_and(|o| o.status.success())
+    /// Returns a machine that is off, and has a clean disk.
+    pub(crate) fn new(system: &System) -> Machine {
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let number = MADE.fetch_add(1, Ordering::Relaxed);
+        let cgroup = format!("redoubt-test-{}-{number}", std::process::id());
+        let mut outer_script = Command::new("unshare")
+            .args(["--mount", "--propagation", "private", "sh", "-c", OUTER_SCRIPT])
+            .arg(system.0.path())
+            .args([&cgroup, INNER_SCRIPT])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        Machine {
+            script_output: BufReader::new(outer_script.stdout.take().unwrap()),
+            outer_script,
+            init_pid: None,
+            _system: Arc::clone(&system.0),
+        }
+    }
+
+    /// Begins to boot. `prepare` runs before systemd does, and can write files and connect a network.
+    pub(crate) fn power_on(&mut self, prepare: impl FnOnce(&Machine)) {
+        assert!(!self.is_on(), "the machine is already on");
+        self.let_script_continue();
+        self.init_pid = self.read_script_line().parse().ok();
+        assert!(self.is_on(), "the system does not start");
+        prepare(self);
+        self.let_script_continue();
+    }
+
+    /// Waits until all units have started.
+    ///
+    /// # Panics
+    /// Panics if a unit fails, or if they take too long.
+    pub(crate) fn wait_until_up(&self) {
+        let end = Instant::now() + BOOT_DEADLINE;
+        while !self.try_run("systemctl is-system-running").0 {
+            assert!(
+                Instant::now() < end,
+                "the system does not start: {}",
+                self.try_run("systemctl --failed; systemctl list-jobs").1
+            );
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Kills all processes at once, if the machine is on. The disk keeps everything that was written, even without a sync.
+    pub(crate) fn power_off(&mut self) {
+        let first = self.init_pid.take();
+        if let Some(first) = first.and_then(|pid| rustix::process::Pid::from_raw(pid as i32)) {
+            // Killing the first process ends all others. The outer script then removes the control group, and prints a line.
+            let _ = rustix::process::kill_process(first, rustix::process::Signal::KILL);
+            self.read_script_line();
+        }
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.init_pid.is_some()
+    }
+
+    fn let_script_continue(&mut self) {
+        writeln!(self.outer_script.stdin.as_mut().unwrap()).unwrap();
+    }
+
+    /// Returns an empty line if the script has ended.
+    fn read_script_line(&mut self) -> String {
+        let mut line = String::new();
+        let _ = self.script_output.read_line(&mut line);
+        line.trim().to_owned()
     }
 
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new("nsenter");
         command
-            .args(["--target", &self.init_pid.to_string(), "--all", "--root", "--wd"])
+            .args(["--target", &self.pid().to_string(), "--all", "--root", "--wd"])
             .args([
                 "env",
                 "-i",
@@ -185,7 +234,7 @@ impl Machine {
 
     /// Returns the id of the machine's first process, which identifies its namespaces.
     pub(crate) fn pid(&self) -> u32 {
-        self.init_pid
+        self.init_pid.expect("the machine is off")
     }
 
     /// Writes a file on the machine.
@@ -195,41 +244,21 @@ impl Machine {
 
     /// Returns the path by which the test reaches a file of the machine.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
-        Path::new(&format!("/proc/{}/root", self.init_pid)).join(path.trim_start_matches('/'))
+        Path::new(&format!("/proc/{}/root", self.pid())).join(path.trim_start_matches('/'))
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if std::thread::panicking() && self.init_pid != 0 {
+        if std::thread::panicking() && self.is_on() {
             eprintln!(
                 "{}",
                 self.try_run("journalctl --no-pager --lines=80 -u 'red*' -u 'run-*'")
                     .1
             );
         }
-        // Killing the first process ends all others. The outer script then removes the control group.
-        if let Some(first) = rustix::process::Pid::from_raw(self.init_pid as i32) {
-            let _ = rustix::process::kill_process(first, rustix::process::Signal::KILL);
-        } else {
-            let _ = self.outer_script.kill();
-        }
+        self.power_off();
+        // `wait` closes the script's input.
         let _ = self.outer_script.wait();
     }
-}
-
-/// Returns the first descendant of the process `parent` that is called `name`.
-fn find_descendant(parent: u32, name: &str) -> Option<u32> {
-    let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()?;
-    children
-        .split_whitespace()
-        .filter_map(|pid| pid.parse().ok())
-        .find_map(|pid: u32| {
-            let called = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-            if called.trim() == name {
-                Some(pid)
-            } else {
-                find_descendant(pid, name)
-            }
-        })
 }

@@ -62,10 +62,30 @@ impl Block {
     /// Returns the block with `example` replaced by `replacement`, as a reader of the manual would fill in a real value.
     pub(crate) fn replace_example(&self, example: &str, replacement: &str) -> Block {
         assert!(self.text.contains(example), "no {example:?} in {}", self.text);
+        self.with_text(self.text.replace(example, replacement))
+    }
+
+    pub(crate) fn with_text(&self, text: String) -> Block {
         Block {
             heading: self.heading.clone(),
-            text: self.text.replace(example, replacement),
+            text,
         }
+    }
+
+    /// Returns where the block runs: the words of its first line between `# On` and any comma.
+    pub(crate) fn place(&self) -> &str {
+        let first = self.text.lines().next().unwrap_or_default();
+        let place = first.trim().strip_prefix("# On ");
+        let place = place.unwrap_or_else(|| panic!("{first:?} names no hosts"));
+        place.split(',').next().unwrap()
+    }
+
+    /// Counts the commands. Each command of a list or a pipeline counts.
+    pub(crate) fn count_commands(&self) -> usize {
+        let text = self.text.replace("\\\n", "").replace("&&", ";");
+        let lines = text.lines().filter(|line| !line.trim().starts_with('#'));
+        let commands = lines.flat_map(|line| line.split([';', '|']));
+        commands.filter(|command| !command.trim().is_empty()).count()
     }
 
     /// Runs the block once, and returns its output. Every command must succeed. Exported variables persist, as in a shell that stays open.
@@ -98,4 +118,10 @@ fn a_command_below_a_new_heading_is_noticed() {
 #[should_panic(expected = "has 2 blocks")]
 fn a_new_block_below_a_known_heading_is_noticed() {
     let [_] = Page::parse("# Old\n```sh\n# On a\ntrue\n```\n```sh\nfalse\n```").take("Old");
+}
+
+#[test]
+fn commands_that_share_a_line_are_all_counted() {
+    let [block] = Page::parse("# Old\n```sh\n# On a\none \\\n  --flag\ntwo && three; four | five\n```").take("Old");
+    assert_eq!((block.place(), block.count_commands()), ("a", 5));
 }

@@ -1,0 +1,161 @@
+//! A reader who follows docs/setup/deploy.md gets a deployment on three hosts, and docs/run/disasters.md brings it back from each disaster.
+//!
+//! The tests take their commands from those pages, and run them under a real systemd. They never retry a command. They take minutes,
+//! because each host is a Debian system that installs the package. So CI runs only the first, and `make three-hosts` runs the others.
+
+mod deployment;
+mod from_sentinel;
+mod recipes;
+mod site;
+mod store;
+
+use crate::privileged::deploy;
+use crate::privileged::packages::machine::find_artifact;
+use crate::privileged::packages::page::Page;
+use deployment::{ARCHIVE_FLAGS, Deployment};
+use recipes::Survivor;
+use redoubt_tests::assert_contains;
+use site::{HOSTS, Naming, Site};
+
+#[tokio::test]
+async fn three_hosts_are_deployed_and_come_back_from_each_disaster() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
+    deployment.connect_an_application();
+    deployment.assert_page_and_metrics_answer();
+    let old_password = deployment.change_the_password().await;
+    recipes::a_key_was_overwritten(&deployment);
+    recipes::the_data_was_flushed(&deployment).await;
+    recipes::one_host_is_lost(&mut deployment, "c.example").await;
+    recipes::two_hosts_are_lost(&mut deployment, Survivor::StandsBy).await;
+    recipes::all_hosts_are_lost(&mut deployment).await;
+    deployment.assert_refused(&old_password);
+}
+
+#[test]
+fn every_command_of_both_pages_has_a_test() {
+    let mut page = Page::read("deploy.md");
+    page.leave_to_other_tests(&deployment::HEADINGS);
+    page.leave_to_other_tests(&deploy::HEADINGS);
+    page.assert_nothing_left();
+    let mut page = recipes::page();
+    page.leave_to_other_tests(&recipes::HEADINGS);
+    page.assert_nothing_left();
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn no_fault_and_no_routine_change_loses_a_write() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
+    deployment.install_again().await;
+    let old_password = deployment.change_the_password().await;
+    for victim in HOSTS {
+        deployment.hand_over_to(victim).await;
+        deployment.site.kill(&[victim]);
+        deployment.wait_for_writes(&deployment.site.running()).await;
+        deployment.assert_refused(&old_password);
+        deployment.site.power_on(&[victim]);
+        deployment.assert_whole().await;
+    }
+    deployment.renew_the_certificates().await;
+
+    deployment.site.kill(&HOSTS);
+    deployment.site.power_on(&HOSTS);
+    deployment.assert_whole().await;
+    deployment.assert_refused(&old_password);
+
+    deployment.hand_over_to("c.example").await;
+    recipes::one_host_is_lost(&mut deployment, "c.example").await;
+    deployment.hand_over_to("c.example").await;
+    deployment.assert_refused(&old_password);
+    recipes::two_hosts_are_lost(&mut deployment, Survivor::Serves).await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn five_hosts_survive_the_loss_of_two() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
+    deployment.add_two_hosts().await;
+    deployment.hand_over_to("a.example").await;
+    deployment.site.lose(&["a.example", "b.example"]);
+    deployment.wait_for_writes(&["c.example"]).await;
+    deployment.assert_nothing_lost();
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn hosts_that_lost_their_data_form_no_cluster_by_themselves() {
+    let mut site = Deployment::as_in_the_manual(Naming::Names).await.site;
+    for name in HOSTS {
+        site.host(name)
+            .run("systemctl stop 'redoubt-*' && rm -r /var/lib/redoubt/*");
+    }
+    site.kill(&HOSTS);
+    // This returns when every unit has started, so a unit that bootstraps would have done so.
+    site.power_on(&HOSTS);
+    for name in HOSTS {
+        let host = site.host(name);
+        host.run("systemctl is-active redoubt-journal");
+        let (is_well, printed) = host.try_run("redoubt health");
+        assert!(!is_well, "{printed}");
+        assert_contains(&printed, &["bootstrap"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn hosts_are_known_by_ipv4_addresses_and_one_gets_another() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Ipv4).await;
+    deployment.connect_an_application();
+    deployment.assert_page_and_metrics_answer();
+    recipes::one_host_is_lost(&mut deployment, "d.example").await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn hosts_are_known_by_ipv6_addresses() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Ipv6).await;
+    deployment.connect_an_application();
+    deployment.assert_page_and_metrics_answer();
+    recipes::one_host_is_lost(&mut deployment, "c.example").await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn valkey_serves_compacts_and_restores() {
+    let site = Site::boot(Naming::Names).await;
+    let valkey = find_artifact("servers/valkey-9.1.2/valkey-server", "versions");
+    for name in HOSTS {
+        std::fs::copy(&valkey, site.host(name).path("/usr/bin/valkey-server")).unwrap();
+    }
+    let flags = format!("{ARCHIVE_FLAGS} --server valkey-server");
+    let deployment = Deployment::install(site, &flags, &HOSTS).await;
+    assert_contains(&deployment.administer("info server"), &["valkey_version:9"]);
+    // The hosts also have Redis 7.0, which can't load this base.
+    deployment.redoubt("compact");
+    recipes::a_key_was_overwritten(&deployment);
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn two_cells_without_an_archive_survive_the_loss_of_one() {
+    let site = Site::boot(Naming::Names).await;
+    let mut deployment = Deployment::install(site, "--no-archive --cells 2", &HOSTS[..2]).await;
+    deployment.assert_page_and_metrics_answer();
+    assert!(!deployment.site.host("c.example").try_run("pgrep redoubt-proxy").0);
+    deployment.hand_over_to("a.example").await;
+    deployment.site.kill(&["a.example"]);
+    deployment.wait_for_writes(&["b.example"]).await;
+    deployment.assert_nothing_lost();
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn the_archive_can_be_a_directory() {
+    let site = Site::boot(Naming::Names).await;
+    // A real deployment mounts one volume on all hosts. Here each has its own directory.
+    let deployment = Deployment::install(site, "--archive /mnt/backups/redis", &HOSTS).await;
+    deployment.wait_until_archived().await;
+    let verify = |name: &&str| deployment.site.host(name).try_run("redoubt archive verify /mnt/backups/redis");
+    let results: Vec<_> = HOSTS.iter().map(verify).collect();
+    assert!(results.iter().any(|(is_whole, _)| *is_whole), "{results:?}");
+}

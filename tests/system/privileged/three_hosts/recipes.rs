@@ -1,0 +1,168 @@
+//! Causes each disaster of docs/run/disasters.md, follows its recipe, and checks that no acknowledged write is lost.
+
+use super::deployment::Deployment;
+use super::site::HOSTS;
+use crate::privileged::packages::page::{Block, Page};
+use redoubt_tests::assert_contains;
+
+const KEY: &str = "A key was overwritten";
+const FLUSH: &str = "The data was flushed";
+const ONE_HOST: &str = "One host is lost";
+const TWO_HOSTS: &str = "Two hosts are lost";
+const ALL_HOSTS: &str = "All hosts are lost";
+pub(super) const HEADINGS: [&str; 5] = [KEY, FLUSH, ONE_HOST, TWO_HOSTS, ALL_HOSTS];
+
+pub(super) fn page() -> Page {
+    Page::read("../run/disasters.md")
+}
+
+/// Puts the transaction before a line of `redoubt tail` into a command of the page.
+fn before_line(restore: &Block, line: &str) -> Block {
+    let txid = line.split_whitespace().next().and_then(|word| word.parse::<u64>().ok());
+    let txid = txid.unwrap_or_else(|| panic!("{line:?} begins with no transaction number"));
+    restore.replace_example("4710", &(txid - 1).to_string())
+}
+
+pub(super) fn a_key_was_overwritten(deployment: &Deployment) {
+    let [find, restore] = page().take(KEY);
+    for write in ["user:42 right", "user:420 older", "user:42 mistake", "user:420 newer"] {
+        assert_eq!(deployment.ask(&format!("set {write}")), "OK");
+    }
+    let history = deployment.site.run_block(&find);
+    assert!(history.contains("right") && !history.contains("user:420"), "{history}");
+    let mistake = history.lines().find(|line| line.contains("mistake"));
+    let restore = before_line(&restore, mistake.expect(&history));
+
+    deployment.site.run_block(&restore.replace_example("--replace", "--replace --dry-run"));
+    assert_eq!(deployment.ask("get user:42"), "mistake");
+    println!("{}", deployment.site.run_block(&restore));
+    assert_eq!(deployment.ask("mget user:42 user:420"), "right\nnewer");
+    deployment.assert_nothing_lost();
+}
+
+pub(super) async fn the_data_was_flushed(deployment: &Deployment) {
+    let [find, restore] = page().take(FLUSH);
+    for command in ["set rewritten old", "flushall", "set rewritten new"] {
+        assert_eq!(deployment.ask(command), "OK");
+    }
+    deployment.wait_for_writes(&deployment.cells).await;
+    let found = deployment.site.run_block(&find);
+    let restore = before_line(&restore, found.lines().last().unwrap());
+    println!("{}", deployment.site.run_block(&restore));
+    assert_eq!(deployment.ask("get rewritten"), "new");
+    deployment.assert_nothing_lost();
+}
+
+/// Loses `c.example`, and replaces it with a clean machine called `successor`.
+pub(super) async fn one_host_is_lost(deployment: &mut Deployment, successor: &'static str) {
+    let [mut plan, install, mut replace] = page().take(ONE_HOST);
+    let commands: usize = [&plan, &install, &replace].map(Block::count_commands).iter().sum();
+    assert!(commands <= 5, "the recipe has {commands} commands");
+    if successor != "c.example" {
+        plan = plan.replace_example("prod", &format!("prod a.example b.example {successor}"));
+        replace = replace.replace_example("c.example:7100", &format!("{successor}:7100"));
+    }
+    deployment.site.lose(&["c.example"]);
+    deployment.wait_for_writes(&["a.example", "b.example"]).await;
+
+    deployment.site.power_on(&[successor]);
+    deployment.site.run_block(&plan);
+    println!("{}", deployment.site.run_block_on(&install, &[successor]));
+    deployment.site.run_block(&replace);
+    deployment.cells = deployment.site.running();
+    deployment.assert_whole().await;
+}
+
+/// What the surviving host's cell does when the others are lost.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Survivor {
+    Serves,
+    StandsBy,
+}
+
+pub(super) async fn two_hosts_are_lost(deployment: &mut Deployment, survivor: Survivor) {
+    let [recover, find, restore, plan, install, add] = page().take(TWO_HOSTS);
+    lose_two_hosts_that_were_ahead(deployment, survivor).await;
+
+    let (site, writer) = (&deployment.site, &deployment.writer);
+    println!("{}", site.run_block(&recover));
+    site.wait_for_output("health", "a cell that serves", |health| health["level"] == "degraded")
+        .await;
+    deployment.wait_for_writes(&["a.example"]).await;
+    let lost = writer.lost(site.admin(), &deployment.any_cell());
+    assert!(!lost.is_empty(), "the recovered journal should lack writes");
+
+    let logged = site.run_block(&find);
+    let file = logged.rsplit("restore --saved ").next().unwrap();
+    let file = file.split_whitespace().next().unwrap();
+    println!("{}", site.run_block(&restore.replace_example("FILE", file)));
+    deployment.assert_nothing_lost();
+
+    deployment.site.power_on(&["b.example", "c.example"]);
+    for block in [&plan, &install, &add] {
+        println!("{}", deployment.site.run_block(block));
+    }
+    deployment.assert_whole().await;
+}
+
+/// Leaves only `a.example`, with acknowledged writes in its server that its node lacks.
+async fn lose_two_hosts_that_were_ahead(deployment: &mut Deployment, survivor: Survivor) {
+    let serves = deployment.site.serving_host().await == "a.example";
+    match survivor {
+        Survivor::Serves if !serves => deployment.hand_over_to("a.example").await,
+        Survivor::StandsBy if serves => deployment.hand_over_to("b.example").await,
+        _ => {}
+    }
+    deployment.site.host("a.example").run("systemctl stop redoubt-journal");
+    deployment.wait_for_writes(&HOSTS).await;
+    if survivor == Survivor::Serves {
+        deployment.site.lose(&["b.example", "c.example"]);
+        return;
+    }
+    // A standby's server gets a write only after it was acknowledged. The page allows the loss of such writes, so leave none on the way.
+    let Deployment { site, writer, .. } = deployment;
+    writer.pause(site.admin());
+    let keys = writer.acknowledged(site.admin());
+    let recent = &keys[keys.len().saturating_sub(100)..];
+    let count = format!(
+        "REDISCLI_AUTH=$(cat /etc/redoubt/secrets/password) redis-cli -p 7201 exists {}",
+        recent.join(" ")
+    );
+    site.host("a.example").wait_for_output(&count, &recent.len().to_string()).await;
+    site.lose(&["b.example", "c.example"]);
+    writer.resume(site.admin());
+}
+
+pub(super) async fn all_hosts_are_lost(deployment: &mut Deployment) {
+    let [plan, install, restore] = page().take(ALL_HOSTS);
+    for change in ["acl setuser reports on '>secret' '~*' +@read", "config set maxmemory 1gb"] {
+        assert_eq!(deployment.administer(change), "OK");
+    }
+    deployment.writer.pause(deployment.site.admin());
+    deployment.wait_until_archived().await;
+    wait_until_settings_are_archived(deployment).await;
+    deployment.site.lose(&HOSTS);
+
+    deployment.site.power_on(&HOSTS);
+    deployment.site.run_block(&plan);
+    deployment.site.run_block(&install);
+    assert_eq!(deployment.administer("dbsize"), "0");
+    let printed = deployment.site.run_block(&restore);
+    println!("{printed}");
+    assert_contains(&printed, &["the state is from", " ago"]);
+
+    deployment.writer.resume(deployment.site.admin());
+    deployment.assert_whole().await;
+    assert_eq!(deployment.administer("auth reports secret"), "OK");
+    assert_eq!(deployment.administer("config get maxmemory"), "maxmemory\n1073741824");
+}
+
+/// A replay uploads the users and parameters apart from the stream.
+async fn wait_until_settings_are_archived(deployment: &Deployment) {
+    let site = &deployment.site;
+    let status = site.wait_for_output("status", "the cluster's id", |status| status["cluster"].is_string());
+    let cluster = status.await["cluster"].as_str().unwrap().to_owned();
+    let export = format!("redoubt settings export --archive s3://backups/redis --cluster {cluster} archived");
+    let line = site.localize(&format!("rm -f archived; {export} >/dev/null && grep -aq maxmemory archived && echo archived"));
+    site.host("a.example").wait_for_output(&line, "archived").await;
+}

@@ -19,9 +19,6 @@ mod ui;
 
 pub(crate) use adopt::*;
 pub(crate) use archive::*;
-pub(crate) use restore::*;
-pub(crate) use setup::*;
-pub(crate) use tail::*;
 pub(crate) use certs::Certs;
 pub(crate) use common::{Endpoints, Journal, Running, Scratch, Source};
 pub(crate) use dev::{DevCommand, Up};
@@ -29,14 +26,18 @@ pub(crate) use health::Health;
 pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;
 pub(crate) use recover::Recover;
+pub(crate) use restore::*;
 pub(crate) use settings::{SettingKind, SettingsCommand};
+pub(crate) use setup::*;
 pub(crate) use shard_data::{ClusterAdoption, DataCommand, DatasetSource, NewDataset};
 pub(crate) use shards::{Consent, DatasetNodes, Moving, Placement, ShardsCommand};
+pub(crate) use tail::*;
 pub(crate) use ui::Ui;
 
 use crate::duration;
 use crate::output::Output;
 use clap::{Parser, Subcommand};
+use common::server;
 use redoubt_client::parse_address;
 use redoubt_security::ClusterTls;
 use redoubt_types::{ClusterId, JournalName};
@@ -236,7 +237,6 @@ pub(crate) struct Events {
 
 #[cfg(test)]
 mod tests {
-    use super::common::server;
     use super::*;
     use clap::CommandFactory;
 

@@ -46,7 +46,11 @@ pub(crate) async fn run(env: &Env, args: Tail) -> Result<(), Failure> {
         Ok((client, journal, from)) if args.keys.is_empty() => {
             print_all(env, &client, (journal.beginning, from), window, args.output).await
         }
-        Ok((client, journal, from)) => History::new(env, &args, window).of_journal(client, &journal, from).await,
+        Ok((client, journal, from)) => {
+            History::new(env, &args, window)
+                .of_journal(client, &journal, from)
+                .await
+        }
         Err(failure) => {
             let shards = dataset_instead(env, &args, failure).await?;
             History::new(env, &args, window).of_dataset(&shards).await

@@ -3,6 +3,7 @@
 use clap::{Parser, value_parser};
 use redoubt_archive::Archive;
 use redoubt_config::{Program, Service, StopSignals, bytes, duration_shown, seconds, size_shown};
+use redoubt_env::net::{host_of, is_loopback};
 use redoubt_env::{Env, raise_open_files};
 use redoubt_journal::base::{CompactionThresholds, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
@@ -12,6 +13,8 @@ use redoubt_metrics::MetricsPort;
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
 use redoubt_types::Zone;
+use std::net::IpAddr;
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -27,6 +30,9 @@ struct Args {
     /// Address for clients and other nodes.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7101")]
     listen: String,
+    /// The address at which clients and other nodes reach this node, if --listen is a wildcard or a router translates it [default: --listen].
+    #[arg(long, value_name = "HOST:PORT", value_parser = advertised)]
+    advertise: Option<String>,
     /// Addresses of the other nodes. Needed only if all of them have moved since this node last ran.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     peers: Vec<String>,
@@ -144,6 +150,20 @@ fn main() -> ExitCode {
     }
 }
 
+/// Parses `--advertise`. A node that advertises loopback would not warn of its open port.
+fn advertised(text: &str) -> Result<String, String> {
+    let port = text
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
+    let host = port.map(|_| host_of(text)).ok_or("write HOST:PORT")?;
+    match is_loopback(host) || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+        true => Err(format!(
+            "other hosts can't reach {host}: name this host, or use only --listen"
+        )),
+        false => Ok(text.to_owned()),
+    }
+}
+
 async fn run(
     args: Args,
     limits: ConnectionLimits,
@@ -180,7 +200,7 @@ async fn run(
     };
     let config = NodeConfig {
         name: args.name,
-        address: args.listen,
+        address: args.advertise.unwrap_or_else(|| args.listen.clone()),
         peers: args.peers,
         metrics: args.metrics.map(|address| MetricsPort {
             address,
@@ -208,6 +228,7 @@ async fn run(
         limits,
     };
     let mut arguments = NodeArguments::new(config);
+    arguments.listen = Some(args.listen);
     arguments.named_editlog_bytes = args.named_editlog_bytes;
     arguments.placement.zone = args.zone;
     arguments.placement.is_off = args.leader_placement == "off";

@@ -63,6 +63,8 @@ pub struct NodeArguments {
     pub named_editlog_bytes: Option<u32>,
     /// The node's zone, and whether the node moves leaders to the serving cell.
     pub placement: Placement,
+    /// The address to listen on, if that is not the address in `config` at which others reach the node.
+    pub listen: Option<String>,
 }
 
 impl NodeArguments {
@@ -72,6 +74,7 @@ impl NodeArguments {
             config,
             named_editlog_bytes: None,
             placement: Placement::default(),
+            listen: None,
         }
     }
 
@@ -112,8 +115,12 @@ async fn run_until(
 ) -> Result<(), NodeError> {
     let named = arguments.named_storage();
     let NodeArguments {
-        config, placement, ..
+        config,
+        placement,
+        listen,
+        ..
     } = arguments;
+    let listen = listen.unwrap_or_else(|| config.address.clone());
     let env = config.tls.reloadable_towards_nodes(&env, &config.ports.reloads);
     let env = env.map_err(NodeError::Tls)?;
     if is_open_to_all(&config) {
@@ -146,7 +153,7 @@ async fn run_until(
         biased; // Check `stop` first, so that a requested stop takes priority over a simultaneous error from `serve`.
         () = stop => Ok(()),
         () = &mut default => Ok(()),
-        served = serve(&host, &mut copies) => served,
+        served = serve(&host, listen, &mut copies) => served,
     };
     host.default.stop();
     tokio::join!(&mut default, copies.stop());
@@ -154,7 +161,7 @@ async fn run_until(
 }
 
 /// Runs all tasks of the process, except the task that runs this node's copy of the journal `default`.
-async fn serve(host: &Arc<Host>, copies: &mut CopyTasks) -> Result<(), NodeError> {
+async fn serve(host: &Arc<Host>, listen: String, copies: &mut CopyTasks) -> Result<(), NodeError> {
     let mut states = host.default.state.subscribe();
     // After the first attempt to open `default`, the directory is known to belong to this node, and no other process holds it.
     host.default.wait_for_first_open().await;
@@ -170,7 +177,7 @@ async fn serve(host: &Arc<Host>, copies: &mut CopyTasks) -> Result<(), NodeError
             drop(states.changed().await);
         }
     }
-    let listener = port::listen(host).await?;
+    let listener = port::listen(host, listen).await?;
     own_certificate::check(host);
     let reporting = async {
         // A rolling restart stops the next node once this node reports that it is ready. So wait for the named journals first.

@@ -51,6 +51,7 @@ mod watched;
 mod compat;
 pub use compat::*;
 pub use error::Error;
+pub use settings::server::command as setting_command;
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -132,7 +132,14 @@ impl Lab {
         let (_, writer_location) = watch::channel(WriterLocation::new(HolderId::new(1).unwrap(), None));
         let limit = ClientLimit::new(settings.clients_max).with_reply_bytes_max(settings.reply_bytes_max);
         let serving_cell = (current_session, writer_location);
-        let serve = accept::serve(listener, serving_cell, options, limit.clone(), env.clone(), draining);
+        let serve = accept::serve(
+            listener,
+            serving_cell,
+            options,
+            limit.clone(),
+            env.clone(),
+            draining,
+        );
         let tasks = vec![env.spawn(serve)];
         let mut lab = Lab {
             drain,

@@ -44,7 +44,9 @@ pub(super) async fn run(env: &Env, client: &Client, running: &Running) -> Result
         Stage::NoDataset => "The journal has no dataset yet.".to_owned(),
         Stage::Copied => "The journal has the dataset, but no proxy has served it yet.".to_owned(),
         Stage::NobodyServes => "The journal has the dataset, but no cell serves now.".to_owned(),
-        Stage::ServesOldServer => format!("The journal has the dataset, and the cell {cell} serves it from {address}."),
+        Stage::ServesOldServer => {
+            format!("The journal has the dataset, and the cell {cell} serves it from {address}.")
+        }
         Stage::ServesAnotherServer => format!("The cell {cell} serves from another server than {address}."),
     });
     output::line(&match (&old.sentinels, &old.failover) {
@@ -52,7 +54,10 @@ pub(super) async fn run(env: &Env, client: &Client, running: &Running) -> Result
         (Some(found), Failover::Impossible) => format!("{}. They can't fail over.", found.describe()),
         (Some(found), Failover::Possible) => format!("{}. They can fail over.", found.describe()),
         (Some(found), Failover::Unknown(why)) => {
-            format!("{}. Can't tell whether they can fail over: {why}", found.describe())
+            format!(
+                "{}. Can't tell whether they can fail over: {why}",
+                found.describe()
+            )
         }
     });
     output::line(match (old.clients.lines.is_empty(), old.clients.knows_proxy) {
@@ -79,7 +84,9 @@ async fn inspect(env: &Env, running: &Running) -> Result<OldServer, Failure> {
     };
     let upstream = server::upstream(env, running, address)?;
     let mut control = server::connect(env, &upstream).await.map_err(failed)?;
-    let info = server::ask_for_text(&mut control, &["INFO"]).await.map_err(failed)?;
+    let info = server::ask_for_text(&mut control, &["INFO"])
+        .await
+        .map_err(failed)?;
     server::refuse_sentinel(address, &info)?;
     // List the clients first, because the search for Sentinels opens another connection.
     let clients = direct_clients::find(env, &mut control).await.map_err(failed)?;
@@ -112,23 +119,29 @@ fn stage_of(journal: &Description, old_server: Option<RunId>) -> Stage {
 /// Returns the next step. It is a failure, unless that step is the handover.
 fn next_step(stage: Stage, old: &OldServer) -> Result<String, Failure> {
     let not_yet = |step: &str| Err(Failure::failed(format!("don't hand over yet. {step}")));
-    let unknown = |step: &str| Err(Failure::unchecked(format!("can't tell whether it is safe to hand over. {step}")));
+    let unknown = |step: &str| {
+        Err(Failure::unchecked(format!(
+            "can't tell whether it is safe to hand over. {step}"
+        )))
+    };
     let commands = old.sentinels.as_ref().map(Sentinels::commands_against_failover);
     let commands = commands.unwrap_or_default();
     match stage {
-        Stage::NoDataset | Stage::Copied if !old.is_master => not_yet("This server is a replica: adopt its master"),
+        Stage::NoDataset | Stage::Copied if !old.is_master => {
+            not_yet("This server is a replica: adopt its master")
+        }
         Stage::NoDataset | Stage::Copied => not_yet("Run this command without --check, or let it finish"),
         Stage::NobodyServes => not_yet("Follow the remedies of `redoubt health`"),
         Stage::ServesAnotherServer => Err(Failure::failed(
             "there is nothing to hand over, and direct writes no longer reach the journal. Move any remaining application at once, and \
              then stop the old Sentinels and servers: see docs/guides/sentinel.md",
         )),
-        _ if old.failover == Failover::Possible => {
-            not_yet(&format!("Stop the Sentinels' failovers, so that there can't be two masters:{commands}"))
-        }
-        _ if !old.clients.knows_proxy => {
-            unknown("Run this command as root on the host of the serving proxy, where it can recognize the proxy's connections")
-        }
+        _ if old.failover == Failover::Possible => not_yet(&format!(
+            "Stop the Sentinels' failovers, so that there can't be two masters:{commands}"
+        )),
+        _ if !old.clients.knows_proxy => unknown(
+            "Run this command as root on the host of the serving proxy, where it can recognize the proxy's connections",
+        ),
         _ if !old.clients.lines.is_empty() => {
             not_yet("Give those clients the addresses of the proxies, or of their Sentinel ports")
         }
@@ -168,8 +181,14 @@ mod tests {
                 sentinels: None,
                 failover,
             };
-            let found = next_step(stage, &old).map_or_else(|failure| failure.exit_code(), |_| ExitCode::SUCCESS);
-            assert_eq!(found, ExitCode::from(code), "{stage:?}, {:?}, {direct}", old.failover);
+            let found =
+                next_step(stage, &old).map_or_else(|failure| failure.exit_code(), |_| ExitCode::SUCCESS);
+            assert_eq!(
+                found,
+                ExitCode::from(code),
+                "{stage:?}, {:?}, {direct}",
+                old.failover
+            );
         }
     }
 }

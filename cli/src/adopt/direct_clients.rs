@@ -33,7 +33,12 @@ pub(super) async fn find(env: &Env, control: &mut Control) -> io::Result<DirectC
     let before = server::ask_for_text(control, &["CLIENT", "LIST"]).await?;
     let sockets = sockets_of_proxies(env);
     let after = server::ask_for_text(control, &["CLIENT", "LIST"]).await?;
-    Ok(select(&before, &after, &sockets, &own_id.unwrap_or_default().to_string()))
+    Ok(select(
+        &before,
+        &after,
+        &sockets,
+        &own_id.unwrap_or_default().to_string(),
+    ))
 }
 
 fn field<'a>(client: &'a str, name: &str) -> &'a str {
@@ -48,7 +53,9 @@ fn select(before: &str, after: &str, proxy_sockets: &BTreeSet<Socket>, own_id: &
         socket.is_some_and(|socket| proxy_sockets.contains(&socket))
     };
     let is_replication = |client: &str| field(client, "flags").contains(['S', 'M']);
-    let capture = after.lines().find(|client| is_replication(client) && is_proxy(client));
+    let capture = after
+        .lines()
+        .find(|client| is_replication(client) && is_proxy(client));
     let proxy_host = capture.map(|client| host_of(field(client, "addr")));
     let earlier = BTreeSet::from_iter(before.lines().map(|client| field(client, "id")));
     let mut groups = BTreeMap::<_, (usize, &str)>::new();
@@ -111,7 +118,11 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let mut bytes = Vec::new();
     for start in (0..ip.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(ip.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+        bytes.extend(
+            u32::from_str_radix(ip.get(start..start + 8)?, 16)
+                .ok()?
+                .to_ne_bytes(),
+        );
     }
     let ip = match <[u8; 4]>::try_from(&bytes[..]) {
         Ok(v4) => IpAddr::from(v4),
@@ -127,7 +138,9 @@ mod tests {
     #[test]
     fn an_application_on_the_proxys_host_is_told_from_the_proxy() {
         let client = |(id, host, flags, name): (u16, u8, &str, &str)| {
-            format!("id={id} addr=10.0.0.{host}:{id} laddr=10.0.0.9:6379 name={name} flags={flags} cmd=get user=app\n")
+            format!(
+                "id={id} addr=10.0.0.{host}:{id} laddr=10.0.0.9:6379 name={name} flags={flags} cmd=get user=app\n"
+            )
         };
         let lasting = [
             (1, 1, "S", ""),
@@ -139,9 +152,15 @@ mod tests {
         ];
         let before = lasting.map(client).concat();
         let after = before.clone() + &[(7, 1, "N", ""), (8, 3, "N", "")].map(client).concat();
-        let socket = |port| (SocketAddr::from(([10, 0, 0, 1], port)), SocketAddr::from(([10, 0, 0, 9], 6379)));
+        let socket = |port| {
+            (
+                SocketAddr::from(([10, 0, 0, 1], port)),
+                SocketAddr::from(([10, 0, 0, 9], 6379)),
+            )
+        };
         let found = select(&before, &after, &[1, 2].map(socket).into(), "4");
-        let lines = [1, 3].map(|host| format!("10.0.0.{host} as user app (connections: 1, last command: get)"));
+        let lines =
+            [1, 3].map(|host| format!("10.0.0.{host} as user app (connections: 1, last command: get)"));
         assert_eq!((found.lines, found.knows_proxy), (lines.to_vec(), true));
         assert!(!select(&before, &after, &BTreeSet::new(), "4").knows_proxy);
     }

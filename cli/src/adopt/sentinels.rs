@@ -54,7 +54,11 @@ pub(super) fn sentinel_id(name: &str) -> Option<&str> {
 
 /// Quotes a word for a shell, if it needs that.
 fn quoted(word: &str) -> String {
-    match !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c)) {
+    match !word.is_empty()
+        && word
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
+    {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     }
@@ -92,9 +96,9 @@ impl Hello {
         };
         match reply.await {
             Ok(master) => judge(&master, heard),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                Failover::Unknown(format!("this command sends no password to {address}, which answers {error}"))
-            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Failover::Unknown(format!(
+                "this command sends no password to {address}, which answers {error}"
+            )),
             Err(error) => Failover::Unknown(format!("{address} does not answer: {error}")),
         }
     }
@@ -135,7 +139,10 @@ impl Sentinels {
         if found.connected.is_empty() && subscribers == 0 {
             return Ok(None);
         }
-        if server::ask(&mut control, &["SUBSCRIBE", HELLO_CHANNEL]).await.is_ok() {
+        if server::ask(&mut control, &["SUBSCRIBE", HELLO_CHANNEL])
+            .await
+            .is_ok()
+        {
             let (conn, input) = control.into_conn()?;
             let mut connection = Connection::new(conn, 1024);
             connection.input = input;
@@ -161,7 +168,9 @@ impl Sentinels {
     /// Returns a sentence that names the Sentinels and their master.
     pub(super) fn describe(&self) -> String {
         if self.announced.is_empty() {
-            return format!("Sentinels manage this server, but nothing could be heard on their channel {HELLO_CHANNEL}");
+            return format!(
+                "Sentinels manage this server, but nothing could be heard on their channel {HELLO_CHANNEL}"
+            );
         }
         let names = BTreeSet::from_iter(self.announced.values().map(|hello| hello.master_name.as_str()));
         let addresses = BTreeSet::from_iter(self.announced.values().map(Hello::address));
@@ -178,18 +187,25 @@ impl Sentinels {
             format!("\n    redis-cli -h {host} -p {port} sentinel set {name} quorum {UNREACHABLE_QUORUM}")
         };
         let known = self.announced.values();
-        let known = known.map(|hello| command(&quoted(&hello.host), &hello.port, &quoted(&hello.master_name)));
-        let others = (!self.has_heard_all()).then(|| command("SENTINEL-HOST", "SENTINEL-PORT", "MASTER-NAME"));
+        let known =
+            known.map(|hello| command(&quoted(&hello.host), &hello.port, &quoted(&hello.master_name)));
+        let others =
+            (!self.has_heard_all()).then(|| command("SENTINEL-HOST", "SENTINEL-PORT", "MASTER-NAME"));
         BTreeSet::from_iter(known).into_iter().chain(others).collect()
     }
 
     /// Asks each Sentinel that has announced itself.
     pub(super) async fn failover(&self, env: &Env, running: &Running) -> Failover {
         let heard = self.announced.len();
-        let questions = self.announced.values().map(|hello| hello.failover(env, running, heard));
+        let questions = self
+            .announced
+            .values()
+            .map(|hello| hello.failover(env, running, heard));
         let mut answers = join_all(questions).await;
         if !self.has_heard_all() {
-            answers.push(Failover::Unknown("not every Sentinel has announced its address".to_owned()));
+            answers.push(Failover::Unknown(
+                "not every Sentinel has announced its address".to_owned(),
+            ));
         }
         if answers.contains(&Failover::Possible) {
             return Failover::Possible;
@@ -214,7 +230,10 @@ mod tests {
         assert_eq!(judged("4", "2", "master", 3), Failover::Impossible);
         assert_eq!(judged("3", "2", "master", 3), Failover::Possible);
         assert_eq!(judged("3", "2", "master", 2), Failover::Possible);
-        assert_eq!(judged("99", "2", "master,failover_in_progress", 3), Failover::Possible);
+        assert_eq!(
+            judged("99", "2", "master,failover_in_progress", 3),
+            Failover::Possible
+        );
         assert!(matches!(judged("99", "2", "master", 2), Failover::Unknown(_)));
     }
 

@@ -108,7 +108,10 @@ mod tests {
                 "{mode}:sentinel\r\nmaster0:name=a,status=ok,address=10.0.0.1:6379,slaves=2\r\nmaster1:name=b,address=h:1\r\n"
             );
             let text = refuse_sentinel("s:1", &info).unwrap_err().to_string();
-            assert!(text.ends_with("`a` is at 10.0.0.1:6379. Its master `b` is at h:1."), "{text}");
+            assert!(
+                text.ends_with("`a` is at 10.0.0.1:6379. Its master `b` is at h:1."),
+                "{text}"
+            );
         }
         assert!(refuse_sentinel("s:1", "redis_mode:standalone\r\n").is_ok());
     }

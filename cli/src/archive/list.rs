@@ -146,7 +146,11 @@ pub(crate) async fn list(env: &Env, args: Archived) -> Result<(), Failure> {
     if args.output == Output::Json {
         return output::print_json(&listed);
     }
-    print(&args.journal, &listed, Duration::from_millis(env.wall().ms().saturating_sub(end.ms())));
+    print(
+        &args.journal,
+        &listed,
+        Duration::from_millis(env.wall().ms().saturating_sub(end.ms())),
+    );
     if !others.is_empty() {
         let others = Vec::from_iter(others).join(", ");
         output::note(&format!("other journals here, for --journal: {others}"));
@@ -168,7 +172,8 @@ fn print_choices(place: &Archive, found: &[Overview], format: Output) -> Result<
     }
     output::line(&describe_all(found));
     if let Some(Overview { last, .. }) = found.iter().max_by_key(|it| it.last.captured) {
-        let journal = output::name_of(&last.journal).map_or(String::new(), |name| format!(" --journal {name}"));
+        let journal =
+            output::name_of(&last.journal).map_or(String::new(), |name| format!(" --journal {name}"));
         output::line(&format!(
             "to see one of them, such as the one with the latest write:\n  redoubt archive list {} --cluster {}{journal}",
             shell_word(place.url().as_bytes()),

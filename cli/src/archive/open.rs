@@ -64,7 +64,9 @@ fn host_variables(
         // The machine's role may be enough, so this is no error.
         Err(e) => {
             let file = file.display();
-            let note = format!("can't read {file}: {e}. If the store needs it, run as root or set the {prefix}* variables");
+            let note = format!(
+                "can't read {file}: {e}. If the store needs it, run as root or set the {prefix}* variables"
+            );
             NOTED.call_once(|| output::note(&note));
             Ok(None)
         }
@@ -94,7 +96,11 @@ pub(crate) async fn client(env: &Env, url: &str, journal: Journal) -> Result<Cli
 }
 
 /// Works like [`client`], in a place that is open already.
-pub(crate) async fn client_in(env: &Env, archive: &Archive, journal: Journal) -> Result<Client, ArchiveError> {
+pub(crate) async fn client_in(
+    env: &Env,
+    archive: &Archive,
+    journal: Journal,
+) -> Result<Client, ArchiveError> {
     let served = serve(env, archive.find(journal.cluster, &journal.journal).await?).await?;
     let endpoints = vec![ENDPOINT.to_owned()].into();
     Ok(crate::connect::client(&served, Journal { endpoints, ..journal }))
@@ -122,14 +128,20 @@ pub(crate) fn to_failure(error: ArchiveError) -> Failure {
 }
 
 /// Works like [`to_failure`]. If the chosen `cluster` has no such archive, the message shows the archives that exist.
-pub(super) async fn with_choices(archive: &Archive, cluster: Option<ClusterId>, error: ArchiveError) -> Failure {
+pub(super) async fn with_choices(
+    archive: &Archive,
+    cluster: Option<ClusterId>,
+    error: ArchiveError,
+) -> Failure {
     if cluster.is_some()
         && matches!(error, ArchiveError::Nothing(_))
         && let Ok(found) = archive.overview().await
         && !found.is_empty()
     {
         let table = describe_all(&found);
-        return Failure::failed(format!("{error}; choose one with --cluster and --journal:\n{table}"));
+        return Failure::failed(format!(
+            "{error}; choose one with --cluster and --journal:\n{table}"
+        ));
     }
     to_failure(error)
 }
@@ -170,6 +182,9 @@ mod tests {
         small_files::replace(&**env.files(), &file, b"A=b\nhunter2\n").unwrap();
         assert_eq!(read("/backup", "HOME").unwrap(), None);
         let error = read("s3://bucket", "HOME").unwrap_err().to_string();
-        assert!(error.starts_with(&format!("{}, line 2: ", file.display())), "{error}");
+        assert!(
+            error.starts_with(&format!("{}, line 2: ", file.display())),
+            "{error}"
+        );
     }
 }

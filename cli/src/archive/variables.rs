@@ -37,7 +37,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<(String, String)>, BadLine> {
             None => return Ok(variables),
             Some('#' | ';') => drop(input.take_while(|c| c != '\n')),
             Some(_) => {
-                let name = input.name().ok_or(bad("write NAME=value, or begin a comment with #"))?;
+                let name = input
+                    .name()
+                    .ok_or(bad("write NAME=value, or begin a comment with #"))?;
                 let value = input.value().ok_or(bad("the value lacks its closing quote"))?;
                 variables.retain(|(earlier, _)| *earlier != name);
                 variables.push((name, value));

@@ -82,7 +82,7 @@ pub(crate) struct Source {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Scratch {
     /// The server program that builds the RDB. It must be the same product as the cluster's servers, and at least as new.
-    #[arg(long, value_name = "PATH", default_value = "redis-server")]
+    #[arg(long, value_name = "PATH", default_value_os_t = server_of_host())]
     pub(crate) redis_server: PathBuf,
     /// A module for that server to load (can be repeated).
     #[arg(long, value_name = "PATH")]
@@ -126,4 +126,9 @@ pub(super) fn offset(text: &str) -> Result<Offset, String> {
     text.parse()
         .map(Offset::new)
         .map_err(|_| format!("{text:?} is not an offset: write a number of bytes"))
+}
+
+/// A command that reads an archive needs no endpoints, so it has not read the host's file.
+fn server_of_host() -> PathBuf {
+    redoubt_config::host_path("redis-server").unwrap_or("redis-server".into())
 }

@@ -33,11 +33,21 @@ enum Found {
 
 /// Fails if any member of the logs `copies` answers, because that member is not lost and may have more data. Otherwise returns a sentence
 /// for each member that may still be running.
-pub(super) async fn refuse_if_member_answers(env: &Env, copies: &[&Survivor]) -> Result<Vec<String>, Failure> {
+pub(super) async fn refuse_if_member_answers(
+    env: &Env,
+    copies: &[&Survivor],
+) -> Result<Vec<String>, Failure> {
     let mut members: Vec<(NodeId, &str, String)> = Vec::new();
     for (id, peer, _) in copies.iter().flat_map(|copy| &copy.members) {
-        if members.iter().all(|(_, address, _)| *address != peer.address.as_str()) {
-            members.push((*id, peer.address.as_str(), format!("{} at {}", peer.name, peer.address)));
+        if members
+            .iter()
+            .all(|(_, address, _)| *address != peer.address.as_str())
+        {
+            members.push((
+                *id,
+                peer.address.as_str(),
+                format!("{} at {}", peer.name, peer.address),
+            ));
         }
     }
     // The command needs no endpoints, so it has not read the host's file.

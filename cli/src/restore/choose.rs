@@ -92,8 +92,14 @@ fn choose(periods: &[Period], wish: &Wish) -> Vec<usize> {
             let covers = |index: &usize| (periods[*index].since..=periods[*index].until).contains(time);
             let covering = Vec::from_iter(era.iter().copied().filter(covers));
             // The shards of a dataset are all needed, even those that were added or removed at another time.
-            let has_one_name = era.iter().all(|index| periods[*index].journal == periods[era[0]].journal);
-            if has_one_name && !covering.is_empty() { covering } else { era }
+            let has_one_name = era
+                .iter()
+                .all(|index| periods[*index].journal == periods[era[0]].journal);
+            if has_one_name && !covering.is_empty() {
+                covering
+            } else {
+                era
+            }
         }
     }
 }
@@ -104,13 +110,22 @@ fn eras(periods: &[Period], mut indexes: Vec<usize>) -> Vec<Vec<usize>> {
     let mut overlapping = Vec::<Vec<usize>>::new();
     for index in indexes {
         match overlapping.last_mut() {
-            Some(run) if run.iter().any(|other| periods[*other].until >= periods[index].since) => run.push(index),
+            Some(run)
+                if run
+                    .iter()
+                    .any(|other| periods[*other].until >= periods[index].since) =>
+            {
+                run.push(index)
+            }
             _ => overlapping.push(vec![index]),
         }
     }
     let mut eras = Vec::<Vec<usize>>::new();
     for run in overlapping {
-        let is_in_run = |earlier: &usize| run.iter().any(|later| periods[*later].journal == periods[*earlier].journal);
+        let is_in_run = |earlier: &usize| {
+            run.iter()
+                .any(|later| periods[*later].journal == periods[*earlier].journal)
+        };
         match eras.last_mut() {
             Some(era) if !era.iter().any(is_in_run) => era.extend(&run),
             _ => eras.push(run.clone()),
@@ -125,12 +140,15 @@ mod tests {
 
     /// Chooses among archives with a name, a start and an end. Those from index `own` on are the target's.
     fn chosen(archives: &[(&str, u64, u64)], own: usize, wish: &Wish) -> Vec<usize> {
-        let periods = archives.iter().enumerate().map(|(index, (name, since, until))| Period {
-            journal: JournalName::parse(name).unwrap(),
-            since: WallTime::from_ms(*since),
-            until: WallTime::from_ms(*until),
-            is_own: index >= own,
-        });
+        let periods = archives
+            .iter()
+            .enumerate()
+            .map(|(index, (name, since, until))| Period {
+                journal: JournalName::parse(name).unwrap(),
+                since: WallTime::from_ms(*since),
+                until: WallTime::from_ms(*until),
+                is_own: index >= own,
+            });
         choose(&Vec::from_iter(periods), wish)
     }
 
@@ -140,7 +158,10 @@ mod tests {
 
     #[test]
     fn the_latest_is_the_last_cluster_besides_the_target() {
-        let (latest, in_turn) = (Wish::Latest(Own::default()), [("a", 10, 20), ("a", 30, 40), ("a", 50, 60)]);
+        let (latest, in_turn) = (
+            Wish::Latest(Own::default()),
+            [("a", 10, 20), ("a", 30, 40), ("a", 50, 60)],
+        );
         assert_eq!(chosen(&in_turn, 3, &latest), [2]);
         assert_eq!(chosen(&in_turn, 2, &latest), [1]);
         assert_eq!(chosen(&in_turn[..1], 0, &latest), [0]);
@@ -153,7 +174,13 @@ mod tests {
     #[test]
     fn a_time_chooses_the_cluster_that_ran_then_or_before() {
         let archives = [("a", 10, 20), ("a", 30, 50), ("a", 40, 60)];
-        for (time, expected) in [(5, vec![0]), (25, vec![0]), (35, vec![1]), (45, vec![1, 2]), (55, vec![2])] {
+        for (time, expected) in [
+            (5, vec![0]),
+            (25, vec![0]),
+            (35, vec![1]),
+            (45, vec![1, 2]),
+            (55, vec![2]),
+        ] {
             assert_eq!(chosen(&archives, 3, &at(time)), expected, "{time}");
         }
     }

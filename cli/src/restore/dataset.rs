@@ -23,7 +23,12 @@ pub(crate) struct Found {
 }
 
 /// Finds the moment, and prints where each slot comes from. `own` describes the dataset that will get the keys.
-pub(crate) async fn find(env: &Env, nodes: &Client, source: &DatasetSource, own: Own) -> Result<Found, Failure> {
+pub(crate) async fn find(
+    env: &Env,
+    nodes: &Client,
+    source: &DatasetSource,
+    own: Own,
+) -> Result<Found, Failure> {
     let (name, mut shards, mut archived) = (source.name.as_str(), Vec::new(), Vec::new());
     let (origin, place) = if let Some(url) = &source.archive {
         let store = archive::at(env, url)?;
@@ -61,7 +66,10 @@ async fn choose_archives(
     let all = store.overview_of(journals).await.map_err(archive::to_failure)?;
     let wish = source.to_time.map_or(Wish::Latest(own), Wish::At);
     let chosen = choose::among(&all, &wish, "--skip CLUSTER-ID leaves one out");
-    Ok(chosen.into_iter().map(|found| (found.last.cluster, found.last.journal)).collect())
+    Ok(chosen
+        .into_iter()
+        .map(|found| (found.last.cluster, found.last.journal))
+        .collect())
 }
 
 /// Prints each part, and refuses a part that is too old. Returns the time of the oldest part.

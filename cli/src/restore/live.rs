@@ -12,7 +12,9 @@ use redoubt_env::files::read_password;
 use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::Moment;
 use redoubt_replay::client_mode::{Endpoint, Filter};
-use redoubt_replay::restore::into_live::{Existing, GiveError, LiveRestore, Options, Outcome, Past, Recipient};
+use redoubt_replay::restore::into_live::{
+    Existing, GiveError, LiveRestore, Options, Outcome, Past, Recipient,
+};
 use redoubt_types::{Db, WallTime};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
@@ -48,7 +50,10 @@ pub(super) async fn run(env: &Env, into: Endpoint, args: Restore) -> Result<(), 
             true => "",
             false => ". To take a saved value, run the command again with --replace and --only-key KEY",
         };
-        failures.push(format!("the {} listed conflicts keep their current values{remedy}", outcome.conflicts));
+        failures.push(format!(
+            "the {} listed conflicts keep their current values{remedy}",
+            outcome.conflicts
+        ));
     }
     match failures.is_empty() {
         true => Ok(()),
@@ -65,10 +70,15 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     if is_newest && args.source.archive.is_some() {
         own.replids = live.replids().await.map_err(target_failure)?;
     }
-    let scratch = config(args.scratch.clone(), args.merge.dir.as_deref().unwrap_or(Path::new(".")));
+    let scratch = config(
+        args.scratch.clone(),
+        args.merge.dir.as_deref().unwrap_or(Path::new(".")),
+    );
     let (progress, is_dry_run) = (output::progress_printer(env), args.merge.dry_run);
     if let Some(saved) = &args.saved {
-        let journal = source::open(env, args.source.clone(), &Wish::Latest(own)).await?.client;
+        let journal = source::open(env, args.source.clone(), &Wish::Latest(own))
+            .await?
+            .client;
         let fork = Some(args.to.moment()).filter(|moment| *moment != Moment::Tail);
         let merged = live.merge(saved, (&journal, fork), &scratch, &progress).await;
         let outcome = merged.map_err(failure)?;
@@ -93,7 +103,9 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     if args.merge.with_settings {
         let verb = if is_dry_run { "would restore" } else { "restored" };
         let (users, parameters) = (outcome.users, outcome.parameters);
-        output::line(&format!("{verb} the settings (users: {users}, parameters: {parameters})"));
+        output::line(&format!(
+            "{verb} the settings (users: {users}, parameters: {parameters})"
+        ));
     } else if args.merge.only_key.is_empty() {
         let remedy = "if the target lacks them, run the command with --with-settings, and with --keep once it holds keys";
         notes::note_left_out_settings(&journals, remedy).await;
@@ -101,7 +113,9 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     let captured = outcome.datasets.iter().filter_map(|report| report.captured).min();
     notes::say_age(env, time.or(captured));
     if args.merge.only_key.is_empty() && outcome.datasets.iter().all(|report| report.keys == 0) {
-        output::note("warning: the source had no keys at that moment: check the moment, --archive and --cluster");
+        output::note(
+            "warning: the source had no keys at that moment: check the moment, --archive and --cluster",
+        );
     }
     Ok(outcome)
 }
@@ -148,7 +162,11 @@ fn target_failure(error: GiveError) -> Failure {
 }
 
 /// Returns the moment, its journals, and its time if only an archive knows that.
-async fn find_past(env: &Env, args: &Restore, own: Own) -> Result<(Past, Vec<Client>, Option<WallTime>), Failure> {
+async fn find_past(
+    env: &Env,
+    args: &Restore,
+    own: Own,
+) -> Result<(Past, Vec<Client>, Option<WallTime>), Failure> {
     let Some(name) = &args.dataset else {
         let opened = source::open(env, args.source.clone(), &Wish::of(args.to, own.replids)).await?;
         let past = Past::of_journal(env, &opened.client, args.to.moment()).await;
@@ -191,10 +209,15 @@ fn describe_changes(outcome: &Outcome, is_dry_run: bool) -> String {
         false => ("", ""),
     };
     let (created, replaced) = (outcome.created, outcome.replaced);
-    format!("{lead}{created} keys {verb}created, {replaced} replaced{}", list_counts(&others))
+    format!(
+        "{lead}{created} keys {verb}created, {replaced} replaced{}",
+        list_counts(&others)
+    )
 }
 
 fn list_counts(counts: &[(u64, &str)]) -> String {
     let counts = counts.iter().filter(|(number, _)| *number > 0);
-    counts.map(|(number, label)| format!(", {number} {label}")).collect()
+    counts
+        .map(|(number, label)| format!(", {number} {label}"))
+        .collect()
 }

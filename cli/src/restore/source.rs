@@ -52,7 +52,10 @@ async fn choose_cluster(store: &Archive, journal: &JournalName, wish: &Wish) -> 
         // The search explains what the place holds instead.
         [] => Err(match store.find(None, journal).await {
             Err(error) => archive::to_failure(error),
-            Ok(_) => archive::to_failure(ArchiveError::Nothing(format!("{} for journal {journal}", store.url()))),
+            Ok(_) => archive::to_failure(ArchiveError::Nothing(format!(
+                "{} for journal {journal}",
+                store.url()
+            ))),
         }),
         several => Err(Failure::failed(format!(
             "there are archives of several clusters; choose one with --cluster:\n{}",

@@ -23,7 +23,9 @@ pub(super) fn check(installed: &Texts, new: &Texts, may_replace: bool) -> Result
         let (old, new, path) = (old.trim(), new.trim(), installed_path(CA));
         let first_certificate = old.split_inclusive("-----END CERTIFICATE-----").next();
         if !new.contains(first_certificate.unwrap_or_default()) {
-            return Err(format!("{path} is another authority, which is never overwritten. {other_deployment}"));
+            return Err(format!(
+                "{path} is another authority, which is never overwritten. {other_deployment}"
+            ));
         }
         if old != new && old.starts_with(new) {
             return Err(format!(
@@ -35,10 +37,14 @@ pub(super) fn check(installed: &Texts, new: &Texts, may_replace: bool) -> Result
         && new.get(PASSWORD) != Some(old)
     {
         let path = installed_path(PASSWORD);
-        return Err(format!("{path} is another password, which is never overwritten. {other_deployment}"));
+        return Err(format!(
+            "{path} is another password, which is never overwritten. {other_deployment}"
+        ));
     }
     let differs = |name: &&String| {
-        let old = installed.get(*name).filter(|old| *name != CONFIG || !is_sample(old));
+        let old = installed
+            .get(*name)
+            .filter(|old| *name != CONFIG || !is_sample(old));
         old.is_some() && old != new.get(*name)
     };
     let differing = Vec::from_iter(new.keys().filter(differs).map(|name| installed_path(name)));

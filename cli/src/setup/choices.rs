@@ -56,7 +56,11 @@ impl Choices {
             choices.hosts = hosts.collect::<Result<_, _>>()?;
         }
         choices.cells = args.cells.or(choices.cells);
-        choices.archive = args.archive.clone().or(choices.archive).filter(|_| !args.no_archive);
+        choices.archive = args
+            .archive
+            .clone()
+            .or(choices.archive)
+            .filter(|_| !args.no_archive);
         choices.server = args.server.clone().unwrap_or(choices.server);
         choices.sentinel_master = args.sentinel_master.clone().unwrap_or(choices.sentinel_master);
         choices.plain = (choices.plain || args.plain) && !args.no_plain;
@@ -73,7 +77,11 @@ impl Choices {
 
     fn check_hosts(&self) -> Result<(), String> {
         let (hosts, count) = (&self.hosts, self.hosts.len());
-        if let Some((_, twice)) = hosts.iter().enumerate().find(|(i, host)| hosts[..*i].contains(*host)) {
+        if let Some((_, twice)) = hosts
+            .iter()
+            .enumerate()
+            .find(|(i, host)| hosts[..*i].contains(*host))
+        {
             return Err(format!("the host {twice} is named twice: name each host once"));
         }
         if !(3..=HOSTS_MAX).contains(&count) || count.is_multiple_of(2) {
@@ -95,7 +103,10 @@ impl Choices {
             return Err("say where the backup goes with --archive URL, or pass --no-archive".to_owned());
         }
         if args.archive_env.is_some() && !self.has_object_store() {
-            return Err("--archive-env needs an object store: add --archive s3://bucket/path, or leave it out".to_owned());
+            return Err(
+                "--archive-env needs an object store: add --archive s3://bucket/path, or leave it out"
+                    .to_owned(),
+            );
         }
         let stores = "s3://bucket/path, gs://bucket/path, az://container/path";
         match (self.archive_directory(), &self.archive) {
@@ -110,7 +121,10 @@ impl Choices {
     fn check_login(&self, args: &Setup, is_first_run: bool) -> Result<(), String> {
         let names_login = args.password_file.is_some() || args.no_password;
         if self.adopt.is_some() && !self.began_with_adoption {
-            return Err("--adopt needs a new deployment with the old master's password: choose another directory".to_owned());
+            return Err(
+                "--adopt needs a new deployment with the old master's password: choose another directory"
+                    .to_owned(),
+            );
         }
         if self.adopt.is_some() && is_first_run && !names_login {
             return Err("--adopt needs the old master's password: add --password-file FILE, or --no-password if it has none".to_owned());
@@ -122,7 +136,10 @@ impl Choices {
             };
         };
         if args.no_password {
-            return Err("this deployment has a password, and a later run can't remove it: leave out --no-password".to_owned());
+            return Err(
+                "this deployment has a password, and a later run can't remove it: leave out --no-password"
+                    .to_owned(),
+            );
         }
         if args.user.as_ref().is_some_and(|other| other != user) {
             return Err(format!(
@@ -130,7 +147,9 @@ impl Choices {
             ));
         }
         if user == APP_USER && self.has_app_user() {
-            return Err(format!("--user {APP_USER} is the applications' user: choose another name"));
+            return Err(format!(
+                "--user {APP_USER} is the applications' user: choose another name"
+            ));
         }
         check_word("--user", user)
     }
@@ -161,7 +180,8 @@ impl Choices {
     /// Returns the archive's path, if the archive is a directory.
     pub(super) fn archive_directory(&self) -> Option<&str> {
         let url = self.archive.as_deref()?;
-        url.strip_prefix("file://").or((!url.contains("://")).then_some(url))
+        url.strip_prefix("file://")
+            .or((!url.contains("://")).then_some(url))
     }
 }
 
@@ -182,7 +202,10 @@ fn check_path(flag: &str, path: &str, alternatives: &str) -> Result<(), String> 
             "{flag} {path:?} can't be used on the hosts: write {alternatives} or an absolute path of letters, digits and /-_.+"
         ));
     }
-    match HIDDEN_DIRECTORIES.iter().find(|hidden| format!("{path}/").starts_with(**hidden)) {
+    match HIDDEN_DIRECTORIES
+        .iter()
+        .find(|hidden| format!("{path}/").starts_with(**hidden))
+    {
         Some(hidden) => Err(format!(
             "{flag} {path} is in {hidden}, which the services can't see: choose a path elsewhere, such as in /opt or /mnt"
         )),

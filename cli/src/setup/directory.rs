@@ -42,7 +42,12 @@ pub(super) fn write(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure>
     let choices = Choices::merge(last.as_ref(), args).map_err(Failure::failed)?;
     let secrets = dir.secrets(&choices, args, last.is_none())?;
     let admin = std::path::absolute(path.join(ADMIN)).map_err(Failure::at("find", path))?;
-    let not_text = || Failure::failed(format!("{} is not UTF-8: choose another directory", admin.display()));
+    let not_text = || {
+        Failure::failed(format!(
+            "{} is not UTF-8: choose another directory",
+            admin.display()
+        ))
+    };
     let admin_text = admin.to_str().ok_or_else(not_text)?;
     match last {
         Some(_) => drop(certs::read(env, &path.join(AUTHORITY))?),
@@ -56,7 +61,10 @@ pub(super) fn write(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure>
     let without_lists = ca.split("-----BEGIN X509 CRL").next().unwrap_or_default();
     files.insert("clients/ca.pem".to_owned(), without_lists.to_owned());
     if choices.has_object_store() {
-        files.insert(VARIABLES.to_owned(), plan::environment_file(&secrets.archive_variables));
+        files.insert(
+            VARIABLES.to_owned(),
+            plan::environment_file(&secrets.archive_variables),
+        );
     }
     if args.renew || !dir.has_certificate(ADMIN) {
         files.extend(sign(env, &authority, ADMIN, Role::Admin, None)?);
@@ -72,7 +80,10 @@ pub(super) fn write(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure>
                 own.extend(sign(env, &authority, folder, role, Some(host))?);
             }
         }
-        if own.iter().any(|(name, text)| dir.read(&format!("{host}/{name}")).as_ref() != Some(text)) {
+        if own
+            .iter()
+            .any(|(name, text)| dir.read(&format!("{host}/{name}")).as_ref() != Some(text))
+        {
             changed.push(host.clone());
         }
         let manifest = Manifest {
@@ -82,7 +93,10 @@ pub(super) fn write(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure>
         };
         own.insert(MANIFEST.to_owned(), to_json(&manifest)?);
         own.extend(sign(env, &authority, BOOTSTRAP, Role::Admin, Some(host))?);
-        files.extend(own.into_iter().map(|(name, text)| (format!("{host}/{name}"), text)));
+        files.extend(
+            own.into_iter()
+                .map(|(name, text)| (format!("{host}/{name}"), text)),
+        );
     }
     dir.store(&files)?;
     dir.remove_unused_secrets(&choices, &files)?;
@@ -111,17 +125,26 @@ impl Directory<'_> {
             )));
         }
         let damaged = |e: serde_json::Error| {
-            Failure::failed(format!("{} is damaged ({e}): restore it from a copy", record.display()))
+            Failure::failed(format!(
+                "{} is damaged ({e}): restore it from a copy",
+                record.display()
+            ))
         };
-        serde_json::from_str(&certs::read(self.env, &record)?).map(Some).map_err(damaged)
+        serde_json::from_str(&certs::read(self.env, &record)?)
+            .map(Some)
+            .map_err(damaged)
     }
 
     fn secrets(&self, choices: &Choices, args: &Setup, is_first_run: bool) -> Result<Secrets, Failure> {
-        let read = |path: &Path| read_password(self.env.files().as_ref(), path).map_err(Failure::at("read", path));
+        let read =
+            |path: &Path| read_password(self.env.files().as_ref(), path).map_err(Failure::at("read", path));
         let keep_or_make = |name: &str, is_needed: bool| match is_first_run {
             _ if !is_needed => Ok(String::new()),
-            true => Ok(String::from_iter(self.env.random_bytes::<24>().map(|byte| format!("{byte:02x}")))),
-            false => read(&self.path.join(name)).map_err(|e| e.with_message(format!("{e}: restore it from a copy"))),
+            true => Ok(String::from_iter(
+                self.env.random_bytes::<24>().map(|byte| format!("{byte:02x}")),
+            )),
+            false => read(&self.path.join(name))
+                .map_err(|e| e.with_message(format!("{e}: restore it from a copy"))),
         };
         let mut password = keep_or_make(PASSWORD, choices.user.is_some())?;
         if let Some(file) = &args.password_file {
@@ -173,7 +196,9 @@ impl Directory<'_> {
     }
 
     fn has_certificate(&self, folder: &str) -> bool {
-        ["cert.pem", "key.pem"].iter().all(|name| self.path.join(folder).join(name).exists())
+        ["cert.pem", "key.pem"]
+            .iter()
+            .all(|name| self.path.join(folder).join(name).exists())
     }
 
     /// Writes the files. Only the owner can read them and enter their folders.
@@ -186,7 +211,9 @@ impl Directory<'_> {
                 files.create_dir(parent).map_err(Failure::at("make", parent))?;
             }
             for folder in parent.ancestors().take(name.split('/').count()) {
-                files.make_private(folder).map_err(Failure::at("protect", folder))?;
+                files
+                    .make_private(folder)
+                    .map_err(Failure::at("protect", folder))?;
             }
             certs::write(&path, text)?;
         }
@@ -212,19 +239,32 @@ fn secret_files(choices: &Choices, secrets: &Secrets) -> Texts {
         (APP_PASSWORD, &secrets.app_password, choices.has_app_user()),
     ];
     let needed = all.into_iter().filter(|(_, _, is_needed)| *is_needed);
-    needed.map(|(name, secret, _)| (name.to_owned(), format!("{secret}\n"))).collect()
+    needed
+        .map(|(name, secret, _)| (name.to_owned(), format!("{secret}\n")))
+        .collect()
 }
 
 /// Returns a new certificate and its key, as files in `folder`. Only the administrator's own certificate has no host.
-fn sign(env: &Env, authority: &Authority, folder: &str, role: Role, host: Option<&Host>) -> Result<Texts, Failure> {
+fn sign(
+    env: &Env,
+    authority: &Authority,
+    folder: &str,
+    role: Role,
+    host: Option<&Host>,
+) -> Result<Texts, Failure> {
     let subject = Subject {
         name: host.map_or(role.to_string(), |host| format!("{role}-{host}")),
         role,
         hosts: Vec::from_iter(host.map(Host::to_string)),
-        days: if folder == BOOTSTRAP { BOOTSTRAP_DAYS } else { CERTIFICATE_DAYS },
+        days: if folder == BOOTSTRAP {
+            BOOTSTRAP_DAYS
+        } else {
+            CERTIFICATE_DAYS
+        },
     };
     let signed = authority.sign(&subject, certs::now(env));
-    let signed = signed.map_err(|e| Failure::failed(format!("can't issue a certificate for {}: {e}", subject.name)))?;
+    let signed = signed
+        .map_err(|e| Failure::failed(format!("can't issue a certificate for {}: {e}", subject.name)))?;
     Ok(Texts::from([
         (format!("{folder}/cert.pem"), signed.cert),
         (format!("{folder}/key.pem"), signed.key),
@@ -233,5 +273,6 @@ fn sign(env: &Env, authority: &Authority, folder: &str, role: Role, host: Option
 
 fn to_json(value: &impl Serialize) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
-    text.map(|text| text + "\n").map_err(|e| Failure::failed(format!("can't store the choices: {e}")))
+    text.map(|text| text + "\n")
+        .map_err(|e| Failure::failed(format!("can't store the choices: {e}")))
 }

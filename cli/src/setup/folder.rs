@@ -55,23 +55,37 @@ impl Folder {
         let incomplete = |e: Failure| e.with_message(format!("{e}: {remedy}"));
         let read = |name: &str| certs::read(env, &path.join(name)).map_err(incomplete);
         let manifest: Manifest = serde_json::from_str(&read(MANIFEST)?).map_err(|e| {
-            Failure::failed(format!("{} describes no host ({e}): {remedy}", path.join(MANIFEST).display()))
+            Failure::failed(format!(
+                "{} describes no host ({e}): {remedy}",
+                path.join(MANIFEST).display()
+            ))
         })?;
         let choices = &manifest.choices;
         let planned = plan::host_files(choices, &Secrets::default(), &manifest.host);
-        let pairs = CERTIFICATES.map(|(folder, _)| [format!("{folder}/cert.pem"), format!("{folder}/key.pem")]);
+        let pairs =
+            CERTIFICATES.map(|(folder, _)| [format!("{folder}/cert.pem"), format!("{folder}/key.pem")]);
         let mut files = Texts::new();
-        for name in planned.into_keys().chain(pairs.into_iter().flatten()).chain([CA.to_owned()]) {
+        for name in planned
+            .into_keys()
+            .chain(pairs.into_iter().flatten())
+            .chain([CA.to_owned()])
+        {
             let text = read(&name)?;
             files.insert(name, text);
         }
-        for name in [PASSWORD, TOKEN].into_iter().filter(|name| files.contains_key(*name)) {
+        for name in [PASSWORD, TOKEN]
+            .into_iter()
+            .filter(|name| files.contains_key(*name))
+        {
             let file = path.join(name);
             let password = read_password(env.files().as_ref(), &file);
             password.map_err(Failure::at("read", &file)).map_err(incomplete)?;
         }
         let store = match choices.archive.as_ref().filter(|_| choices.has_object_store()) {
-            Some(url) => Some(archive::at_with(url, &archive::read_variables(env, &path.join(ARCHIVE_ENV))?)?),
+            Some(url) => Some(archive::at_with(
+                url,
+                &archive::read_variables(env, &path.join(ARCHIVE_ENV))?,
+            )?),
             None => None,
         };
         Ok(Folder {
@@ -99,7 +113,9 @@ impl Folder {
 
     /// Checks that a peer would accept the certificate in `folder` as this host's, with `role`.
     pub(super) async fn check_certificate(&self, env: &Env, folder: &str, role: Role) -> Result<(), Failure> {
-        let checked = env.timeout(HANDSHAKE_DEADLINE, self.shake_hands(env, folder, role)).await;
+        let checked = env
+            .timeout(HANDSHAKE_DEADLINE, self.shake_hands(env, folder, role))
+            .await;
         let flag = if folder == BOOTSTRAP { "" } else { " --renew" };
         checked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|e| {
             Failure::failed(format!(

@@ -17,7 +17,12 @@ pub(super) struct Host(String);
 impl Host {
     /// Parses a name or an address. The error is a sentence for the user.
     pub(super) fn parse(text: &str) -> Result<Host, String> {
-        let refuse = |why: &str| Err::<Host, _>(format!("{:?} can't be a host: {why}", redoubt_security::redact(text)));
+        let refuse = |why: &str| {
+            Err::<Host, _>(format!(
+                "{:?} can't be a host: {why}",
+                redoubt_security::redact(text)
+            ))
+        };
         let unreachable = "other hosts can't reach it; use a name or an address that they can reach";
         let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         if let Ok(ip) = bare.unwrap_or(text).parse::<IpAddr>() {

@@ -48,7 +48,11 @@ pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Dura
         }
     }
     let watch = Watch::new(env, &folder, timeout)?;
-    let before = if is_update { Some(watch.level().await) } else { None };
+    let before = if is_update {
+        Some(watch.level().await)
+    } else {
+        None
+    };
     let started = env.timeout(timeout, apply(&machine, &folder, &installed)).await;
     started.map_err(|_| {
         Failure::unavailable(format!(
@@ -145,7 +149,9 @@ async fn join(
     }
     if let Some((old, first)) = choices.adopt.as_ref().zip(choices.hosts.first()) {
         let command = steps::adopt_command(choices, old);
-        return Ok(format!("The cells wait for the old master's data. Run this on {first}:\n    {command}"));
+        return Ok(format!(
+            "The cells wait for the old master's data. Run this on {first}:\n    {command}"
+        ));
     }
     output::note("  waiting until the deployment is well");
     let reason = match watch.until_well().await? {
@@ -153,7 +159,10 @@ async fn join(
         level => format!("{level}, because there is no password"),
     };
     let archived = choices.archive.as_ref().map_or("", |_| " The archive works.");
-    Ok(format!("The verdict is {reason}.{archived}\n{}", steps::usage(choices, host)))
+    Ok(format!(
+        "The verdict is {reason}.{archived}\n{}",
+        steps::usage(choices, host)
+    ))
 }
 
 fn how_to_join(manifest: &Manifest, old: Option<&str>, has_majority: bool) -> String {

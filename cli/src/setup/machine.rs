@@ -22,30 +22,29 @@ const USER: &str = "redoubt";
 const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const SERVER_MAJOR_MIN: u32 = 7;
 
-/// Returns this machine's addresses at which other hosts reach `host`. The node must listen on one of them, because it has no separate
-/// address to advertise.
+/// Returns the addresses of `host` that belong to this machine. Debian resolves a host's own name to a loopback address, which counts.
 pub(super) async fn own_addresses(env: &Env, host: &Host) -> Result<Vec<IpAddr>, Failure> {
     let remedy = match host.is_name() {
         true => format!(
-            "If this is {host}, make its line in /etc/hosts `ADDRESS {host}`, with this machine's own address in place of any 127.0.1.1 \
-             or public address. Otherwise install this machine's own folder"
+            "Install this machine's own folder. If this is {host}, add the line `127.0.1.1 {host}` to /etc/hosts"
         ),
         false => "Install this machine's own folder. If a router translates that address, give `redoubt setup` private addresses".to_owned(),
     };
     let found = tokio::net::lookup_host(host.at(0)).await;
-    let found = Vec::from_iter(found.map_err(|e| Failure::failed(format!("can't look up {host}: {e}. {remedy}")))?);
+    let found =
+        Vec::from_iter(found.map_err(|e| Failure::failed(format!("can't look up {host}: {e}. {remedy}")))?);
     let mut own = Vec::new();
     for address in &found {
         let ip = address.ip();
         let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-        if !ip.is_loopback() && !is_link_local && env.net().listen(&address.to_string()).await.is_ok() {
+        if !is_link_local && env.net().listen(&address.to_string()).await.is_ok() {
             own.push(ip);
         }
     }
     if own.is_empty() {
         let found = Vec::from_iter(found.iter().map(|address| address.ip().to_string())).join(", ");
         return Err(Failure::failed(format!(
-            "the folder is for {host}, but other hosts can't reach this machine at {found}. {remedy}"
+            "the folder is for {host}, but {found} is not an address of this machine. {remedy}"
         )));
     }
     Ok(own)
@@ -54,7 +53,11 @@ pub(super) async fn own_addresses(env: &Env, host: &Host) -> Result<Vec<IpAddr>,
 /// Prepares a program with the services' environment.
 fn command(program: &str) -> Command {
     let mut command = Command::new(program);
-    command.env_clear().env("PATH", SERVICE_PATH).stdin(Stdio::null()).kill_on_drop(true);
+    command
+        .env_clear()
+        .env("PATH", SERVICE_PATH)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
     command
 }
 
@@ -89,7 +92,9 @@ pub(super) struct Machine<'a> {
 impl<'a> Machine<'a> {
     pub(super) async fn find(env: &'a Env) -> Result<Machine<'a>, Failure> {
         if !rustix::process::geteuid().is_root() {
-            return Err(Failure::failed("--install writes to /etc and starts services: run it as root"));
+            return Err(Failure::failed(
+                "--install writes to /etc and starts services: run it as root",
+            ));
         }
         if !Path::new("/run/systemd/system").is_dir() {
             return Err(Failure::failed(
@@ -102,15 +107,24 @@ impl<'a> Machine<'a> {
             ))
         };
         for unit in Unit::ALL.map(Unit::name).into_iter().chain([TARGET]) {
-            match systemctl("show --property=LoadState --value", &[unit]).await?.as_str() {
+            match systemctl("show --property=LoadState --value", &[unit])
+                .await?
+                .as_str()
+            {
                 "not-found" => return Err(lacks(unit)),
-                "masked" => return Err(Failure::failed(format!("{unit} is masked: run `systemctl unmask {unit}`"))),
+                "masked" => {
+                    return Err(Failure::failed(format!(
+                        "{unit} is masked: run `systemctl unmask {unit}`"
+                    )));
+                }
                 _ => {}
             }
         }
         let id = async |flag: &str| {
             let printed = run(command("id").args([flag, USER])).await.ok();
-            printed.and_then(|id| id.parse::<u32>().ok()).ok_or_else(|| lacks("the user redoubt"))
+            printed
+                .and_then(|id| id.parse::<u32>().ok())
+                .ok_or_else(|| lacks("the user redoubt"))
         };
         let (uid, gid) = (id("-u").await?, id("-g").await?);
         Ok(Machine { env, uid, gid })
@@ -127,7 +141,10 @@ impl<'a> Machine<'a> {
         let mut installed = Texts::new();
         for name in new.keys().map(String::as_str).chain([PASSWORD]) {
             let path = installed_path(name);
-            let text = if_found(small_files::read_text(self.env.files().as_ref(), Path::new(&path)));
+            let text = if_found(small_files::read_text(
+                self.env.files().as_ref(),
+                Path::new(&path),
+            ));
             let text = text.map_err(Failure::at("read", Path::new(&path)))?;
             installed.extend(text.map(|text| (name.to_owned(), text)));
         }
@@ -163,11 +180,16 @@ impl<'a> Machine<'a> {
             "install Redis {SERVER_MAJOR_MIN}.0 or later or Valkey, or name another program with `redoubt setup DIR --server PROGRAM`"
         );
         let printed = run(self.command_as_service(program).arg("--version")).await;
-        let printed = printed.map_err(|e| Failure::failed(format!("the user {USER} can't run {program}: {e}: {remedy}")))?;
-        let version = printed.split_whitespace().find_map(|word| word.strip_prefix("v="));
+        let printed = printed
+            .map_err(|e| Failure::failed(format!("the user {USER} can't run {program}: {e}: {remedy}")))?;
+        let version = printed
+            .split_whitespace()
+            .find_map(|word| word.strip_prefix("v="));
         match version.and_then(|version| version.split('.').next()?.parse::<u32>().ok()) {
             Some(SERVER_MAJOR_MIN..) => Ok(()),
-            _ => Err(Failure::failed(format!("`{program} --version` prints {printed:?}: {remedy}"))),
+            _ => Err(Failure::failed(format!(
+                "`{program} --version` prints {printed:?}: {remedy}"
+            ))),
         }
     }
 
@@ -175,7 +197,10 @@ impl<'a> Machine<'a> {
     pub(super) async fn check_ports(&self, folder: &Folder, installed: &Texts) -> Result<(), Failure> {
         for unit in folder.units() {
             let state = systemctl("show --property=ActiveState --value", &[unit.name()]).await?;
-            let (runs, settings) = (!["inactive", "failed"].contains(&state.as_str()), changes::settings(*unit, installed));
+            let (runs, settings) = (
+                !["inactive", "failed"].contains(&state.as_str()),
+                changes::settings(*unit, installed),
+            );
             for port in unit.ports(&folder.manifest.choices) {
                 if runs && settings.iter().any(|line| line.contains(&port.to_string())) {
                     continue;
@@ -227,10 +252,12 @@ impl<'a> Machine<'a> {
     /// Installs the files. Only root can change them.
     pub(super) fn write(&self, files: &Texts) -> Result<(), Failure> {
         let extra = format!("{ETC}/server.d");
-        self.make_folder(Path::new(&extra)).map_err(Failure::at("make", Path::new(&extra)))?;
+        self.make_folder(Path::new(&extra))
+            .map_err(Failure::at("make", Path::new(&extra)))?;
         for (name, text) in files {
             let path = installed_path(name);
-            self.write_file(name, &path, text).map_err(Failure::at("write", Path::new(&path)))?;
+            self.write_file(name, &path, text)
+                .map_err(Failure::at("write", Path::new(&path)))?;
         }
         Ok(())
     }

@@ -53,7 +53,9 @@ pub(super) fn decide(own: &Host, answers: &[(Host, Option<Answer>)]) -> Membersh
         return Membership::Unknown;
     };
     let hosts_where = |matches: &dyn Fn(&Host, Option<&Answer>) -> bool| {
-        let found = answers.iter().filter(|(host, answer)| matches(host, answer.as_ref()));
+        let found = answers
+            .iter()
+            .filter(|(host, answer)| matches(host, answer.as_ref()));
         Vec::from_iter(found.map(|(host, _)| host.clone()))
     };
     let bootstrap = match hosts_where(&|_, answer| answer.is_none()) {
@@ -68,7 +70,10 @@ pub(super) fn decide(own: &Host, answers: &[(Host, Option<Answer>)]) -> Membersh
         return Membership::Divided;
     }
     let informed = answered().max_by_key(|answer| (answer.is_leader, answer.members.len()));
-    let Some(members) = informed.map(|answer| &answer.members).filter(|members| !members.is_empty()) else {
+    let Some(members) = informed
+        .map(|answer| &answer.members)
+        .filter(|members| !members.is_empty())
+    else {
         return Membership::Unknown;
     };
     let is_member = |answer: &Answer| members.iter().any(|member| member.node == answer.node);
@@ -85,7 +90,10 @@ pub(super) fn decide(own: &Host, answers: &[(Host, Option<Answer>)]) -> Membersh
     let mut gone = Vec::from_iter(members.iter().map(|member| member.name.clone()));
     gone.retain(|name| answers.iter().all(|(host, _)| host.as_str() != name));
     gone.sort();
-    let old = match hosts_where(&|host, _| !is_known(host)).iter().position(|host| host == own) {
+    let old = match hosts_where(&|host, _| !is_known(host))
+        .iter()
+        .position(|host| host == own)
+    {
         Some(index) => gone.get(index).cloned(),
         None => Some(own.to_string()),
     };

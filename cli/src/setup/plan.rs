@@ -86,7 +86,11 @@ impl Unit {
             Unit::Proxy => {
                 let mut ports = vec![TLS.clients, TLS.reads, TLS.sentinel, PLAIN.clients];
                 ports.extend([PEER_PORT, PROXY_METRICS_PORT]);
-                ports.extend([PLAIN.reads, PLAIN.sentinel].into_iter().filter(|_| choices.plain));
+                ports.extend(
+                    [PLAIN.reads, PLAIN.sentinel]
+                        .into_iter()
+                        .filter(|_| choices.plain),
+                );
                 ports
             }
         }
@@ -126,7 +130,10 @@ pub(super) fn host_files(choices: &Choices, secrets: &Secrets, host: &Host) -> T
         files.insert(PASSWORD.to_owned(), format!("{}\n", secrets.password));
     }
     if choices.has_object_store() {
-        files.insert(ARCHIVE_ENV.to_owned(), environment_file(&secrets.archive_variables));
+        files.insert(
+            ARCHIVE_ENV.to_owned(),
+            environment_file(&secrets.archive_variables),
+        );
     }
     if units.contains(&Unit::Server) {
         let command = format!("{} {ETC}/{SERVER_CONFIG}", choices.server);
@@ -137,7 +144,10 @@ pub(super) fn host_files(choices: &Choices, secrets: &Secrets, host: &Host) -> T
         files.extend([
             (SERVER_CONFIG.to_owned(), server_config(choices, secrets)),
             (drop_in(Unit::Server.name()), command_drop_in(&command)),
-            (drop_in(Unit::Replay.name()), format!("{HEADER}{}", access.unwrap_or_default())),
+            (
+                drop_in(Unit::Replay.name()),
+                format!("{HEADER}{}", access.unwrap_or_default()),
+            ),
         ]);
     }
     files
@@ -145,7 +155,10 @@ pub(super) fn host_files(choices: &Choices, secrets: &Secrets, host: &Host) -> T
 
 /// Returns the files for the administrator, the applications and Prometheus. `admin` is the absolute path of the administrator's folder.
 pub(super) fn other_files(choices: &Choices, admin: &str) -> Texts {
-    let mut config = format!("{HEADER}{}", shared_keys(choices, &format!("{admin}/ca.pem"), admin));
+    let mut config = format!(
+        "{HEADER}{}",
+        shared_keys(choices, &format!("{admin}/ca.pem"), admin)
+    );
     // A path is valid only on the hosts.
     if !choices.server.starts_with('/') {
         config += &key("redis-server", &choices.server);
@@ -169,7 +182,10 @@ fn certificate_keys(prefix: &str, dir: &str) -> String {
 
 fn shared_keys(choices: &Choices, ca: &str, certificate_dir: &str) -> String {
     let endpoints = serde_json::Value::from(endpoints(choices));
-    let (ca, certificate) = (key("cluster-ca", ca), certificate_keys("cluster", certificate_dir));
+    let (ca, certificate) = (
+        key("cluster-ca", ca),
+        certificate_keys("cluster", certificate_dir),
+    );
     format!("endpoints = {endpoints}\n{ca}{certificate}")
 }
 
@@ -204,8 +220,8 @@ fn config(choices: &Choices, host: &Host) -> String {
         "\n[node]\n".to_owned(),
         key("name", host.as_str()),
         key("zone", &host.zone()),
-        // The other nodes learn the node's address from this key, so it can't be a wildcard.
-        key("listen", &host.at(NODE_PORT)),
+        key("listen", &wildcard(host, NODE_PORT)),
+        key("advertise", &host.at(NODE_PORT)),
         key("metrics", &wildcard(host, NODE_METRICS_PORT)),
         key("dir", "/var/lib/redoubt/journal"),
         certificate_keys("cluster", &format!("{ETC}/tls/node")),
@@ -217,11 +233,21 @@ fn config(choices: &Choices, host: &Host) -> String {
     parts.concat()
 }
 
+/// Returns the running master that the proxy of `host` uses instead of its own server.
+fn old_master(choices: &Choices, host: &Host) -> Option<String> {
+    choices
+        .adopt
+        .clone()
+        .filter(|_| choices.hosts.first() == Some(host))
+}
+
 fn replay_table(choices: &Choices, host: &Host) -> Vec<String> {
+    // After the handover, the old master follows this replay from its own host.
+    let listen = old_master(choices, host).map_or(loopback(REPLAY_PORT), |_| wildcard(host, REPLAY_PORT));
     let mut table = vec![
         "\n[replay]\n".to_owned(),
         key("name", &format!("replay-{host}")),
-        key("listen", &loopback(REPLAY_PORT)),
+        key("listen", &listen),
         key("metrics", &wildcard(host, REPLAY_METRICS_PORT)),
     ];
     if choices.user.is_some() {
@@ -230,14 +256,22 @@ fn replay_table(choices: &Choices, host: &Host) -> Vec<String> {
     }
     table.extend(choices.own_user().map(|user| key("replica-user", user)));
     if let Some(url) = &choices.archive {
-        table.extend([key("archive", url), key("archive-every", "5s"), key("archive-keep", "30d")]);
+        table.extend([
+            key("archive", url),
+            key("archive-every", "5s"),
+            key("archive-keep", "30d"),
+        ]);
     }
     table
 }
 
 fn proxy_table(choices: &Choices, host: &Host) -> Vec<String> {
     let port = |name: &str, port: u16| key(name, &wildcard(host, port));
-    let old_master = choices.adopt.clone().filter(|_| choices.hosts.first() == Some(host));
+    let (upstream, replay) = match old_master(choices, host) {
+        // The replay's address goes into REPLICAOF, which takes no brackets.
+        Some(old) => (old, format!("{host}:{REPLAY_PORT}")),
+        None => (loopback(SERVER_PORT), loopback(REPLAY_PORT)),
+    };
     // Plain Sentinel clients get this address as the master's. TLS clients get its host, with the TLS port.
     let advertised = if choices.plain { PLAIN.clients } else { TLS.clients };
     let mut table = vec![
@@ -245,8 +279,8 @@ fn proxy_table(choices: &Choices, host: &Host) -> Vec<String> {
         key("name", host.as_str()),
         key("zone", &host.zone()),
         key("advertise", &host.at(advertised)),
-        key("upstream", &old_master.unwrap_or_else(|| loopback(SERVER_PORT))),
-        key("replay", &loopback(REPLAY_PORT)),
+        key("upstream", &upstream),
+        key("replay", &replay),
         port("peer-listen", PEER_PORT),
         port("metrics", PROXY_METRICS_PORT),
         key("sentinel-master", &choices.sentinel_master),

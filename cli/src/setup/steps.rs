@@ -14,7 +14,12 @@ pub(super) fn member_command(admin_config: &str, old: Option<&str>, new: &Host) 
 }
 
 /// Says what the directory holds and what comes next. `changed` has the hosts whose installed files this run has changed.
-pub(super) fn after_writing(path: &Path, last: Option<&Choices>, choices: &Choices, changed: &[Host]) -> String {
+pub(super) fn after_writing(
+    path: &Path,
+    last: Option<&Choices>,
+    choices: &Choices,
+    changed: &[Host],
+) -> String {
     let dir = path.to_string_lossy();
     let dir = dir.trim_end_matches('/');
     let mut text = format!(
@@ -38,7 +43,10 @@ pub(super) fn after_writing(path: &Path, last: Option<&Choices>, choices: &Choic
         None => first_steps(dir, choices),
         Some(last) => later_steps(dir, last, choices, changed),
     };
-    let numbered = steps.iter().zip(1..).map(|(step, number): (&String, u32)| format!("\n{number}. {step}\n"));
+    let numbered = steps
+        .iter()
+        .zip(1..)
+        .map(|(step, number): (&String, u32)| format!("\n{number}. {step}\n"));
     (text + &String::from_iter(numbered)).trim_end().to_owned()
 }
 
@@ -51,8 +59,15 @@ fn step(sentence: &str, commands: impl IntoIterator<Item = String>) -> String {
     format!("{sentence}{}", String::from_iter(commands))
 }
 
-fn install_step<'a>(sentence: &str, dir: &str, hosts: impl IntoIterator<Item = &'a Host>, flag: &str) -> String {
-    let command = |host: &Host| format!("redoubt setup --install {host}{flag}    # on {host}, with a copy of {dir}/{host}");
+fn install_step<'a>(
+    sentence: &str,
+    dir: &str,
+    hosts: impl IntoIterator<Item = &'a Host>,
+    flag: &str,
+) -> String {
+    let command = |host: &Host| {
+        format!("redoubt setup --install {host}{flag}    # on {host}, with a copy of {dir}/{host}")
+    };
     step(sentence, hosts.into_iter().map(command))
 }
 
@@ -64,10 +79,16 @@ fn preparation(choices: &Choices) -> String {
 }
 
 fn first_steps(dir: &str, choices: &Choices) -> Vec<String> {
-    let sentence = "Copy each folder to its host, and run this as root, in any order. The last host forms the cluster:";
+    let sentence =
+        "Copy each folder to its host, and run this as root, in any order. The last host forms the cluster:";
     let last = match (&choices.adopt, choices.hosts.first()) {
-        (Some(old), Some(first)) => step(&format!("Adopt the old master, on {first}:"), [adopt_command(choices, old)]),
-        _ => format!("Give applications the files in {dir}/clients, and add {dir}/prometheus.yaml to your monitoring."),
+        (Some(old), Some(first)) => step(
+            &format!("Adopt the old master, on {first}:"),
+            [adopt_command(choices, old)],
+        ),
+        _ => format!(
+            "Give applications the files in {dir}/clients, and add {dir}/prometheus.yaml to your monitoring."
+        ),
     };
     vec![
         format!("On each host, {}.", preparation(choices)),
@@ -84,24 +105,37 @@ fn later_steps(dir: &str, last: &Choices, choices: &Choices, changed: &[Host]) -
     let config = format!("{dir}/admin/{CONFIG}");
     let mut steps = Vec::new();
     if !added.is_empty() {
-        let sentence = format!("On each new host, {}. Copy its folder there, and run as root:", preparation(choices));
+        let sentence = format!(
+            "On each new host, {}. Copy its folder there, and run as root:",
+            preparation(choices)
+        );
         steps.push(install_step(&sentence, dir, added.iter().copied(), ""));
     }
     if !added.is_empty() || !removed.is_empty() {
         let old = |index: usize| removed.get(index).map(|host| host.as_str());
-        let joins = added.iter().enumerate().map(|(index, new)| member_command(&config, old(index), new));
+        let joins = added
+            .iter()
+            .enumerate()
+            .map(|(index, new)| member_command(&config, old(index), new));
         let leaves = removed.iter().skip(added.len());
-        let leaves = leaves.map(|host| format!("redoubt --config {} member remove {host}", shell_word(&config)));
-        steps.push(step("Change the members, from this machine:", joins.chain(leaves)));
+        let leaves =
+            leaves.map(|host| format!("redoubt --config {} member remove {host}", shell_word(&config)));
+        steps.push(step(
+            "Change the members, from this machine:",
+            joins.chain(leaves),
+        ));
     }
     steps.extend(removed.iter().map(|host| removal_step(dir, host)));
     let updated = Vec::from_iter(changed.iter().filter(|host| !added.contains(host)));
     if !updated.is_empty() {
-        let sentence = "Copy each changed folder to its host, and run this as root, on one host after the other:";
+        let sentence =
+            "Copy each changed folder to its host, and run this as root, on one host after the other:";
         steps.push(install_step(sentence, dir, updated, " --replace"));
     }
     if last.cells() != choices.cells() {
-        steps.push(format!("Give applications the new {dir}/clients/addresses, and monitoring the new {dir}/prometheus.yaml."));
+        steps.push(format!(
+            "Give applications the new {dir}/clients/addresses, and monitoring the new {dir}/prometheus.yaml."
+        ));
     }
     if steps.is_empty() {
         let sentence = "No setting has changed. To install a host again, copy its folder there, and run this as root. Add --replace \
@@ -113,33 +147,63 @@ fn later_steps(dir: &str, last: &Choices, choices: &Choices, changed: &[Host]) -
 
 fn removal_step(dir: &str, host: &Host) -> String {
     let folders = CERTIFICATES.iter().map(|(folder, _)| *folder).chain([BOOTSTRAP]);
-    let flags = folders.map(|folder| format!(" --revoke {}", shell_word(&format!("{dir}/{host}/{folder}/cert.pem"))));
+    let flags = folders.map(|folder| {
+        format!(
+            " --revoke {}",
+            shell_word(&format!("{dir}/{host}/{folder}/cert.pem"))
+        )
+    });
     let sentence = format!(
         "If {host} still runs, run `systemctl disable --now redoubt.target` there. If others may read its disk, revoke its certificates \
          before you delete {dir}/{host}:"
     );
-    let revoke = format!("redoubt certs {}{}", shell_word(&format!("{dir}/admin")), String::from_iter(flags));
+    let revoke = format!(
+        "redoubt certs {}{}",
+        shell_word(&format!("{dir}/admin")),
+        String::from_iter(flags)
+    );
     step(&sentence, [revoke, format!("redoubt setup {}", shell_word(dir))])
 }
 
 /// Returns the flag that names the user with which Redoubt logs in, unless that is `default`.
 fn user_flag(choices: &Choices) -> String {
-    let flag = choices.own_user().map(|user| format!(" --user {}", shell_word(user)));
+    let flag = choices
+        .own_user()
+        .map(|user| format!(" --user {}", shell_word(user)));
     flag.unwrap_or_default()
 }
 
 /// Returns the command with which root adopts the master `old`, on the first host.
 pub(super) fn adopt_command(choices: &Choices, old: &str) -> String {
-    let password = choices.user.as_ref().map(|_| format!(" --password-file {ETC}/{PASSWORD}"));
-    format!("redoubt adopt {}{}{}", shell_word(old), password.unwrap_or_default(), user_flag(choices))
+    let password = choices
+        .user
+        .as_ref()
+        .map(|_| format!(" --password-file {ETC}/{PASSWORD}"));
+    format!(
+        "redoubt adopt {}{}{}",
+        shell_word(old),
+        password.unwrap_or_default(),
+        user_flag(choices)
+    )
 }
 
 /// Says how root on `host` uses the running deployment.
 pub(super) fn usage(choices: &Choices, host: &Host) -> String {
     let cells = choices.cells();
-    let cell = cells.iter().find(|cell| *cell == host).or(cells.first()).unwrap_or(host);
-    let program = if choices.server.ends_with("valkey-server") { "valkey-cli" } else { "redis-cli" };
-    let login = choices.user.as_ref().map(|_| format!("REDISCLI_AUTH=\"$(cat {ETC}/{PASSWORD})\" "));
+    let cell = cells
+        .iter()
+        .find(|cell| *cell == host)
+        .or(cells.first())
+        .unwrap_or(host);
+    let program = if choices.server.ends_with("valkey-server") {
+        "valkey-cli"
+    } else {
+        "redis-cli"
+    };
+    let login = choices
+        .user
+        .as_ref()
+        .map(|_| format!("REDISCLI_AUTH=\"$(cat {ETC}/{PASSWORD})\" "));
     format!(
         "Try it:\n    {}{program} --tls --cacert {ETC}/{CA} -h {cell} -p {}{} ping\n\
          The page is at http://{}/, and asks for the token in {ETC}/{TOKEN}.",

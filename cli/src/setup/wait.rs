@@ -53,17 +53,28 @@ impl<'a> Watch<'a> {
         let ask = async || {
             let responses = self.responses().await;
             let answer = |host: &Host| {
-                let response = responses.iter().find(|(endpoint, _)| *endpoint == host.at(NODE_PORT));
-                (host.clone(), response.and_then(|(_, status)| status.as_ref().ok()).map(Answer::from))
+                let response = responses
+                    .iter()
+                    .find(|(endpoint, _)| *endpoint == host.at(NODE_PORT));
+                (
+                    host.clone(),
+                    response
+                        .and_then(|(_, status)| status.as_ref().ok())
+                        .map(Answer::from),
+                )
             };
-            let errors = responses.iter().filter_map(|(at, status)| Some((at, status.as_ref().err()?)));
-            let causes = String::from_iter(errors.map(|(at, error)| format!("\n  {at}: {}", cause_of(error))));
+            let errors = responses
+                .iter()
+                .filter_map(|(at, status)| Some((at, status.as_ref().err()?)));
+            let causes =
+                String::from_iter(errors.map(|(at, error)| format!("\n  {at}: {}", cause_of(error))));
             match membership::decide(self.host, &Vec::from_iter(self.choices.hosts.iter().map(answer))) {
                 Membership::Unknown => Err(format!("{causes}\n  Read `journalctl --unit redoubt-journal`.")),
                 known => Ok((known, causes)),
             }
         };
-        self.repeat("this host's node does not know its cluster", ask).await
+        self.repeat("this host's node does not know its cluster", ask)
+            .await
     }
 
     /// Returns the present level of the verdict.
@@ -83,14 +94,17 @@ impl<'a> Watch<'a> {
                 return Err(describe(&survey));
             }
             let (name, responses) = (JournalName::default(), self.responses().await);
-            let is_archived = archived_end(&Facts::new(&name, &responses, &[])).is_some_and(|end| end.get() > 0);
+            let is_archived =
+                archived_end(&Facts::new(&name, &responses, &[])).is_some_and(|end| end.get() > 0);
             // A new leader gets the verdict `well` before it has heard from all cells.
             if leader(&responses).is_none_or(|leader| leader.cells.len() < self.choices.cells().len()) {
                 return Err("\n  Not every cell has reported yet.".to_owned());
             }
             match self.choices.archive.is_none() || is_archived {
                 true => Ok(survey.level),
-                false => Err("\n  The archive has no object yet. Read `journalctl --unit redoubt-replay`.".to_owned()),
+                false => Err(
+                    "\n  The archive has no object yet. Read `journalctl --unit redoubt-replay`.".to_owned(),
+                ),
             }
         };
         self.repeat("the deployment is not well", ask).await
@@ -107,7 +121,11 @@ impl<'a> Watch<'a> {
             match survey.level <= before && (is_back || before == Level::Down) {
                 true => Ok(survey.level),
                 false if is_back => Err(describe(&survey)),
-                false => Err(format!("\n  The node or the cell of {} has not caught up.{}", self.host, describe(&survey))),
+                false => Err(format!(
+                    "\n  The node or the cell of {} has not caught up.{}",
+                    self.host,
+                    describe(&survey)
+                )),
             }
         };
         self.repeat("the deployment is not as well as before", ask).await
@@ -119,7 +137,10 @@ impl<'a> Watch<'a> {
         let mut standings = leader.standings.iter();
         let follows = standings.any(|it| it.member.name == name && it.follows() == Follows::Level);
         // During a move, a cell may have to wait for the adoption.
-        let mut reports = leader.cells.iter().filter(|(cell, age)| cell.name == name && *age < elapsed);
+        let mut reports = leader
+            .cells
+            .iter()
+            .filter(|(cell, age)| cell.name == name && *age < elapsed);
         let is_fit = reports.any(|(cell, _)| cell.unfit.is_empty() || self.choices.adopt.is_some());
         follows && (is_fit || !self.choices.cells().contains(self.host))
     }

@@ -59,11 +59,18 @@ impl<'a> History<'a> {
     }
 
     /// Prints the history in one journal, from the offset `from` on.
-    pub(super) async fn of_journal(self, client: Client, journal: &Description, from: Offset) -> Result<(), Failure> {
+    pub(super) async fn of_journal(
+        self,
+        client: Client,
+        journal: &Description,
+        from: Offset,
+    ) -> Result<(), Failure> {
         let reader = Reader::open(self.env, client, (journal, from), self.window, self.scanner()).await?;
         let name = &reader.origin.journal;
         if let Some((dataset, _)) = split_shard_name(name).filter(|_| reader.origin.is_shard) {
-            output::note(&format!("# {name} is one shard: --dataset {dataset} follows a key through all shards"));
+            output::note(&format!(
+                "# {name} is one shard: --dataset {dataset} follows a key through all shards"
+            ));
         }
         self.print(vec![reader], None).await
     }
@@ -77,7 +84,10 @@ impl<'a> History<'a> {
                 Some(_) => "in this archive: see `redoubt archive list`",
                 None => "on these nodes: see `redoubt journal list`",
             };
-            return Err(Failure::failed(format!("there is no dataset {} {place}", shards.name)));
+            return Err(Failure::failed(format!(
+                "there is no dataset {} {place}",
+                shards.name
+            )));
         }
         readers.retain(|reader| self.window.follow || reader.may_have_owned(&self.keys));
         self.print(readers, Some(shards)).await
@@ -102,7 +112,8 @@ impl<'a> History<'a> {
                 && let Some(client) = shards.open(cluster, name).await?
             {
                 let started = read::start(&client, window).await;
-                let (journal, from) = started.map_err(|e| e.with_message(format!("{}: {e}", client.journal())))?;
+                let (journal, from) =
+                    started.map_err(|e| e.with_message(format!("{}: {e}", client.journal())))?;
                 readers.push(Reader::open(self.env, client, (&journal, from), window, self.scanner()).await?);
                 self.opened.insert(cluster);
             }

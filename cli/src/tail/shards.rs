@@ -63,7 +63,11 @@ impl Shards {
     }
 
     /// Returns a client of a listed shard, or `None` if its archive is still empty.
-    pub(super) async fn open(&self, cluster: ClusterId, journal: JournalName) -> Result<Option<Client>, Failure> {
+    pub(super) async fn open(
+        &self,
+        cluster: ClusterId,
+        journal: JournalName,
+    ) -> Result<Option<Client>, Failure> {
         let archive = match &self.place {
             Place::Nodes(nodes) => return Ok(Some(nodes.of_journal(&journal))),
             Place::Archive(archive) => archive,

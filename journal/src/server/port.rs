@@ -49,9 +49,8 @@ const CALLS_MAX: u32 = 8192;
 /// The pause before another attempt to accept, after repeated failures.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-pub(crate) async fn listen(host: &Host) -> Result<Acceptor, NodeError> {
+pub(crate) async fn listen(host: &Host, address: String) -> Result<Acceptor, NodeError> {
     let (env, config) = (&host.env, &host.config);
-    let address = config.address.clone();
     let tls = config.tls.of_node(env).map_err(NodeError::Tls)?;
     if let Some(tls) = tls.clone() {
         config

@@ -7,6 +7,7 @@
 //!
 //! This module only handles the objects. It never talks to the journal's nodes.
 
+mod access;
 mod find;
 mod location;
 mod settings;

@@ -296,12 +296,15 @@ impl ArchiveWriter {
             if !have_all_answered && self.job.env.now().since(since) < GAP_WAIT_MAX {
                 return Err(WriteError::Trimmed);
             }
-            tracing::error!(
-                archived_until = %next.name,
-                goes_on_from = %next.start.at,
-                "the journal was trimmed before it was archived, so the archive has a gap that can't be restored. Raise the nodes' \
-                 --retain-seconds, and watch `redoubt health` for a failing archive"
-            );
+            // An empty archive may begin anywhere, as it does after an adoption.
+            if self.state.borrow().last.is_some() {
+                tracing::error!(
+                    archived_until = %next.name,
+                    goes_on_from = %next.start.at,
+                    "the journal was trimmed before it was archived, so the archive has a gap that can't be restored. Raise the nodes' \
+                     --retain-seconds, and watch `redoubt health` for a failing archive"
+                );
+            }
         } else {
             self.trimmed_since = None;
         }

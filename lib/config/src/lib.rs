@@ -98,22 +98,28 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
     }
 }
 
+/// Returns the path that the host's file gives the CLI, or else the node, for `key`.
+pub fn host_path(key: &str) -> Option<PathBuf> {
+    let file = File::read(Path::new(HOST_FILE)).ok()?;
+    let tables = [Some(Program::Cli.table()), None, Some(Program::Node.table())];
+    let entry = tables.into_iter().find_map(|table| {
+        let mut entries = file.entries.iter();
+        entries.find(|entry| entry.key == key && entry.table.as_deref() == table)
+    });
+    entry?
+        .values
+        .first()
+        .filter(|value| !value.is_empty())
+        .map(PathBuf::from)
+}
+
 /// Returns the TLS settings with which the CLI, or else the node, reaches the journal's nodes according to the host's file. Returns `None`
 /// if that file is unreadable or has none.
 pub fn host_tls() -> Option<ClusterTls> {
-    let file = File::read(Path::new(HOST_FILE)).ok()?;
-    let path = |key: &str| {
-        let tables = [Some(Program::Cli.table()), None, Some(Program::Node.table())];
-        let entry = tables.into_iter().find_map(|table| {
-            let mut entries = file.entries.iter();
-            entries.find(|entry| entry.key == key && entry.table.as_deref() == table)
-        });
-        entry?.values.first().map(PathBuf::from)
-    };
     Some(ClusterTls {
-        cluster_ca: Some(path("cluster-ca")?),
-        cluster_cert: Some(path("cluster-cert")?),
-        cluster_key: Some(path("cluster-key")?),
+        cluster_ca: Some(host_path("cluster-ca")?),
+        cluster_cert: Some(host_path("cluster-cert")?),
+        cluster_key: Some(host_path("cluster-key")?),
     })
 }
 

@@ -35,7 +35,10 @@ impl Lineage {
         let Some(recovered_at) = self.steps().position(|step| mark_of(&step.replid) == mark) else {
             return false;
         };
-        let began_later = self.steps().skip(recovered_at + 1).any(|step| step.replid == replid);
+        let began_later = self
+            .steps()
+            .skip(recovered_at + 1)
+            .any(|step| step.replid == replid);
         !began_later && held > self.end_of(&replid, tail).unwrap_or(Offset::ZERO)
     }
 }

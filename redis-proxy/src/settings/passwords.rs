@@ -147,7 +147,10 @@ mod tests {
     #[test]
     fn only_a_removable_password_is_added_before_its_removal() {
         assert_eq!(sent(">new <old").unwrap(), ">new,>old,>old,<old");
-        assert_eq!(sent("!OLD <wrong").unwrap(), "#OLD,#OLD,!OLD,<wrong,>wrong,<wrong");
+        assert_eq!(
+            sent("!OLD <wrong").unwrap(),
+            "#OLD,#OLD,!OLD,<wrong,>wrong,<wrong"
+        );
         assert_eq!(sent("on >old"), None);
     }
 
@@ -155,7 +158,10 @@ mod tests {
     fn a_removal_that_fails_on_any_server_still_fails() {
         assert_eq!(sent("<old !OLD").unwrap(), ">old,>old,<old,!OLD,#OLD,!OLD");
         for reset in ["reset", "RESETPASS", "nopass"] {
-            assert_eq!(sent(&format!("{reset} <old")).unwrap(), format!("{reset},<old,>old,<old"));
+            assert_eq!(
+                sent(&format!("{reset} <old")).unwrap(),
+                format!("{reset},<old,>old,<old")
+            );
         }
     }
 

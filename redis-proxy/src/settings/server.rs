@@ -252,7 +252,8 @@ pub(super) async fn write(
     }))
 }
 
-fn command(entry: &Setting) -> Vec<Vec<u8>> {
+/// Returns the command that gives a server this kept user or parameter.
+pub fn command(entry: &Setting) -> Vec<Vec<u8>> {
     let words = |words: &[&[u8]]| Vec::from_iter(words.iter().map(|word| word.to_vec()));
     match (&entry.name, entry.value.as_deref()) {
         (SettingName::Parameter(name), Some(digits))

@@ -254,7 +254,10 @@ impl Performer {
                  missing, run `redoubt restore --saved {} --into redis://PROXY:PORT`. Then delete the file",
                 std::path::absolute(&path).as_ref().unwrap_or(&path).display()
             ),
-            Err(NotSaved { why, may_be_acknowledged }) if may_be_acknowledged || save == Save::Required => {
+            Err(NotSaved {
+                why,
+                may_be_acknowledged,
+            }) if may_be_acknowledged || save == Save::Required => {
                 env.sleep(ASIDE_PAUSE_MAX.min(ASIDE_PAUSE * self.aside_failures))
                     .await;
                 self.aside_failures += 1;
@@ -265,7 +268,9 @@ impl Performer {
                 };
                 // This event makes the cell report a refusal. The cell then tries again.
                 return Err(Event::JournalGone(with_remedy(
-                    &format!("the server's data {data}, and can't be saved in --aside-dir before a full sync: {why}"),
+                    &format!(
+                        "the server's data {data}, and can't be saved in --aside-dir before a full sync: {why}"
+                    ),
                     &format!(
                         "Free space in the proxy's `--aside-dir`, and make it writable. Or, to use the server without its data: \
                          {start_again}"

@@ -194,7 +194,15 @@ async fn link(
     let ended = async {
         let quorum = confirmed(&shared.env, &shared.client, &shared.endpoints);
         let description = await_with_keepalive(shared, &mut conn, &mut input, quorum).await?;
-        save_lost_writes(&replica, &request, &handshake, &description, &mut conn, &mut input).await?;
+        save_lost_writes(
+            &replica,
+            &request,
+            &handshake,
+            &description,
+            &mut conn,
+            &mut input,
+        )
+        .await?;
         let (plan, full, share) =
             reply_to_psync(&replica, &request, description, &mut conn, &mut input).await?;
         stream(&replica, &share, plan, full, conn, input).await
@@ -275,7 +283,8 @@ async fn save_lost_writes(
 ) -> Result<(), LinkError> {
     let (shared, address) = (&replica.shared, &replica.address);
     // A peer that announces no port is no server.
-    let (Some(saver), Some(_), PsyncAsk::Partial { replid, held }) = (shared.saver.get(), request.port, request.ask)
+    let (Some(saver), Some(_), PsyncAsk::Partial { replid, held }) =
+        (shared.saver.get(), request.port, request.ask)
     else {
         return Ok(());
     };

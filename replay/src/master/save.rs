@@ -46,7 +46,9 @@ pub(super) struct NotSaved {
 }
 
 fn not_saved(why: impl Display, remedy: &'static str) -> NotSaved {
-    let why = format!("the replica may hold acknowledged writes that the recovered journal lacks, and can't be saved: {why}");
+    let why = format!(
+        "the replica may hold acknowledged writes that the recovered journal lacks, and can't be saved: {why}"
+    );
     NotSaved { why, remedy }
 }
 
@@ -248,13 +250,17 @@ impl Download<'_> {
 
     async fn save(&mut self, link: &mut Box<dyn Conn>, version: Option<String>) -> Result<(), NotSaved> {
         let env = self.env.clone();
-        let requested = env.timeout(LIVE_REPLY_DEADLINE, self.request(link, version)).await;
+        let requested = env
+            .timeout(LIVE_REPLY_DEADLINE, self.request(link, version))
+            .await;
         let _closed = env.timeout(HANDSHAKE_DEADLINE, link.shutdown()).await;
         requested.map_err(unreadable)??;
 
         let (mut transfer, mut written) = (Transfer::default(), 0);
         while !transfer.is_whole() {
-            let rdb = self.server.rdb_bytes(&env, &mut transfer, LIVE_SILENCE_MAX, |_| {});
+            let rdb = self
+                .server
+                .rdb_bytes(&env, &mut transfer, LIVE_SILENCE_MAX, |_| {});
             let rdb = rdb.await.map_err(unreadable)?;
             if !rdb.is_empty() {
                 let result = self.part.file.write_at(&[IoSlice::new(&rdb)], written);
@@ -297,12 +303,16 @@ impl Download<'_> {
         };
         // No server knows this random replid, so the request forces a full sync.
         let unknown = (ReplId::from_random(self.env.random_bytes()), Offset::ZERO);
-        let asking = self.server.psync(&self.env, identity, unknown, || LIVE_SILENCE_MAX);
+        let asking = self
+            .server
+            .psync(&self.env, identity, unknown, || LIVE_SILENCE_MAX);
         match asking.await.map_err(unreadable)? {
             HandshakeOutcome::FullResync { replid, offset } if (replid, offset) == self.position => Ok(()),
             HandshakeOutcome::Refused(why) if why.starts_with("NOPERM") => Err(not_saved(why, LOGIN)),
             HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(unreadable(why)),
-            _ => Err(unreadable("another server answers at the address that it announces")),
+            _ => Err(unreadable(
+                "another server answers at the address that it announces",
+            )),
         }
     }
 }
@@ -325,7 +335,10 @@ mod tests {
         assert!(is_saved(replid, 4, 1, 0, keys), "a standby");
         assert!(is_saved(replid, -1, 0, 0, keys), "restarted from its RDB");
         assert!(is_saved(replid, 4, 0, 1, ""), "it has a function");
-        assert!(is_saved(ReplId::from_random([8; 20]), -1, 1, 0, ""), "another server answers");
+        assert!(
+            is_saved(ReplId::from_random([8; 20]), -1, 1, 0, ""),
+            "another server answers"
+        );
         assert!(!is_saved(replid, -1, 1, 0, keys), "a former master");
         assert!(!is_saved(replid, 4, 0, 0, ""), "empty");
         assert_eq!(why_not_needed(b"", replid), None, "INFO is refused");

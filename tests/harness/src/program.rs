@@ -199,8 +199,12 @@ impl Program {
         };
         self.signal(Signal::STOP);
         let is_running = || {
-            let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
-            let mut states = threads.flatten().filter_map(|thread| state_and_parent(&thread.path()));
+            let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+                .into_iter()
+                .flatten();
+            let mut states = threads
+                .flatten()
+                .filter_map(|thread| state_and_parent(&thread.path()));
             states.any(|(state, _)| !matches!(state, 'T' | 'Z'))
         };
         let end = std::time::Instant::now() + Duration::from_secs(2);

@@ -1,7 +1,8 @@
 //! Tests what `redoubt archive list` says about a location with no cluster, with one, and with several.
 
 use redoubt_tests::{
-    DevCluster, Options, assert_contains, ensure, eventually, redoubt, run_commands, succeeded, tail_of, words_of,
+    DevCluster, Options, assert_contains, ensure, eventually, redoubt, run_commands, succeeded, tail_of,
+    words_of,
 };
 use serde_json::Value;
 use std::time::Duration;
@@ -11,7 +12,9 @@ const SOON: Duration = Duration::from_secs(30);
 /// Runs a new cluster until the archive has the effects of `commands`, and `users` users. Returns the cluster's id.
 async fn archive_a_cluster(url: &str, commands: &str, users: u64) -> String {
     let options = Options::default().replicas(0).no_sync_delay();
-    let options = options.flags("replay", "--archive-every 100ms --archive").arg("replay", url);
+    let options = options
+        .flags("replay", "--archive-every 100ms --archive")
+        .arg("replay", url);
     let mut cluster = DevCluster::start(options).await;
     run_commands(&mut cluster.connect("proxy-1").await, commands).await;
     let id = cluster.describe(SOON).await.cluster.to_string();
@@ -19,7 +22,10 @@ async fn archive_a_cluster(url: &str, commands: &str, users: u64) -> String {
     eventually("an archive up to the tail", SOON, || async {
         let (_, out, err) = redoubt(&["archive", "list", url, "--cluster", &id, "--output", "json"]).await;
         let listed: Value = serde_json::from_str(&out).map_err(|_| err)?;
-        ensure(listed["to"].as_u64() >= Some(tail) && listed["users"] == users, out)
+        ensure(
+            listed["to"].as_u64() >= Some(tail) && listed["users"] == users,
+            out,
+        )
     })
     .await;
     cluster.down().await;
@@ -56,13 +62,23 @@ async fn each_cluster_of_a_location_is_shown_with_its_dates() {
     let json = succeeded(redoubt(&["archive", "list", url, "--output", "json"]).await);
     let listed: Value = serde_json::from_str(&json).unwrap();
     let field = |index: usize, name: &str| listed["archives"][index][name].as_str().expect(&json).to_owned();
-    assert_eq!((field(0, "cluster"), field(1, "cluster")), (old.clone(), new.clone()));
-    let dates = [(0, "since"), (0, "time"), (1, "since"), (1, "time")].map(|(index, name)| field(index, name));
+    assert_eq!(
+        (field(0, "cluster"), field(1, "cluster")),
+        (old.clone(), new.clone())
+    );
+    let dates =
+        [(0, "since"), (0, "time"), (1, "since"), (1, "time")].map(|(index, name)| field(index, name));
     assert!(dates.is_sorted(), "{json}");
 
     let out = succeeded(redoubt(&["archive", "list", url]).await);
     assert_contains(&out, &[&old, &new, &dates[0], &dates[3]]);
-    let suggested = out.lines().last().unwrap().trim().strip_prefix("redoubt ").unwrap();
+    let suggested = out
+        .lines()
+        .last()
+        .unwrap()
+        .trim()
+        .strip_prefix("redoubt ")
+        .unwrap();
     let out = succeeded(redoubt(&words_of(suggested)).await);
     assert_contains(&out, &[&new, "no users or parameters"]);
 

@@ -12,7 +12,9 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// Starts a cluster that archives to `url`. Returns it with its id.
 async fn deploy(url: &str) -> (DevCluster, String) {
-    let options = Options::default().replicas(0).flags("replay", "--archive-every 100ms --archive");
+    let options = Options::default()
+        .replicas(0)
+        .flags("replay", "--archive-every 100ms --archive");
     let cluster = DevCluster::start(options.arg("replay", url)).await;
     let id = cluster.describe(SOON).await.cluster.to_string();
     (cluster, id)
@@ -37,10 +39,18 @@ async fn one_command_refills_a_new_deployment_that_archives_to_the_same_place() 
     let mut users = redis::pipe();
     for n in 0..100 {
         let rules = format!("SETUSER user-{n} on >secret-{n} ~own:* +get");
-        users.cmd("ACL").arg(words_of(&rules)).arg("(~shared:* +set)").ignore();
+        users
+            .cmd("ACL")
+            .arg(words_of(&rules))
+            .arg("(~shared:* +set)")
+            .ignore();
     }
     users.query_async::<()>(&mut client).await.unwrap();
-    run_commands(&mut client, "ACL DELUSER user-0|CONFIG SET maxmemory 1gb|SET own:key precious").await;
+    run_commands(
+        &mut client,
+        "ACL DELUSER user-0|CONFIG SET maxmemory 1gb|SET own:key precious",
+    )
+    .await;
     wait_for_archived(&url, &old_id, "settings list", "maxmemory").await;
     wait_for_archived(&url, &old_id, "tail", "precious").await;
     old.down().await;
@@ -52,14 +62,27 @@ async fn one_command_refills_a_new_deployment_that_archives_to_the_same_place() 
     let flags = format!("--archive {url} --latest --with-settings");
     let (code, out, err) = restore_through(&new, "proxy-1", &flags).await;
     assert_eq!(code, 0, "{out}{err}");
-    assert_contains(&out, &["restored 1 keys", "users: 100, parameters: 1", "the state is from", " ago"]);
+    assert_contains(
+        &out,
+        &[
+            "restored 1 keys",
+            "users: 100, parameters: 1",
+            "the state is from",
+            " ago",
+        ],
+    );
     let (chosen, ignored) = err.split_once("ignoring").unwrap();
     assert!(chosen.contains(&old_id) && ignored.contains(&new_id), "{err}");
-    let mut user = try_connect_as(new.port("proxy-1"), "user-99", "secret-99").await.unwrap();
+    let mut user = try_connect_as(new.port("proxy-1"), "user-99", "secret-99")
+        .await
+        .unwrap();
     assert_eq!(get(&mut user, "own:key").await.as_deref(), Some("precious"));
     exec(&mut user, ("SET", "shared:key", 1)).await;
     let kept = succeeded(new.admin(&["settings", "list"]).await);
-    assert_contains(&kept, &["user user-99 on", "user user-0 (deleted)", "maxmemory 1073741824"]);
+    assert_contains(
+        &kept,
+        &["user user-99 on", "user user-0 (deleted)", "maxmemory 1073741824"],
+    );
 
     // A time after the end warns, and so does a file without the users.
     let file = dir.path().join("late.rdb");
@@ -69,15 +92,25 @@ async fn one_command_refills_a_new_deployment_that_archives_to_the_same_place() 
     let late = format!("{line} --to-time 2099-01-01T00:00:00Z --cluster {old_id}");
     let (code, _, err) = redoubt(&words_of(&late)).await;
     assert_eq!((code, summary(&file).keys), (0, 1), "{err}");
-    assert_contains(&err, &["days older than --to-time", "left out (users: 100, parameters: 1)"]);
+    assert_contains(
+        &err,
+        &[
+            "days older than --to-time",
+            "left out (users: 100, parameters: 1)",
+        ],
+    );
 }
 
 #[tokio::test]
 async fn a_refused_setting_is_named_and_the_restore_keeps_its_own_login() {
     let cluster = DevCluster::start(Options::default().replicas(0)).await;
-    let commands = "ACL SETUSER admin on >old ~* +@all|ACL SETUSER app on >secret ~* +@all|CONFIG SET hz 11|SET k v";
+    let commands =
+        "ACL SETUSER admin on >old ~* +@all|ACL SETUSER app on >secret ~* +@all|CONFIG SET hz 11|SET k v";
     run_commands(&mut cluster.connect("proxy-1").await, commands).await;
-    let (unknown, journal) = (SettingName::Parameter("no-such-parameter".into()), cluster.journal());
+    let (unknown, journal) = (
+        SettingName::Parameter("no-such-parameter".into()),
+        cluster.journal(),
+    );
     let add = |settings: &mut Settings| {
         let setting = Setting {
             name: unknown.clone(),
@@ -94,7 +127,13 @@ async fn a_refused_setting_is_named_and_the_restore_keeps_its_own_login() {
     let (address, dir) = (target.address(), cluster.dir.display());
     let line = format!("restore --latest --with-settings --dir {dir} --into redis://admin:new@{address}");
     let output = failed(cluster.admin(&words_of(&line)).await);
-    assert_contains(&output, &["parameter no-such-parameter was not restored", "the user admin keeps"]);
+    assert_contains(
+        &output,
+        &[
+            "parameter no-such-parameter was not restored",
+            "the user admin keeps",
+        ],
+    );
     try_connect_as(target.port, "admin", "new").await.unwrap();
     let mut app = try_connect_as(target.port, "app", "secret").await.unwrap();
     let (_, hz): (String, u32) = query(&mut app, ("CONFIG", "GET", "hz")).await;

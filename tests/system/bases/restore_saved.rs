@@ -3,8 +3,8 @@
 use super::restore_keys::{failed, get, restore_through};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, assert_contains, ensure, eventually, exec, free_port, query, run_commands, succeeded, try_connect,
-    try_exec,
+    DevCluster, Options, assert_contains, ensure, eventually, exec, free_port, query, run_commands,
+    succeeded, try_connect, try_exec,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -25,7 +25,11 @@ impl Forked {
         let cluster = DevCluster::start(Options::default().cells(2).replicas(0).restart("never")).await;
         run_commands(&mut cluster.connect("proxy-1").await, commands).await;
         let serving = cluster.describe(SOON).await.writer.holder_name;
-        let proxy = if serving == "proxy-1" { "proxy-2" } else { "proxy-1" };
+        let proxy = if serving == "proxy-1" {
+            "proxy-2"
+        } else {
+            "proxy-1"
+        };
         cluster.kill(&serving);
         let port = cluster.port(proxy);
         eventually("a failover", SOON, || async {
@@ -63,7 +67,8 @@ async fn save(server: &mut MultiplexedConnection) -> String {
 #[tokio::test]
 async fn the_lost_writes_come_back_and_later_writes_stay() {
     let mut forked = Forked::after("MSET changed 1 deleted 1 both 1 later 1 expiring 1|RPUSH list a").await;
-    let lost = "MSET changed 2 both 2 created 2|DEL deleted|EXPIRE expiring 5000|RPUSH list b|SELECT 3|SET far 2";
+    let lost =
+        "MSET changed 2 both 2 created 2|DEL deleted|EXPIRE expiring 5000|RPUSH list b|SELECT 3|SET far 2";
     run_commands(&mut forked.former, lost).await;
     let library = "#!lua name=lib\nredis.register_function('f', function() return 7 end)";
     exec(&mut forked.former, ("FUNCTION", "LOAD", library)).await;
@@ -72,19 +77,34 @@ async fn the_lost_writes_come_back_and_later_writes_stay() {
     run_commands(&mut client, "MSET both 3 later 3").await;
 
     let planned = failed(forked.merge(&file, "--dry-run").await);
-    assert_contains(&planned, &["would replace \"changed\"", "would delete \"deleted\""]);
+    assert_contains(
+        &planned,
+        &["would replace \"changed\"", "would delete \"deleted\""],
+    );
     assert_eq!(get(&mut client, "created").await, None);
-    for counts in ["3 keys created, 3 replaced, 1 deleted, 1 in conflict", "0 replaced, 7 equal, 1 in conflict"] {
-        assert_contains(&failed(forked.merge(&file, "").await), &[counts, "conflict: kept \"both\""]);
+    for counts in [
+        "3 keys created, 3 replaced, 1 deleted, 1 in conflict",
+        "0 replaced, 7 equal, 1 in conflict",
+    ] {
+        assert_contains(
+            &failed(forked.merge(&file, "").await),
+            &[counts, "conflict: kept \"both\""],
+        );
         let keys = ["changed", "created", "deleted", "both", "later"];
         let values: Vec<Option<u8>> = query(&mut client, ("MGET", &keys[..])).await;
         assert_eq!(values, [Some(2), Some(2), None, Some(3), Some(3)]);
     }
-    assert_eq!(query::<Vec<String>>(&mut client, ("LRANGE", "list", 0, -1)).await, ["a", "b"]);
+    assert_eq!(
+        query::<Vec<String>>(&mut client, ("LRANGE", "list", 0, -1)).await,
+        ["a", "b"]
+    );
     assert!(query::<i64>(&mut client, ("TTL", "expiring")).await > 4000);
     assert_eq!(query::<u8>(&mut client, ("FCALL", "f", 0)).await, 7);
     succeeded(forked.merge(&file, "--replace").await);
-    assert_eq!(query::<Vec<u32>>(&mut client, ("MGET", "both", "later")).await, [2, 3]);
+    assert_eq!(
+        query::<Vec<u32>>(&mut client, ("MGET", "both", "later")).await,
+        [2, 3]
+    );
 }
 
 #[tokio::test]
@@ -94,13 +114,19 @@ async fn a_file_is_merged_only_if_it_continues_the_journal() {
     let mut client = forked.client.clone();
     let current = save(&mut client).await;
     run_commands(&mut client, "SET b 3").await;
-    assert_contains(&failed(forked.merge(&current, "").await), &["holds no lost write"]);
+    assert_contains(
+        &failed(forked.merge(&current, "").await),
+        &["holds no lost write"],
+    );
 
     // A demotion and a promotion give the server a replid that the journal has never had.
     let commands = format!("SET a 2|REPLICAOF 127.0.0.1 {}|REPLICAOF NO ONE", free_port());
     run_commands(&mut forked.former, &commands).await;
     let file = save(&mut forked.former).await;
-    assert_contains(&failed(forked.merge(&file, "").await), &["another cluster", &fork.to_string()]);
+    assert_contains(
+        &failed(forked.merge(&file, "").await),
+        &["another cluster", &fork.to_string()],
+    );
     let tail = forked.cluster.describe(SOON).await.position.tail;
     failed(forked.merge(&file, &format!("--to-offset {tail}")).await);
     let named = format!("--to-offset {fork}");
@@ -111,7 +137,10 @@ async fn a_file_is_merged_only_if_it_continues_the_journal() {
     assert_contains(&failed(forked.merge(&file, &named).await), &["lacks most keys"]);
     let bytes = std::fs::read(&file).unwrap();
     std::fs::write(&file, &bytes[..bytes.len() - 9]).unwrap();
-    assert_contains(&failed(forked.merge(&file, &named).await), &["left as it was", &file]);
+    assert_contains(
+        &failed(forked.merge(&file, &named).await),
+        &["left as it was", &file],
+    );
     let values: Vec<Option<u8>> = query(&mut client, ("MGET", "a", "b", "c", "foreign")).await;
     assert_eq!(values, [Some(2), Some(3), Some(1), None]);
 }

@@ -3,7 +3,8 @@
 use redoubt_security::Caller;
 use redoubt_test_server::ServerProcess;
 use redoubt_tests::{
-    REDIS_SERVER, assert_contains, binary, eventually, free_port, succeeded, try_connect_as, try_exec, try_query,
+    REDIS_SERVER, assert_contains, binary, eventually, free_port, succeeded, try_connect_as, try_exec,
+    try_query,
 };
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -23,7 +24,10 @@ impl Desk {
     fn new() -> Desk {
         let desk = Desk(tempfile::tempdir().unwrap());
         desk.write("password", &format!("\u{feff}{PASSWORD}\r\n"));
-        desk.write("keys.env", "export AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY='a$b\"c'\r\n");
+        desk.write(
+            "keys.env",
+            "export AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY='a$b\"c'\r\n",
+        );
         desk
     }
 
@@ -46,7 +50,10 @@ impl Desk {
     fn assert_refused(&self, arguments: &str, cause: &str) {
         let before = self.files();
         let (code, _, err) = self.try_run(&format!("redoubt setup {arguments}"));
-        assert!(matches!(code, 1 | 2) && err.contains(cause), "{arguments}: {code}: {err}");
+        assert!(
+            matches!(code, 1 | 2) && err.contains(cause),
+            "{arguments}: {code}: {err}"
+        );
         assert_eq!(self.changed_since(&before), [""; 0], "{arguments}");
     }
 
@@ -62,7 +69,10 @@ impl Desk {
     fn files(&self) -> BTreeMap<String, String> {
         let (mut found, mut folders) = (BTreeMap::new(), vec![self.0.path().to_owned()]);
         while let Some(folder) = folders.pop() {
-            for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+            for path in std::fs::read_dir(folder)
+                .unwrap()
+                .map(|entry| entry.unwrap().path())
+            {
                 let name = path.strip_prefix(self.0.path()).unwrap().display().to_string();
                 found.insert(name, std::fs::read_to_string(&path).unwrap_or_default());
                 folders.extend(path.is_dir().then_some(path));
@@ -81,7 +91,8 @@ impl Desk {
 #[test]
 fn each_host_gets_a_private_folder_without_the_authoritys_key() {
     let desk = Desk::new();
-    let printed = desk.setup("prod a.example b.example c.example --archive s3://b/p --archive-env keys.env --cells 2");
+    let printed =
+        desk.setup("prod a.example b.example c.example --archive s3://b/p --archive-env keys.env --cells 2");
     assert_contains(&printed, &["redoubt setup --install c.example"]);
     let (files, authority) = (desk.files(), desk.read("prod/admin/ca-key.pem"));
     for (name, text) in files.iter().filter(|(name, _)| name.starts_with("prod")) {
@@ -89,16 +100,35 @@ fn each_host_gets_a_private_folder_without_the_authoritys_key() {
         assert_eq!(mode & 0o077, 0, "{name}");
         assert_eq!(*text == authority, name == "prod/admin/ca-key.pem", "{name}");
     }
-    for (folder, role) in [("tls/node", "node"), ("tls/writer", "writer"), ("tls/reader", "reader"), ("bootstrap", "admin")] {
+    for (folder, role) in [
+        ("tls/node", "node"),
+        ("tls/writer", "writer"),
+        ("tls/reader", "reader"),
+        ("bootstrap", "admin"),
+    ] {
         let pem = desk.read(&format!("prod/b.example/{folder}/cert.pem"));
         assert_eq!(Caller::of_pem(pem.as_bytes()).unwrap().roles[0].name(), role);
         assert_eq!(Caller::hosts_of_pem(pem.as_bytes()).unwrap(), ["b.example"]);
     }
     let variables = desk.read("prod/a.example/archive.env");
-    assert_contains(&variables, &["\nAWS_ACCESS_KEY_ID=\"id\"\n", r#"AWS_SECRET_ACCESS_KEY="a\$b\"c""#]);
-    assert!(files.contains_key("prod/b.example/server.conf") && !files.contains_key("prod/c.example/server.conf"));
-    assert_contains(&files["prod/clients/addresses"], &["tls-sentinels a.example:26380,b.example:26380\n"]);
-    let (app, own) = (&files["prod/clients/password"], &files["prod/a.example/secrets/password"]);
+    assert_contains(
+        &variables,
+        &[
+            "\nAWS_ACCESS_KEY_ID=\"id\"\n",
+            r#"AWS_SECRET_ACCESS_KEY="a\$b\"c""#,
+        ],
+    );
+    assert!(
+        files.contains_key("prod/b.example/server.conf") && !files.contains_key("prod/c.example/server.conf")
+    );
+    assert_contains(
+        &files["prod/clients/addresses"],
+        &["tls-sentinels a.example:26380,b.example:26380\n"],
+    );
+    let (app, own) = (
+        &files["prod/clients/password"],
+        &files["prod/a.example/secrets/password"],
+    );
     assert!(app != own && !printed.contains(app.trim()) && !printed.contains(own.trim()));
 }
 
@@ -109,9 +139,15 @@ fn a_later_run_keeps_the_choices_the_authority_and_the_passwords() {
     let first = desk.files();
     assert_contains(&desk.setup("prod"), &["No setting has changed"]);
     let changed = desk.changed_since(&first);
-    assert!(changed.len() == 6 && changed.iter().all(|name| name.contains("/bootstrap/")), "{changed:?}");
+    assert!(
+        changed.len() == 6 && changed.iter().all(|name| name.contains("/bootstrap/")),
+        "{changed:?}"
+    );
 
-    assert_contains(&desk.setup("prod --renew"), &["--install a --replace", "--install c --replace"]);
+    assert_contains(
+        &desk.setup("prod --renew"),
+        &["--install a --replace", "--install c --replace"],
+    );
     let is_certificate = |name: &&String| name.ends_with("/cert.pem") || name.ends_with("/key.pem");
     let certificates = Vec::from_iter(first.keys().filter(is_certificate).cloned());
     assert_eq!(desk.changed_since(&first), certificates);
@@ -119,7 +155,11 @@ fn a_later_run_keeps_the_choices_the_authority_and_the_passwords() {
     desk.assert_refused("prod --password-file password", "another password");
     desk.assert_refused("prod --no-password", "can't remove it");
     desk.assert_refused("prod --adopt old:6379", "choose another directory");
-    for name in ["prod/admin/ca-key.pem", "prod/admin/ca.pem", "prod/admin/password"] {
+    for name in [
+        "prod/admin/ca-key.pem",
+        "prod/admin/ca.pem",
+        "prod/admin/password",
+    ] {
         std::fs::remove_file(desk.0.path().join(name)).unwrap();
         desk.assert_refused("prod", name);
         desk.write(name, &first[name]);
@@ -136,17 +176,26 @@ fn hosts_are_replaced_added_and_removed_with_the_printed_commands() {
     assert_contains(&printed, &["--install d  ", replace, "--install a --replace"]);
     assert_eq!(desk.read("prod/a/tls/node/cert.pem"), node);
     for folder in ["a", "d", "admin"] {
-        assert_contains(&desk.read(&format!("prod/{folder}/redoubt.toml")), &[r#"["a:7100","b:7100","d:7100"]"#]);
+        assert_contains(
+            &desk.read(&format!("prod/{folder}/redoubt.toml")),
+            &[r#"["a:7100","b:7100","d:7100"]"#],
+        );
     }
 
     let revoke = printed.lines().find(|line| line.contains("--revoke")).unwrap();
     succeeded(desk.try_run(revoke));
     assert_contains(&desk.setup("prod"), &["--install d --replace"]);
-    assert_eq!(desk.read("prod/d/tls/ca.pem").matches("BEGIN X509 CRL").count(), 4);
+    assert_eq!(
+        desk.read("prod/d/tls/ca.pem").matches("BEGIN X509 CRL").count(),
+        4
+    );
     assert!(!desk.read("prod/clients/ca.pem").contains("X509 CRL"));
 
     let revoked = desk.read("prod/c/tls/node/cert.pem");
-    assert_contains(&desk.setup("prod a b c d e"), &["member add c:7100", "member add e:7100"]);
+    assert_contains(
+        &desk.setup("prod a b c d e"),
+        &["member add c:7100", "member add e:7100"],
+    );
     assert_ne!(desk.read("prod/c/tls/node/cert.pem"), revoked);
     assert_contains(&desk.setup("prod a b c"), &["member remove d", "member remove e"]);
 }
@@ -155,16 +204,28 @@ fn hosts_are_replaced_added_and_removed_with_the_printed_commands() {
 fn a_move_gives_only_the_first_proxy_the_old_master() {
     let desk = Desk::new();
     let printed = desk.setup("prod a b c --no-archive --adopt old:6379 --password-file password --user ops");
-    assert_contains(&printed, &["redoubt adopt old:6379 --password-file /etc/redoubt/secrets/password --user ops"]);
+    assert_contains(
+        &printed,
+        &["redoubt adopt old:6379 --password-file /etc/redoubt/secrets/password --user ops"],
+    );
     let own_server = r#"upstream = "127.0.0.1:7201""#;
-    assert_contains(&desk.read("prod/a/redoubt.toml"), &[r#"upstream = "old:6379""#, "wait-for-adoption = true"]);
-    assert_contains(&desk.read("prod/b/redoubt.toml"), &[own_server, "wait-for-adoption = true"]);
+    assert_contains(
+        &desk.read("prod/a/redoubt.toml"),
+        &[r#"upstream = "old:6379""#, "wait-for-adoption = true"],
+    );
+    assert_contains(
+        &desk.read("prod/b/redoubt.toml"),
+        &[own_server, "wait-for-adoption = true"],
+    );
     assert_eq!(desk.read("prod/c/secrets/password"), format!("{PASSWORD}\n"));
 
     let server = desk.read("prod/a/server.conf");
     desk.setup("prod --adopt none");
     let config = desk.read("prod/a/redoubt.toml");
-    assert!(config.contains(own_server) && !config.contains("wait-for-adoption"), "{config}");
+    assert!(
+        config.contains(own_server) && !config.contains("wait-for-adoption"),
+        "{config}"
+    );
     assert_eq!(desk.read("prod/a/server.conf"), server);
     assert!(!server.contains("\"app\"") && !desk.files().contains_key("prod/clients/password"));
 }
@@ -186,18 +247,33 @@ fn a_wrong_argument_names_itself_and_leaves_nothing_behind() {
         ("a b c --no-archive --server /root/server", "can't see"),
         ("a b c --no-archive --sentinel-master=", "--sentinel-master"),
         ("a b c --no-archive --password-file missing", "missing"),
-        ("a b c --no-archive --password-file empty", "empty: the file is empty"),
-        ("a b c --no-archive --password-file password --user app", "--user app"),
+        (
+            "a b c --no-archive --password-file empty",
+            "empty: the file is empty",
+        ),
+        (
+            "a b c --no-archive --password-file password --user app",
+            "--user app",
+        ),
         ("a b c --no-archive --user ops", "--password-file"),
         ("a b c --no-archive --adopt old:6379", "--no-password"),
         ("a b c --no-archive --no-password --adopt old", "--adopt"),
         ("a b c --no-archive --replace", "--replace"),
         ("a b c --archive backups", "backups"),
         ("a b c --archive ftp://host/path", "ftp://host/path"),
-        ("a b c --archive /mnt/archive --archive-env keys.env", "--archive-env"),
+        (
+            "a b c --archive /mnt/archive --archive-env keys.env",
+            "--archive-env",
+        ),
         ("a b c --archive s3://b/p --archive-env missing", "missing"),
-        ("a b c --archive s3://b/p --archive-env empty", "empty has no variable"),
-        ("a b c --archive s3://b/p --archive-env profile", "profile, line 1"),
+        (
+            "a b c --archive s3://b/p --archive-env empty",
+            "empty has no variable",
+        ),
+        (
+            "a b c --archive s3://b/p --archive-env profile",
+            "profile, line 1",
+        ),
     ] {
         desk.assert_refused(&format!("prod {arguments}"), cause);
     }
@@ -209,8 +285,16 @@ fn a_wrong_argument_names_itself_and_leaves_nothing_behind() {
 fn every_program_accepts_the_files_for_names_and_addresses() {
     let desk = Desk::new();
     for (dir, host, arguments) in [
-        ("names", "a.example", "a.example b.example c.example --archive s3://b/p --archive-env keys.env"),
-        ("v4", "192.0.2.1", "192.0.2.1 b c --archive /mnt/archive --plain --no-password"),
+        (
+            "names",
+            "a.example",
+            "a.example b.example c.example --archive s3://b/p --archive-env keys.env",
+        ),
+        (
+            "v4",
+            "192.0.2.1",
+            "192.0.2.1 b c --archive /mnt/archive --plain --no-password",
+        ),
         (
             "v6",
             "2001:db8::1",
@@ -219,9 +303,13 @@ fn every_program_accepts_the_files_for_names_and_addresses() {
     ] {
         desk.setup(&format!("{dir} {arguments}"));
         for program in ["redoubt", "redoubt-journal", "redoubt-replay", "redoubt-proxy"] {
-            succeeded(desk.try_run(&format!("{program} --check-config --config {dir}/{host}/redoubt.toml")));
+            succeeded(desk.try_run(&format!(
+                "{program} --check-config --config {dir}/{host}/redoubt.toml"
+            )));
         }
-        succeeded(desk.try_run(&format!("redoubt --check-config --config {dir}/admin/redoubt.toml")));
+        succeeded(desk.try_run(&format!(
+            "redoubt --check-config --config {dir}/admin/redoubt.toml"
+        )));
     }
     // Plain Sentinel clients get the advertised address.
     let expected = [r#"advertise = "[2001:db8::1]:7000""#, "\nlisten = \"[::]:7000\""];
@@ -233,9 +321,13 @@ async fn a_server_starts_as_a_replica_and_hides_its_password_from_applications()
     let desk = Desk::new();
     desk.setup("prod a b c --no-archive --password-file password --user ops");
     // The harness chooses the port and the directory, so the file must not.
-    let config = desk.read("prod/a/server.conf").replace(" 7301\n", &format!(" {}\n", free_port()));
+    let config = desk
+        .read("prod/a/server.conf")
+        .replace(" 7301\n", &format!(" {}\n", free_port()));
     let config = config.replace("/etc/redoubt", desk.0.path().to_str().unwrap());
-    let lines = config.lines().filter(|line| !line.starts_with("port ") && !line.starts_with("dir "));
+    let lines = config
+        .lines()
+        .filter(|line| !line.starts_with("port ") && !line.starts_with("dir "));
     desk.write("server.conf", &Vec::from_iter(lines).join("\n"));
     let file = desk.0.path().join("server.conf");
     let server = ServerProcess::spawn(REDIS_SERVER, &[Path::new("--include"), file.as_path()], None);
@@ -246,12 +338,19 @@ async fn a_server_starts_as_a_replica_and_hides_its_password_from_applications()
         eventually(&format!("a login as {user}"), Duration::from_secs(30), connect).await
     };
     for user in ["default", "ops"] {
-        let masterauth = try_query::<Vec<String>>(&mut log_in(user, PASSWORD).await, &["CONFIG", "GET", "masterauth"]).await;
+        let masterauth = try_query::<Vec<String>>(
+            &mut log_in(user, PASSWORD).await,
+            &["CONFIG", "GET", "masterauth"],
+        )
+        .await;
         assert_eq!(masterauth.unwrap()[1], PASSWORD);
     }
     let mut app = log_in("app", desk.read("prod/clients/password").trim()).await;
     try_exec(&mut app, &["ROLE"]).await.unwrap();
-    for (command, code) in [(["CONFIG", "GET", "masterauth"], "NOPERM"), (["SET", "k", "v"], "READONLY")] {
+    for (command, code) in [
+        (["CONFIG", "GET", "masterauth"], "NOPERM"),
+        (["SET", "k", "v"], "READONLY"),
+    ] {
         assert_eq!(try_exec(&mut app, &command).await.unwrap_err().code(), Some(code));
     }
 }
@@ -266,9 +365,16 @@ fn install_refuses_a_wrong_folder() {
     desk.assert_refused("--install prod", "copy the whole folder DIR/HOST");
     desk.assert_refused(install, "the folder is for 192.0.2.1");
     // The certificates are of another host, another authority and another role.
-    for source in ["prod/192.0.2.2/tls/node", "other/192.0.2.1/tls/node", "prod/192.0.2.1/tls/writer"] {
+    for source in [
+        "prod/192.0.2.2/tls/node",
+        "other/192.0.2.1/tls/node",
+        "prod/192.0.2.1/tls/writer",
+    ] {
         for name in ["cert.pem", "key.pem"] {
-            desk.write(&format!("prod/192.0.2.1/tls/node/{name}"), &desk.read(&format!("{source}/{name}")));
+            desk.write(
+                &format!("prod/192.0.2.1/tls/node/{name}"),
+                &desk.read(&format!("{source}/{name}")),
+            );
         }
         desk.assert_refused(install, "prod/192.0.2.1/tls/node/cert.pem can't be used");
     }

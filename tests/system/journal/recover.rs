@@ -145,7 +145,12 @@ async fn a_tls_listener_stops_the_recovery_and_root_leaves_no_files_of_its_own()
     succeeded(redoubt(&["certs", certs.to_str().unwrap(), "--node", "127.0.0.1"]).await);
     let variables = certificate(&certs, "node-127.0.0.1").variables();
     let args = format!("--name n1 --listen {first} --dir {}", nodes.data("n1").display());
-    let node = Program::start_with_env(&variables, "redoubt-journal", &words_of(&args), &nodes.data("tls.log"));
+    let node = Program::start_with_env(
+        &variables,
+        "redoubt-journal",
+        &words_of(&args),
+        &nodes.data("tls.log"),
+    );
     wait_for_log("listening", SOON, || node.log()).await;
     let (code, output) = recover(&nodes, &["n3"], &["--force-new-cluster", "--accept-loss"]).await;
     assert!(code == 1 && output.contains("requires TLS"), "{code}: {output}");

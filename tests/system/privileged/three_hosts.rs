@@ -155,7 +155,12 @@ async fn the_archive_can_be_a_directory() {
     // A real deployment mounts one volume on all hosts. Here each has its own directory.
     let deployment = Deployment::install(site, "--archive /mnt/backups/redis", &HOSTS).await;
     deployment.wait_until_archived().await;
-    let verify = |name: &&str| deployment.site.host(name).try_run("redoubt archive verify /mnt/backups/redis");
+    let verify = |name: &&str| {
+        deployment
+            .site
+            .host(name)
+            .try_run("redoubt archive verify /mnt/backups/redis")
+    };
     let results: Vec<_> = HOSTS.iter().map(verify).collect();
     assert!(results.iter().any(|(is_whole, _)| *is_whole), "{results:?}");
 }

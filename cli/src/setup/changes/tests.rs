@@ -59,7 +59,10 @@ fn only_the_sample_is_overwritten_without_the_flag() {
     }
     let by_hand = with_config(&sample.replace("#name", "name"));
     let error = check(&by_hand, &new, false).unwrap_err();
-    assert!(error.contains("/etc/redoubt/redoubt.toml: add --replace"), "{error}");
+    assert!(
+        error.contains("/etc/redoubt/redoubt.toml: add --replace"),
+        "{error}"
+    );
     assert_eq!(check(&by_hand, &new, true), Ok(true));
 }
 
@@ -73,7 +76,10 @@ fn no_flag_overwrites_an_authority_a_password_or_a_revocation() {
     };
     let revoking = with(CA, &format!("{AUTHORITY}-----BEGIN X509 CRL-----\n"));
     for (installed, cause) in [
-        (with(CA, &AUTHORITY.replace("ours", "theirs")), "another authority"),
+        (
+            with(CA, &AUTHORITY.replace("ours", "theirs")),
+            "another authority",
+        ),
         (with(PASSWORD, "other\n"), "another password"),
         (revoking.clone(), "has revocations"),
     ] {
@@ -88,5 +94,8 @@ fn a_host_with_a_name_can_listen_on_ipv6_too() {
     let (mut files, _) = planned(&["10.0.0.0 b c --no-archive --plain"], &Secrets::default());
     plan::accept_ipv6(&mut files);
     let all = String::from_iter(files.into_values()).replace("10.0.0.0:7100", "kept");
-    assert!(all.contains("kept") && all.contains("--listen [::]:7009") && !all.contains("0.0.0.0"), "{all}");
+    assert!(
+        all.contains("kept") && all.contains("--listen [::]:7009") && !all.contains("0.0.0.0"),
+        "{all}"
+    );
 }

@@ -23,8 +23,14 @@ fn decided(own: char, nodes: &str, members: &str) -> Membership {
     let answer = |word: &str| {
         let (name, state) = (word.chars().next().unwrap(), &word[1..]);
         let answer = Answer {
-            node: id(if state == "w" { name.to_ascii_uppercase() } else { name }),
-            cluster: ["+", "x"].contains(&state).then(|| cluster(u8::from(state == "x"))),
+            node: id(if state == "w" {
+                name.to_ascii_uppercase()
+            } else {
+                name
+            }),
+            cluster: ["+", "x"]
+                .contains(&state)
+                .then(|| cluster(u8::from(state == "x"))),
             is_leader: false,
             members: members.chars().filter(|_| state == "+").map(member).collect(),
         };
@@ -65,7 +71,11 @@ fn an_empty_node_replaces_its_namesake_or_a_host_that_has_left_the_list() {
 #[test]
 fn two_empty_nodes_join_the_survivor_and_never_bootstrap() {
     assert_eq!(decided('b', "a+ bw cw", "a"), outside(None, true));
-    assert_eq!(decided('b', "a+ bw cw", "abc"), outside(Some("b"), false), "before the recovery");
+    assert_eq!(
+        decided('b', "a+ bw cw", "abc"),
+        outside(Some("b"), false),
+        "before the recovery"
+    );
     assert_eq!(decided('b', "a- bw cw", "a"), Membership::Awaits(vec![host('a')]));
 }
 
@@ -73,6 +83,9 @@ fn two_empty_nodes_join_the_survivor_and_never_bootstrap() {
 fn a_member_names_the_hosts_that_are_missing() {
     for (nodes, missing) in [("a+ b+ c+", ""), ("a+ b- cw", "bc")] {
         let (cluster, missing) = (cluster(0), missing.chars().map(host).collect());
-        assert_eq!(decided('a', nodes, "abc"), Membership::Member { cluster, missing });
+        assert_eq!(
+            decided('a', nodes, "abc"),
+            Membership::Member { cluster, missing }
+        );
     }
 }

@@ -69,7 +69,10 @@ impl Line {
         if self.db != 0 && self.reach != Reach::Databases {
             text.push_str(&format!(" db={}", self.db));
         }
-        write_args(self.args.iter().map(|(arg, length)| (&arg[..], *length)), &mut text);
+        write_args(
+            self.args.iter().map(|(arg, length)| (&arg[..], *length)),
+            &mut text,
+        );
         if self.is_shortened {
             text.push_str(" ... (shortened; names");
             write_args(self.keys.iter().map(|key| (&key[..], key.len())), &mut text);

@@ -14,18 +14,24 @@ pub(super) fn is_key(earlier: &[&[u8]], index: usize, follows_store: bool) -> bo
     };
     // The argument at `at` gives the number of keys. They follow it, `step` arguments apart.
     let is_counted = |at: usize, step: usize| {
-        let count = earlier.get(at).and_then(|count| str::from_utf8(count).ok()?.parse::<usize>().ok());
-        let position = index.checked_sub(at + 1).filter(|position| position.is_multiple_of(step));
-        position.zip(count).is_some_and(|(position, count)| position / step < count)
+        let count = earlier
+            .get(at)
+            .and_then(|count| str::from_utf8(count).ok()?.parse::<usize>().ok());
+        let position = index
+            .checked_sub(at + 1)
+            .filter(|position| position.is_multiple_of(step));
+        position
+            .zip(count)
+            .is_some_and(|(position, count)| position / step < count)
     };
     match String::from_utf8_lossy(name).to_ascii_uppercase().as_str() {
-        "SELECT" | "PING" | "REPLCONF" | "PUBLISH" | "SPUBLISH" | "SCRIPT" | "FUNCTION" | "CLUSTER" | "TRIMSLOTS"
-        | "FLUSHALL" | "FLUSHDB" | "SWAPDB" => false,
+        "SELECT" | "PING" | "REPLCONF" | "PUBLISH" | "SPUBLISH" | "SCRIPT" | "FUNCTION" | "CLUSTER"
+        | "TRIMSLOTS" | "FLUSHALL" | "FLUSHDB" | "SWAPDB" => false,
         "DEL" | "UNLINK" | "SDIFFSTORE" | "SINTERSTORE" | "SUNIONSTORE" | "PFMERGE" | "PFCOUNT" => true,
         "MSET" | "MSETNX" => index % 2 == 1,
         "JSON.MSET" | "TS.MADD" => index % 3 == 1,
-        "RENAME" | "RENAMENX" | "COPY" | "SMOVE" | "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH" | "ZRANGESTORE"
-        | "GEOSEARCHSTORE" | "TS.CREATERULE" | "TS.DELETERULE" => index <= 2,
+        "RENAME" | "RENAMENX" | "COPY" | "SMOVE" | "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH"
+        | "ZRANGESTORE" | "GEOSEARCHSTORE" | "TS.CREATERULE" | "TS.DELETERULE" => index <= 2,
         "BITOP" => index >= 2,
         "XGROUP" | "PFDEBUG" => index == 2,
         "ZDIFFSTORE" | "ZINTERSTORE" | "ZUNIONSTORE" | "CMS.MERGE" | "TDIGEST.MERGE" => {
@@ -35,7 +41,12 @@ pub(super) fn is_key(earlier: &[&[u8]], index: usize, follows_store: bool) -> bo
         "EVAL" | "EVALSHA" | "FCALL" => is_counted(2, 1),
         "MSETEX" => is_counted(1, 2),
         "SORT" | "GEORADIUS" | "GEORADIUSBYMEMBER" => index == 1 || (index > 2 && follows_store),
-        name => index == 1 || name.split_once('.').is_some_and(|(module, _)| !KNOWN_MODULES.contains(&module)),
+        name => {
+            index == 1
+                || name
+                    .split_once('.')
+                    .is_some_and(|(module, _)| !KNOWN_MODULES.contains(&module))
+        }
     }
 }
 

@@ -84,7 +84,12 @@ impl Reader {
         let Some(Shard { record, .. }) = &self.shard else {
             return true;
         };
-        let has_moved = |slot| record.transfers.iter().any(|transfer| transfer.slots.contains(slot));
+        let has_moved = |slot| {
+            record
+                .transfers
+                .iter()
+                .any(|transfer| transfer.slots.contains(slot))
+        };
         let mut slots = keys.iter().map(|key| slot_of(key));
         slots.any(|slot| may_own(record, slot, self.from) || has_moved(slot))
     }
@@ -98,7 +103,9 @@ impl Reader {
                     return Ok(Some(line));
                 }
             }
-            let events = self.events.get_or_insert_with(|| self.client.tail(self.at, follow));
+            let events = self
+                .events
+                .get_or_insert_with(|| self.client.tail(self.at, follow));
             let entry = match read::next_event(&self.env, &self.client, events, follow).await? {
                 TailEvent::Entry(entry) => entry,
                 TailEvent::Lineage(_) | TailEvent::Mark { .. } => continue,
@@ -111,7 +118,10 @@ impl Reader {
             if self.window.until.is_some_and(|until| entry.captured > until) {
                 break;
             }
-            let mut lines = self.scanner.scan(&entry).map_err(|e| Failure::failed(e.to_string()))?;
+            let mut lines = self
+                .scanner
+                .scan(&entry)
+                .map_err(|e| Failure::failed(e.to_string()))?;
             lines.retain(|line| line.offset >= self.from && Some(line.captured) >= self.window.since);
             self.scanned.extend(lines);
         }

@@ -105,7 +105,12 @@ impl Scanner {
 
     fn read_header(&mut self, byte: u8) {
         match byte {
-            b'0'..=b'9' => self.number = self.number.saturating_mul(10).saturating_add(usize::from(byte - b'0')),
+            b'0'..=b'9' => {
+                self.number = self
+                    .number
+                    .saturating_mul(10)
+                    .saturating_add(usize::from(byte - b'0'))
+            }
             b'\n' if self.command.count == 0 => self.command.count = take(&mut self.number),
             b'\n' => {
                 self.command.length = take(&mut self.number);
@@ -123,7 +128,9 @@ impl Scanner {
             false => command.length.min(self.kept_bytes),
         };
         let missing = wanted - command.current.len();
-        command.current.extend_from_slice(&part[..missing.min(part.len())]);
+        command
+            .current
+            .extend_from_slice(&part[..missing.min(part.len())]);
         self.body_left -= part.len();
     }
 
@@ -231,11 +238,16 @@ mod tests {
         let whole = history(&[&key, "k"], &[entry(0, bytes.clone(), 5, 1)]);
         let shown = "v".repeat(CUT_ARGUMENT_BYTES);
         let commands = Vec::from_iter(whole.lines().map(|line| line.splitn(3, ' ').last().unwrap()));
-        let mset = format!("MSET a {shown}... (5000 bytes) {shown}... (100 bytes) 1 ... (shortened; names {key})");
+        let mset =
+            format!("MSET a {shown}... (5000 bytes) {shown}... (100 bytes) 1 ... (shortened; names {key})");
         assert_eq!(commands, [mset.as_str(), "SORT l STORE k"]);
         for size in [1, 7, 64, 3000] {
             assert_eq!(history(&[&key, "k"], &fragments(&bytes, size)), whole, "{size}");
         }
-        assert_eq!(history(&["k"], &fragments(&bytes, 64)[1..]), "", "no transaction begins");
+        assert_eq!(
+            history(&["k"], &fragments(&bytes, 64)[1..]),
+            "",
+            "no transaction begins"
+        );
     }
 }

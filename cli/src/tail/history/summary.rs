@@ -30,7 +30,11 @@ impl Summary {
         if !self.dbs.is_empty() {
             return None;
         }
-        let keys = if args.keys.len() == 1 { "this key" } else { "these keys" };
+        let keys = if args.keys.len() == 1 {
+            "this key"
+        } else {
+            "these keys"
+        };
         let time = |word: &str, at: Option<WallTime>| {
             at.map_or(String::new(), |at| format!(" {word} {}", timestamp::format(at)))
         };

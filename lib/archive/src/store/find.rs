@@ -59,7 +59,9 @@ impl Archive {
             ))),
             [(_, only_cluster, _)] => Ok(self.journal_archive(*only_cluster, journal)),
             _ => {
-                let lines = choices.iter().map(|(_, cluster, text)| format!("\n  {cluster}  {text}"));
+                let lines = choices
+                    .iter()
+                    .map(|(_, cluster, text)| format!("\n  {cluster}  {text}"));
                 Err(ArchiveError::Several(lines.collect()))
             }
         }

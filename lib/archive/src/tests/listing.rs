@@ -8,7 +8,12 @@ use redoubt_types::{ClusterId, JournalName, Offset};
 async fn fill(place: &Archive, cluster: ClusterId, journal: &JournalName, last_bytes: u16) {
     let (mut span, bytes) = gathered(&entries(&[(2, 40_000), (4, last_bytes)]));
     (span.cluster, span.journal) = (cluster, journal.clone());
-    put(&place.journal_archive(cluster, journal), Offset::ZERO, (span, bytes)).await;
+    put(
+        &place.journal_archive(cluster, journal),
+        Offset::ZERO,
+        (span, bytes),
+    )
+    .await;
 }
 
 #[tokio::test]

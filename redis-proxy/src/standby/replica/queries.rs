@@ -115,7 +115,11 @@ impl<'a> Queries<'a> {
             .take_while(|query| matches!(query.kind, QueryKind::Read(_)))
             .count();
         // The reader makes the other checks of an open link, once for all its clients.
-        let is_open = self.links.server.as_ref().is_some_and(|server| server.is_usable());
+        let is_open = self
+            .links
+            .server
+            .as_ref()
+            .is_some_and(|server| server.is_usable());
         let is_possible = count > 0
             && !self.links.is_tracking
             && (is_open || self.links.open_server().await?)

@@ -79,7 +79,11 @@ impl LiveRestore {
 
     /// Returns the key that the checks use. A user who restores named keys may have no right to any other key.
     fn probe_key(&self) -> Vec<u8> {
-        let named = self.selection.keys.first().filter(|_| self.selection.is_by_name());
+        let named = self
+            .selection
+            .keys
+            .first()
+            .filter(|_| self.selection.is_by_name());
         named.map_or(MARKER_KEY, Vec::as_slice).to_vec()
     }
 
@@ -181,11 +185,17 @@ impl LiveRestore {
     pub(super) async fn reads_rdb_version(&mut self, version: u32) -> Result<bool, GiveError> {
         // A named key may exist, and the server would then refuse the probe without reading it.
         let key = [b"{", &self.probe_key()[..], b"}:probe"].concat();
-        let key = if self.selection.is_by_name() { &key[..] } else { MARKER_KEY };
+        let key = if self.selection.is_by_name() {
+            &key[..]
+        } else {
+            MARKER_KEY
+        };
         let request = Request::about(key).and(&[b"RESTORE", key, b"0", &empty_dump(version)]);
         let answer = self.router.send(FIRST_DB, &[request]).await?.remove(0);
         // This error has no code of its own.
-        Ok(!answer.error().is_some_and(|error| error.contains("DUMP payload version")))
+        Ok(!answer
+            .error()
+            .is_some_and(|error| error.contains("DUMP payload version")))
     }
 
     /// Checks that the target has the wanted databases of a dataset.

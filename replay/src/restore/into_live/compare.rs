@@ -87,7 +87,9 @@ fn as_rdb(dump: &[u8]) -> Option<Vec<u8>> {
 
 fn digest_of_key(rdb: &[u8]) -> Option<Digest> {
     let (mut reader, mut digest) = (RdbReader::new(), None);
-    let read = reader.feed_with(rdb, |key| digest = Some(if key.is_read { key.meaning } else { key.digest }));
+    let read = reader.feed_with(rdb, |key| {
+        digest = Some(if key.is_read { key.meaning } else { key.digest })
+    });
     digest.filter(|_| read.is_ok() && reader.is_finished())
 }
 
@@ -102,7 +104,12 @@ pub(super) fn predict(past: State, live: Option<State>, existing: Existing) -> V
 }
 
 /// Decides about something that the saved server has changed since the fork. An expired state must be `None`.
-pub(super) fn merge(fork: Option<State>, saved: Option<State>, live: Option<State>, existing: Existing) -> Verdict {
+pub(super) fn merge(
+    fork: Option<State>,
+    saved: Option<State>,
+    live: Option<State>,
+    existing: Existing,
+) -> Verdict {
     match (saved, live) {
         // The saved server has only changed a key that is gone by now anyway.
         _ if saved == fork => Verdict::Expired,
@@ -131,7 +138,11 @@ mod tests {
         assert_eq!(state(ab, None), state(ba, None));
         assert_ne!(state(ab, None), state(ab, Some(5)));
         assert_ne!(state(ab, None), state(b"\x02\x02\x01a\x01c", None));
-        assert_ne!(state(b"\xc8one", None), state(b"\xc8two", None), "an unknown type");
+        assert_ne!(
+            state(b"\xc8one", None),
+            state(b"\xc8two", None),
+            "an unknown type"
+        );
         assert_eq!(state(ab, Some(5)).at(WallTime::from_ms(5)), None);
         assert!(state(ab, Some(5)).at(WallTime::from_ms(4)).is_some());
     }

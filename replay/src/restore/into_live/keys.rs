@@ -98,7 +98,9 @@ impl LiveRestore {
             }
             if !self.tally.lists_all {
                 let Given { keys, kept, .. } = self.tally.outcome.given;
-                progress(format!("restored {keys} keys and kept {kept} existing keys so far"));
+                progress(format!(
+                    "restored {keys} keys and kept {kept} existing keys so far"
+                ));
             }
             // Let the caller cancel, also while no key is wanted.
             tokio::task::yield_now().await;
@@ -129,7 +131,10 @@ impl LiveRestore {
 
     async fn write_keys(&mut self, db: Db, keys: &[Key]) -> Result<(), GiveError> {
         let replace = self.existing == Existing::Replace;
-        let requests = Vec::from_iter(keys.iter().map(|key| key.restore(Request::about(&key.name), replace)));
+        let requests = Vec::from_iter(
+            keys.iter()
+                .map(|key| key.restore(Request::about(&key.name), replace)),
+        );
         let answers = self.router.send(db, &requests).await?;
         for (key, answer) in keys.iter().zip(answers) {
             let verdict = match answer.error() {

@@ -74,7 +74,11 @@ impl LiveRestore {
     }
 
     /// Applies the changes from `fork` to `saved`. No command can watch a library, so the comparison and the write are two steps.
-    pub(super) async fn merge_libraries(&mut self, fork: &Libraries, saved: &Libraries) -> Result<(), GiveError> {
+    pub(super) async fn merge_libraries(
+        &mut self,
+        fork: &Libraries,
+        saved: &Libraries,
+    ) -> Result<(), GiveError> {
         if fork == saved || !self.selection.has_libraries() {
             return Ok(());
         }
@@ -86,7 +90,12 @@ impl LiveRestore {
         for name in &names {
             let mut greatest = Verdict::Equal;
             for (slots, live) in &masters {
-                let verdict = merge(state(fork, name), state(saved, name), state(live, name), self.existing);
+                let verdict = merge(
+                    state(fork, name),
+                    state(saved, name),
+                    state(live, name),
+                    self.existing,
+                );
                 greatest = greatest.max(verdict);
                 if verdict.writes() && !self.options.is_dry_run {
                     let request = match saved.get(name) {
@@ -104,13 +113,20 @@ impl LiveRestore {
     /// Returns the slots and the libraries of each master.
     async fn read_libraries(&mut self) -> Result<Vec<(Slots, Libraries)>, GiveError> {
         let mut masters = Vec::new();
-        for (slots, answer) in self.router.ask_masters(&[b"FUNCTION", b"LIST", b"WITHCODE"]).await? {
+        for (slots, answer) in self
+            .router
+            .ask_masters(&[b"FUNCTION", b"LIST", b"WITHCODE"])
+            .await?
+        {
             if let Some(error) = answer.error() {
                 return Err(self.router.refusal("FUNCTION LIST".to_owned(), error));
             }
             let listed = answer.replies[0].as_array().unwrap_or_default().iter();
             let codes = listed.filter_map(|library| library.field("library_code")?.as_bytes());
-            masters.push((slots, codes.map(|code| (library_name(code), code.to_vec())).collect()));
+            masters.push((
+                slots,
+                codes.map(|code| (library_name(code), code.to_vec())).collect(),
+            ));
         }
         Ok(masters)
     }

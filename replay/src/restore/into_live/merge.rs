@@ -72,8 +72,10 @@ impl LiveRestore {
             }
             self.select_changes(&mut changes, slots.as_ref());
             self.router.has_written = !self.options.is_dry_run;
-            self.merge_libraries(&changes.fork_libraries, &changes.saved_libraries).await?;
-            self.merge_changes(saved, changes, slots.is_some(), progress).await?;
+            self.merge_libraries(&changes.fork_libraries, &changes.saved_libraries)
+                .await?;
+            self.merge_changes(saved, changes, slots.is_some(), progress)
+                .await?;
             Ok(std::mem::take(&mut self.tally.outcome))
         })
     }
@@ -127,8 +129,12 @@ impl LiveRestore {
     /// Drops the changes that the user does not want, and those outside a shard's `slots`.
     fn select_changes(&mut self, changes: &mut Changes, slots: Option<&Slots>) {
         let is_owned = |name: &[u8]| slots.is_none_or(|slots| slots.contains(slot_of(name)));
-        changes.written.retain(|(db, name), _| self.selection.has_key(*db, name));
-        changes.deleted.retain(|(db, name), _| self.selection.has_key(*db, name) && is_owned(name));
+        changes
+            .written
+            .retain(|(db, name), _| self.selection.has_key(*db, name));
+        changes
+            .deleted
+            .retain(|(db, name), _| self.selection.has_key(*db, name) && is_owned(name));
         let wanted = changes.written.len();
         changes.written.retain(|(_, name), _| is_owned(name));
         if wanted > changes.written.len() {
@@ -192,7 +198,9 @@ impl LiveRestore {
             } else {
                 let key = KeyName::new(group[0].key.db, &group[0].key.name);
                 groups.push(group);
-                self.router.pause(since, format!("the key {key} can't be written")).await?;
+                self.router
+                    .pause(since, format!("the key {key} can't be written"))
+                    .await?;
             }
         }
         Ok(())
@@ -201,7 +209,10 @@ impl LiveRestore {
     /// Compares and writes the keys in one transaction. Returns `false` if a client or a failover came between.
     async fn merge_group(&mut self, group: &[&Change]) -> Result<bool, GiveError> {
         let (db, first) = (group[0].key.db, group[0].key.name.as_slice());
-        let what = format!("the key {}, or one that was sent with it", KeyName::new(db, first));
+        let what = format!(
+            "the key {}, or one that was sent with it",
+            KeyName::new(db, first)
+        );
         // With --replace, a client's write changes no verdict. A busy key would never pass its WATCH.
         let is_watched = !self.options.is_dry_run && self.existing != Existing::Replace;
         let mut read = Request::about(first);
@@ -221,7 +232,11 @@ impl LiveRestore {
             let Some(written) = self.router.follow_up(db, &answer, write).await? else {
                 return Ok(false);
             };
-            let results = written.replies.last().and_then(Value::as_array).unwrap_or_default();
+            let results = written
+                .replies
+                .last()
+                .and_then(Value::as_array)
+                .unwrap_or_default();
             if let Some(error) = written.error().or(results.iter().find_map(Value::as_error)) {
                 return Err(self.router.refusal(what, error));
             } else if written.replies.last() == Some(&Value::Null) {
@@ -238,13 +253,21 @@ impl LiveRestore {
     fn decide(&self, group: &[&Change], replies: &[Value], skipped: usize) -> Vec<Verdict> {
         let now = self.env.wall();
         let living = |state: Option<State>| state?.at(now);
-        let verdicts = group.iter().zip(replies.chunks(skipped + 2)).map(|(change, replies)| {
-            let live = State::of_replies(&replies[skipped..]);
-            match compare::merge(living(change.fork), living(change.saved), living(live), self.existing) {
-                Verdict::Deleted if change.may_have_moved => Verdict::MaybeMoved,
-                verdict => verdict,
-            }
-        });
+        let verdicts = group
+            .iter()
+            .zip(replies.chunks(skipped + 2))
+            .map(|(change, replies)| {
+                let live = State::of_replies(&replies[skipped..]);
+                match compare::merge(
+                    living(change.fork),
+                    living(change.saved),
+                    living(live),
+                    self.existing,
+                ) {
+                    Verdict::Deleted if change.may_have_moved => Verdict::MaybeMoved,
+                    verdict => verdict,
+                }
+            });
         verdicts.collect()
     }
 }

@@ -52,14 +52,20 @@ impl Past {
             point: point.clone(),
             slots: slots.clone(),
         });
-        Past { parts: parts.collect() }
+        Past {
+            parts: parts.collect(),
+        }
     }
 
     /// Returns the text by which a later run recognizes this run's work.
     pub(super) fn name(&self, filter: &Filter) -> String {
         let parts = self.parts.iter().map(|part| {
             let cluster = part.client.cluster().map(|cluster| cluster.to_string());
-            format!("cluster={} offset={} ", cluster.unwrap_or_default(), part.point.position.at)
+            format!(
+                "cluster={} offset={} ",
+                cluster.unwrap_or_default(),
+                part.point.position.at
+            )
         });
         format!("{}filter={filter}", String::from_iter(parts))
     }
@@ -84,7 +90,12 @@ pub(super) async fn owned_slots(client: &Client, at: Offset) -> Result<Option<Sl
 /// Undoes the transfers after `at`. The slots of a transfer exactly at `at` are included, because the shard has all their keys there.
 fn slots_at(record: &SlotRecord, at: Offset) -> Slots {
     let (mut slots, mut changing) = (record.slots.clone(), Slots::default());
-    for transfer in record.transfers.iter().rev().filter(|transfer| transfer.offset >= at) {
+    for transfer in record
+        .transfers
+        .iter()
+        .rev()
+        .filter(|transfer| transfer.offset >= at)
+    {
         if transfer.offset == at {
             changing = &changing | &transfer.slots;
         }

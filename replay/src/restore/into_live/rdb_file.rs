@@ -36,13 +36,22 @@ impl Key {
     /// Adds the `RESTORE` of this key to `request`.
     pub(super) fn restore(&self, request: Request, replace: bool) -> Request {
         let time = self.expires_at_ms.unwrap_or(0).to_string();
-        let args: [&[u8]; 6] = [b"RESTORE", &self.name, time.as_bytes(), &self.dump, b"ABSTTL", b"REPLACE"];
+        let args: [&[u8]; 6] = [
+            b"RESTORE",
+            &self.name,
+            time.as_bytes(),
+            &self.dump,
+            b"ABSTTL",
+            b"REPLACE",
+        ];
         request.and(if replace { &args[..] } else { &args[..5] })
     }
 
     /// Adds the two commands whose replies [`State::of_replies`] reads.
     pub(super) fn inspect(&self, request: Request) -> Request {
-        request.and(&[b"DUMP", &self.name]).and(&[b"PEXPIRETIME", &self.name])
+        request
+            .and(&[b"DUMP", &self.name])
+            .and(&[b"PEXPIRETIME", &self.name])
     }
 }
 
@@ -71,7 +80,10 @@ impl RdbFile {
     }
 
     /// Returns the next keys that `wants` accepts, which may be none. Returns `None` after the last batch.
-    pub(super) fn next_keys(&mut self, wants: impl Fn(Db, &[u8]) -> bool) -> Result<Option<Vec<Key>>, GiveError> {
+    pub(super) fn next_keys(
+        &mut self,
+        wants: impl Fn(Db, &[u8]) -> bool,
+    ) -> Result<Option<Vec<Key>>, GiveError> {
         if self.has_ended {
             return Ok(None);
         }

@@ -91,7 +91,9 @@ impl Router {
             TargetError::Temporary(_) => unfit(format!(
                 "{error}. Check the address, and that the URL begins with rediss:// exactly if the port has TLS"
             )),
-            TargetError::Refused { .. } => unfit(format!("{error} (check the URL's user, and --password-file)")),
+            TargetError::Refused { .. } => {
+                unfit(format!("{error} (check the URL's user, and --password-file)"))
+            }
         };
         let mut target = Target::open(env, &net, seed).await.map_err(failed)?;
         let state = target.state().await.map_err(failed)?;
@@ -240,7 +242,11 @@ impl Router {
     }
 
     /// Returns the unanswered requests for each node, and the reason if some have no node.
-    fn divide(&self, requests: &[Request], answers: &[Answer]) -> (BTreeMap<String, Pipeline>, Option<String>) {
+    fn divide(
+        &self,
+        requests: &[Request],
+        answers: &[Answer],
+    ) -> (BTreeMap<String, Pipeline>, Option<String>) {
         let (mut pipelines, mut failure) = (BTreeMap::<String, Pipeline>::new(), None);
         for (index, (request, answer)) in requests.iter().zip(answers).enumerate() {
             let redirected = answer.redirect.as_ref().map(|redirect| redirect.address.as_str());
@@ -282,7 +288,10 @@ impl Router {
         let mut pipeline = Pipeline::default();
         pipeline.push(0, &Request::about(b"").and(&[b"CLUSTER", b"SLOTS"]), false);
         let link = self.links.remove(&address);
-        let result = self.dialer.exchange((address.as_str(), link), FIRST_DB, &pipeline).await;
+        let result = self
+            .dialer
+            .exchange((address.as_str(), link), FIRST_DB, &pipeline)
+            .await;
         if let Ok((link, replies)) = result
             && let Some(topology) = Topology::parse(&replies[0], &address)
         {

@@ -35,7 +35,10 @@ impl LiveRestore {
             return Ok(());
         }
         let unknown = UNKNOWN.as_bytes();
-        let probes: [[&[u8]; 4]; 2] = [[b"ACL", b"SETUSER", unknown, unknown], [b"CONFIG", b"SET", unknown, b""]];
+        let probes: [[&[u8]; 4]; 2] = [
+            [b"ACL", b"SETUSER", unknown, unknown],
+            [b"CONFIG", b"SET", unknown, b""],
+        ];
         for probe in probes {
             for (_, answer) in self.router.ask_masters(&probe).await? {
                 if let Some(error) = answer.error().filter(|error| !error.contains(UNKNOWN)) {
@@ -56,15 +59,20 @@ impl LiveRestore {
             return Ok(kept);
         }
         for part in &past.parts {
-            let settings = part.client.settings(REBUILD_CONFIRM_DEADLINE).await.map_err(|error| {
-                let journal = part.client.journal();
-                let why = format!("the users and parameters of journal {journal} can't be read: {error}");
-                self.router.unfit(why)
-            })?;
+            let settings = part
+                .client
+                .settings(REBUILD_CONFIRM_DEADLINE)
+                .await
+                .map_err(|error| {
+                    let journal = part.client.journal();
+                    let why = format!("the users and parameters of journal {journal} can't be read: {error}");
+                    self.router.unfit(why)
+                })?;
             kept.push((part.slots.clone(), settings.entries));
         }
         if kept.iter().all(|(_, entries)| entries.is_empty()) {
-            let warning = "the source keeps no users or parameters, so those of the servers' configuration files apply";
+            let warning =
+                "the source keeps no users or parameters, so those of the servers' configuration files apply";
             self.tally.outcome.warnings.push(warning.to_owned());
         }
         Ok(kept)
@@ -107,9 +115,16 @@ impl LiveRestore {
         Ok(())
     }
 
-    async fn send_settings(&mut self, slots: &Slots, batch: &[Setting], results: &mut Results) -> Result<(), GiveError> {
+    async fn send_settings(
+        &mut self,
+        slots: &Slots,
+        batch: &[Setting],
+        results: &mut Results,
+    ) -> Result<(), GiveError> {
         let Some(command_of) = self.options.setting_command.filter(|_| !self.options.is_dry_run) else {
-            results.applied.extend(batch.iter().map(|entry| entry.name.clone()));
+            results
+                .applied
+                .extend(batch.iter().map(|entry| entry.name.clone()));
             return Ok(());
         };
         let (mut commands, mut requests) = (Vec::new(), Vec::new());
@@ -129,12 +144,17 @@ impl LiveRestore {
                 results.applied.insert(name.clone());
                 continue;
             };
-            if name.is_user() && answer.replies[1].as_array().is_some() && self.is_guarded(slots, name).await? {
+            if name.is_user()
+                && answer.replies[1].as_array().is_some()
+                && self.is_guarded(slots, name).await?
+            {
                 results.warnings.insert(format!(
                     "the {name} keeps its current password and rules, because the target's proxy logs in as that user"
                 ));
             } else {
-                results.failures.insert(format!("the {name} was not restored: {why}"));
+                results
+                    .failures
+                    .insert(format!("the {name} was not restored: {why}"));
             }
         }
         Ok(())
@@ -171,7 +191,9 @@ fn has_login(user: &Value, rules: &[Vec<u8>]) -> bool {
     };
     let hashes = BTreeSet::from_iter(rules.iter().filter_map(|rule| rule.strip_prefix(b"#")));
     let is_on = rules.iter().any(|rule| rule == b"on");
-    user.as_array().is_some() && listed("passwords") == hashes && listed("flags").contains(&b"on"[..]) == is_on
+    user.as_array().is_some()
+        && listed("passwords") == hashes
+        && listed("flags").contains(&b"on"[..]) == is_on
 }
 
 /// Whether the reply to `CONFIG GET` has every word of `value`. The server adds the output limit of replicas, and hides some events.
@@ -194,13 +216,22 @@ mod tests {
 
     #[test]
     fn a_setting_counts_only_if_the_server_shows_it() {
-        let fields = [Value::Bulk("flags".into()), array(&["on"]), Value::Bulk("passwords".into()), array(&["ab"])];
+        let fields = [
+            Value::Bulk("flags".into()),
+            array(&["on"]),
+            Value::Bulk("passwords".into()),
+            array(&["ab"]),
+        ];
         let user = Value::Array(fields.to_vec());
         let rules = |text: &str| Vec::from_iter(text.split(' ').map(Vec::from));
         assert!(has_login(&user, &rules("reset on #ab ~* +@all")));
         assert!(!has_login(&user, &rules("reset on #cd")) && !has_login(&user, &rules("reset off #ab")));
         assert!(!has_login(&Value::Null, &rules("reset off")));
-        assert!(has_value(&array(&["limit", "normal 1 slave 2"]), b"limit", b"normal 1"));
+        assert!(has_value(
+            &array(&["limit", "normal 1 slave 2"]),
+            b"limit",
+            b"normal 1"
+        ));
         assert!(!has_value(&array(&["hz", "10"]), b"hz", b"1") && !has_value(&array(&[]), b"hz", b""));
     }
 }

@@ -51,18 +51,25 @@ impl Topology {
 
     /// Returns the slots that have no master.
     pub(super) fn unserved(&self) -> Slots {
-        self.masters.values().fold(Slots::all(), |rest, slots| &rest - slots)
+        self.masters
+            .values()
+            .fold(Slots::all(), |rest, slots| &rest - slots)
     }
 }
 
 fn slot(number: &Value) -> Option<u16> {
-    u16::try_from(number.as_int()?).ok().filter(|slot| *slot < SLOT_COUNT)
+    u16::try_from(number.as_int()?)
+        .ok()
+        .filter(|slot| *slot < SLOT_COUNT)
 }
 
 /// An empty host stands for the host of the node that was asked.
 fn address(host: &str, port: i64, asked: &str) -> String {
     match host {
-        "" => format!("{}:{port}", asked.rsplit_once(':').map_or(asked, |(host, _)| host)),
+        "" => format!(
+            "{}:{port}",
+            asked.rsplit_once(':').map_or(asked, |(host, _)| host)
+        ),
         _ if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
         _ => format!("{host}:{port}"),
     }

@@ -35,7 +35,9 @@ impl Cell {
         for folder in ["proxy", "replay"] {
             std::fs::create_dir(dir.path().join(folder)).unwrap();
         }
-        let args = format!("--replicaof 127.0.0.1 {replay_port} --masterauth {PASSWORD} --repl-diskless-sync-delay 0");
+        let args = format!(
+            "--replicaof 127.0.0.1 {replay_port} --masterauth {PASSWORD} --repl-diskless-sync-delay 0"
+        );
         let mut cell = Cell {
             name,
             port: free_port(),
@@ -53,7 +55,9 @@ impl Cell {
     fn start_program(&self, nodes: &NodeSet, kind: &str, port: u16, flags: &str) -> Option<Program> {
         let (name, endpoints, dir) = (self.name, nodes.endpoints(), self.dir.path().display());
         let flags = flags.replace("PASSWORD", &format!("{dir}/password"));
-        let args = format!("--name {name} --endpoints {endpoints} --listen 127.0.0.1:{port} --aside-dir {dir}/{kind} {flags}");
+        let args = format!(
+            "--name {name} --endpoints {endpoints} --listen 127.0.0.1:{port} --aside-dir {dir}/{kind} {flags}"
+        );
         let log = self.dir.path().join(format!("{name}-{kind}.log"));
         Some(Program::start(&format!("redoubt-{kind}"), &words_of(&args), &log))
     }
@@ -65,7 +69,8 @@ impl Cell {
 
     fn start_proxy(&mut self, nodes: &NodeSet) {
         let (server, replay) = (self.server.address(), self.replay_port);
-        let flags = format!("--upstream {server} --replay 127.0.0.1:{replay} --upstream-password-file PASSWORD");
+        let flags =
+            format!("--upstream {server} --replay 127.0.0.1:{replay} --upstream-password-file PASSWORD");
         self.proxy = self.start_program(nodes, "proxy", self.port, &flags);
     }
 

@@ -47,8 +47,15 @@ pub(crate) fn add_bridge(hub: &Machine, number: u8) {
 }
 
 pub(crate) fn plug_in(hub: &Machine, machine: &Machine, number: u8) {
-    let peer = format!("name lan address {} netns {}", hardware_address(number), machine.pid());
-    ip(hub, &format!("link add to{number} master lan up type veth peer {peer}"));
+    let peer = format!(
+        "name lan address {} netns {}",
+        hardware_address(number),
+        machine.pid()
+    );
+    ip(
+        hub,
+        &format!("link add to{number} master lan up type veth peer {peer}"),
+    );
     ip(machine, &format!("address add 10.0.0.{number}/24 dev lan"));
     ip(machine, "link set lan up");
 }

@@ -41,7 +41,9 @@ impl Writer {
 
     /// The shell expands `options` once, now.
     pub(crate) fn set_options(&self, client: &Machine, options: &str) {
-        client.run(&format!("echo --no-auth-warning {options} > options.new && mv options.new writer-options"));
+        client.run(&format!(
+            "echo --no-auth-warning {options} > options.new && mv options.new writer-options"
+        ));
     }
 
     pub(crate) fn pause(&self, client: &Machine) {
@@ -49,14 +51,19 @@ impl Writer {
     }
 
     pub(crate) fn resume(&self, client: &Machine) {
-        client.run(&format!("systemd-run --unit writer sh /root/writer {}", self.hosts));
+        client.run(&format!(
+            "systemd-run --unit writer sh /root/writer {}",
+            self.hosts
+        ));
     }
 
     /// Returns the keys of the acknowledged writes.
     pub(crate) fn acknowledged(&self, client: &Machine) -> Vec<String> {
         let text = std::fs::read_to_string(client.path("/root/acknowledged")).unwrap();
         // The last line may be incomplete.
-        let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+        let lines = text
+            .split_inclusive('\n')
+            .filter_map(|line| line.strip_suffix('\n'));
         lines.map(str::to_owned).collect()
     }
 
@@ -70,7 +77,10 @@ impl Writer {
                 let count = new.iter().filter(|key| key.starts_with(&prefix)).count();
                 let refused = std::fs::read_to_string(client.path("/root/refused")).unwrap();
                 let last = refused.lines().rfind(|line| line.starts_with(&prefix));
-                ensure(count >= 3, format!("{count} through {host}; the last refusal: {last:?}"))?;
+                ensure(
+                    count >= 3,
+                    format!("{count} through {host}; the last refusal: {last:?}"),
+                )?;
             }
             Ok::<(), String>(())
         })
@@ -79,7 +89,9 @@ impl Writer {
 
     /// Runs a command as this application, and returns redis-cli's output.
     pub(crate) fn ask(&self, client: &Machine, host: &str, command: &str) -> String {
-        client.run(&format!("timeout 60 redis-cli --tls -p 6380 -h {host} $(cat writer-options) {command}"))
+        client.run(&format!(
+            "timeout 60 redis-cli --tls -p 6380 -h {host} $(cat writer-options) {command}"
+        ))
     }
 
     /// Returns the acknowledged writes that a client of `host` does not find.

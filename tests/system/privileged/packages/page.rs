@@ -122,6 +122,7 @@ fn a_new_block_below_a_known_heading_is_noticed() {
 
 #[test]
 fn commands_that_share_a_line_are_all_counted() {
-    let [block] = Page::parse("# Old\n```sh\n# On a\none \\\n  --flag\ntwo && three; four | five\n```").take("Old");
+    let [block] =
+        Page::parse("# Old\n```sh\n# On a\none \\\n  --flag\ntwo && three; four | five\n```").take("Old");
     assert_eq!((block.place(), block.count_commands()), ("a", 5));
 }

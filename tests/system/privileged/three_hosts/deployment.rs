@@ -43,7 +43,10 @@ impl Deployment {
         assert_eq!((plan.count_commands(), install.count_commands()), (1, 3));
         println!("{}", site.run_block(&plan.replace_example(ARCHIVE_FLAGS, flags)));
         // The page prescribes no order. The recipes use the alphabetical one.
-        println!("{}", site.run_block_on(&install, &["c.example", "a.example", "b.example"]));
+        println!(
+            "{}",
+            site.run_block_on(&install, &["c.example", "a.example", "b.example"])
+        );
         // The last command has waited for the verdict, so the test does not.
         for name in HOSTS {
             site.host(name)
@@ -89,7 +92,8 @@ impl Deployment {
     }
 
     pub(super) fn assert_nothing_lost(&self) {
-        self.writer.assert_nothing_lost(self.site.admin(), &self.any_cell());
+        self.writer
+            .assert_nothing_lost(self.site.admin(), &self.any_cell());
     }
 
     /// Waits until all cells are well and take writes, and asserts that they have all earlier writes.
@@ -110,11 +114,14 @@ impl Deployment {
 
     /// Waits until the archive has everything that was written before the call.
     pub(super) async fn wait_until_archived(&self) {
-        let status = self.site.wait_for_output("status", "a tail", |status| status["tail"].is_u64());
+        let status = self
+            .site
+            .wait_for_output("status", "a tail", |status| status["tail"].is_u64());
         let tail = status.await["tail"].as_u64();
         self.site
             .wait_for_output("status", "an archive up to the tail", |status| {
-                let mut archives = elements(&status["replicas"]).filter(|r| r["address"].to_string().contains("/redis"));
+                let mut archives =
+                    elements(&status["replicas"]).filter(|r| r["address"].to_string().contains("/redis"));
                 archives.any(|archive| archive["acked"].as_u64() >= tail)
             })
             .await;
@@ -125,7 +132,10 @@ impl Deployment {
         let printed = self.site.run_block(&connect);
         let lines: Vec<_> = printed.lines().collect();
         let is_cell = |host: &str| self.cells.iter().any(|name| self.site.localize(name) == host);
-        assert!(matches!(lines[..], ["OK", host, "6380"] if is_cell(host)), "{printed}");
+        assert!(
+            matches!(lines[..], ["OK", host, "6380"] if is_cell(host)),
+            "{printed}"
+        );
         assert_contains(&self.ask("config get masterauth"), &["NOPERM"]);
 
         let (admin, cell) = (self.site.admin(), self.any_cell());
@@ -140,20 +150,32 @@ impl Deployment {
     /// Asks each host for the page, and each target of `prometheus.yaml` for its metrics.
     pub(super) fn assert_page_and_metrics_answer(&self) {
         let admin = self.site.admin();
-        let token = self.site.host("a.example").run("cat /etc/redoubt/secrets/metrics-token");
+        let token = self
+            .site
+            .host("a.example")
+            .run("cat /etc/redoubt/secrets/metrics-token");
         let get = |target: &str, path: &str, token: &str| {
             let (host, port) = target.rsplit_once(':').unwrap();
-            let request = format!(r"GET {path} HTTP/1.0\r\nHost: {target}\r\nAuthorization: Bearer {token}\r\n\r\n");
+            let request =
+                format!(r"GET {path} HTTP/1.0\r\nHost: {target}\r\nAuthorization: Bearer {token}\r\n\r\n");
             let host = host.trim_matches(['[', ']']);
-            admin.run(&format!("exec 3<>/dev/tcp/{host}/{port} && printf '{request}' >&3 && cat <&3"))
+            admin.run(&format!(
+                "exec 3<>/dev/tcp/{host}/{port} && printf '{request}' >&3 && cat <&3"
+            ))
         };
         for name in HOSTS {
             let page = get(&self.site.localize(&format!("{name}:7009")), "/", &token);
             assert_contains(&page, &[" 200 ", "<title>"]);
         }
-        let targets = admin.run(r#"grep -v '^ *#' prod/prometheus.yaml | grep -oE '([a-z0-9.]+|\[[0-9a-f:]+\]):(7009|91[012]1)'"#);
+        let targets = admin.run(
+            r#"grep -v '^ *#' prod/prometheus.yaml | grep -oE '([a-z0-9.]+|\[[0-9a-f:]+\]):(7009|91[012]1)'"#,
+        );
         // Each host has a node and a page. A cell adds a proxy and a replay.
-        assert_eq!(targets.lines().count(), 2 * (HOSTS.len() + self.cells.len()), "{targets}");
+        assert_eq!(
+            targets.lines().count(),
+            2 * (HOSTS.len() + self.cells.len()),
+            "{targets}"
+        );
         for target in targets.lines() {
             assert_contains(&get(target, "/metrics", &token), &[" 200 ", "\nredoubt_"]);
             assert_contains(&get(target, "/metrics", "wrong"), &[" 401 "]);
@@ -180,7 +202,9 @@ impl Deployment {
     pub(super) fn assert_refused(&self, password: &str) {
         for name in self.site.running() {
             let command = format!("auth app {password}");
-            let reply = self.writer.ask(self.site.admin(), &self.site.localize(name), &command);
+            let reply = self
+                .writer
+                .ask(self.site.admin(), &self.site.localize(name), &command);
             assert!(reply.starts_with("WRONGPASS"), "{name}: {reply}");
         }
     }
@@ -188,7 +212,11 @@ impl Deployment {
     /// Returns the ids of the services' processes on all hosts.
     fn processes(&self) -> [String; 3] {
         let units = "redoubt-journal redoubt-server redoubt-replay redoubt-proxy redoubt-ui";
-        HOSTS.map(|name| self.site.host(name).run(&format!("systemctl show --value --property MainPID {units}")))
+        HOSTS.map(|name| {
+            self.site
+                .host(name)
+                .run(&format!("systemctl show --value --property MainPID {units}"))
+        })
     }
 
     /// Repeats the commands of the installation, which must not disturb anything.
@@ -204,8 +232,12 @@ impl Deployment {
     pub(super) async fn renew_the_certificates(&self) {
         let [sign, install] = blocks(RENEW);
         let served = || {
-            let targets = HOSTS.iter().flat_map(|name| [6380, 7100].map(|port| format!("{name}:{port}")));
-            let ask = |target| format!("openssl s_client -connect {target} 2>/dev/null | openssl x509 -noout -fingerprint");
+            let targets = HOSTS
+                .iter()
+                .flat_map(|name| [6380, 7100].map(|port| format!("{name}:{port}")));
+            let ask = |target| {
+                format!("openssl s_client -connect {target} 2>/dev/null | openssl x509 -noout -fingerprint")
+            };
             let lines = targets.map(|target| self.site.localize(&ask(target)));
             lines.map(|line| self.site.admin().run(&line)).collect::<Vec<_>>()
         };

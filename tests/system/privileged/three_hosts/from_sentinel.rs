@@ -112,7 +112,8 @@ impl Move {
     }
 
     fn list_of(&self, hosts: [&str; 3], port: u16) -> String {
-        self.site.localize(&hosts.map(|host| format!("{host}:{port}")).join(","))
+        self.site
+            .localize(&hosts.map(|host| format!("{host}:{port}")).join(","))
     }
 
     async fn use_old_sentinels(&mut self) {
@@ -165,7 +166,10 @@ impl Move {
             let expects_success = self.master == MASTER;
             eventually("the check finds no direct client", SOON, || async {
                 let (is_safe, printed) = self.check();
-                ensure(is_safe == expects_success && printed.contains("No client is"), printed)
+                ensure(
+                    is_safe == expects_success && printed.contains("No client is"),
+                    printed,
+                )
             })
             .await;
         }
@@ -191,7 +195,10 @@ impl Move {
     /// Asserts that a server or proxy has the users, the parameters, and the writes that a proxy has acknowledged. It must have all writes
     /// unless the old master has died before the applications moved.
     fn assert_kept(&self, host: &str, port: u16) {
-        let all = matches!(self.death, Death::Never | Death::SentinelsStopped | Death::HandedOver);
+        let all = matches!(
+            self.death,
+            Death::Never | Death::SentinelsStopped | Death::HandedOver
+        );
         for application in &self.applications {
             let command = format!("smembers {}", application.library);
             application.assert_kept(&old_deployment::ask(&self.site, host, port, &command), all);
@@ -203,7 +210,10 @@ impl Move {
     fn print_pauses(&self, course: &str) {
         for application in &self.applications {
             let (library, pause) = (application.library, application.longest_pause_ms);
-            println!("longest pause of {library} ({course}, death: {:?}): {pause} ms", self.death);
+            println!(
+                "longest pause of {library} ({course}, death: {:?}): {pause} ms",
+                self.death
+            );
         }
     }
 }
@@ -229,7 +239,16 @@ async fn applications_move_from_sentinel_and_back_without_losing_a_write() {
 #[test]
 fn every_command_of_the_guide_has_a_test() {
     let mut page = page();
-    page.leave_to_other_tests(&[SET_UP, ADOPT, STOP_FAILOVERS, MOVE, HAND_OVER, FINISH, BEGIN_AGAIN, WAY_BACK]);
+    page.leave_to_other_tests(&[
+        SET_UP,
+        ADOPT,
+        STOP_FAILOVERS,
+        MOVE,
+        HAND_OVER,
+        FINISH,
+        BEGIN_AGAIN,
+        WAY_BACK,
+    ]);
     page.assert_nothing_left();
 }
 

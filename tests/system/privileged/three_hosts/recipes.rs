@@ -18,22 +18,35 @@ pub(super) fn page() -> Page {
 
 /// Puts the transaction before a line of `redoubt tail` into a command of the page.
 fn before_line(restore: &Block, line: &str) -> Block {
-    let txid = line.split_whitespace().next().and_then(|word| word.parse::<u64>().ok());
+    let txid = line
+        .split_whitespace()
+        .next()
+        .and_then(|word| word.parse::<u64>().ok());
     let txid = txid.unwrap_or_else(|| panic!("{line:?} begins with no transaction number"));
     restore.replace_example("4710", &(txid - 1).to_string())
 }
 
 pub(super) fn a_key_was_overwritten(deployment: &Deployment) {
     let [find, restore] = page().take(KEY);
-    for write in ["user:42 right", "user:420 older", "user:42 mistake", "user:420 newer"] {
+    for write in [
+        "user:42 right",
+        "user:420 older",
+        "user:42 mistake",
+        "user:420 newer",
+    ] {
         assert_eq!(deployment.ask(&format!("set {write}")), "OK");
     }
     let history = deployment.site.run_block(&find);
-    assert!(history.contains("right") && !history.contains("user:420"), "{history}");
+    assert!(
+        history.contains("right") && !history.contains("user:420"),
+        "{history}"
+    );
     let mistake = history.lines().find(|line| line.contains("mistake"));
     let restore = before_line(&restore, mistake.expect(&history));
 
-    deployment.site.run_block(&restore.replace_example("--replace", "--replace --dry-run"));
+    deployment
+        .site
+        .run_block(&restore.replace_example("--replace", "--replace --dry-run"));
     assert_eq!(deployment.ask("get user:42"), "mistake");
     println!("{}", deployment.site.run_block(&restore));
     assert_eq!(deployment.ask("mget user:42 user:420"), "right\nnewer");
@@ -56,7 +69,10 @@ pub(super) async fn the_data_was_flushed(deployment: &Deployment) {
 /// Loses `c.example`, and replaces it with a clean machine called `successor`.
 pub(super) async fn one_host_is_lost(deployment: &mut Deployment, successor: &'static str) {
     let [mut plan, install, mut replace] = page().take(ONE_HOST);
-    let commands: usize = [&plan, &install, &replace].map(Block::count_commands).iter().sum();
+    let commands: usize = [&plan, &install, &replace]
+        .map(Block::count_commands)
+        .iter()
+        .sum();
     assert!(commands <= 5, "the recipe has {commands} commands");
     if successor != "c.example" {
         plan = plan.replace_example("prod", &format!("prod a.example b.example {successor}"));
@@ -86,8 +102,10 @@ pub(super) async fn two_hosts_are_lost(deployment: &mut Deployment, survivor: Su
 
     let (site, writer) = (&deployment.site, &deployment.writer);
     println!("{}", site.run_block(&recover));
-    site.wait_for_output("health", "a cell that serves", |health| health["level"] == "degraded")
-        .await;
+    site.wait_for_output("health", "a cell that serves", |health| {
+        health["level"] == "degraded"
+    })
+    .await;
     deployment.wait_for_writes(&["a.example"]).await;
     let lost = writer.lost(site.admin(), &deployment.any_cell());
     assert!(!lost.is_empty(), "the recovered journal should lack writes");
@@ -113,7 +131,10 @@ async fn lose_two_hosts_that_were_ahead(deployment: &mut Deployment, survivor: S
         Survivor::StandsBy if serves => deployment.hand_over_to("b.example").await,
         _ => {}
     }
-    deployment.site.host("a.example").run("systemctl stop redoubt-journal");
+    deployment
+        .site
+        .host("a.example")
+        .run("systemctl stop redoubt-journal");
     deployment.wait_for_writes(&HOSTS).await;
     if survivor == Survivor::Serves {
         deployment.site.lose(&["b.example", "c.example"]);
@@ -128,14 +149,19 @@ async fn lose_two_hosts_that_were_ahead(deployment: &mut Deployment, survivor: S
         "REDISCLI_AUTH=$(cat /etc/redoubt/secrets/password) redis-cli -p 7201 exists {}",
         recent.join(" ")
     );
-    site.host("a.example").wait_for_output(&count, &recent.len().to_string()).await;
+    site.host("a.example")
+        .wait_for_output(&count, &recent.len().to_string())
+        .await;
     site.lose(&["b.example", "c.example"]);
     writer.resume(site.admin());
 }
 
 pub(super) async fn all_hosts_are_lost(deployment: &mut Deployment) {
     let [plan, install, restore] = page().take(ALL_HOSTS);
-    for change in ["acl setuser reports on '>secret' '~*' +@read", "config set maxmemory 1gb"] {
+    for change in [
+        "acl setuser reports on '>secret' '~*' +@read",
+        "config set maxmemory 1gb",
+    ] {
         assert_eq!(deployment.administer(change), "OK");
     }
     deployment.writer.pause(deployment.site.admin());
@@ -154,15 +180,22 @@ pub(super) async fn all_hosts_are_lost(deployment: &mut Deployment) {
     deployment.writer.resume(deployment.site.admin());
     deployment.assert_whole().await;
     assert_eq!(deployment.administer("auth reports secret"), "OK");
-    assert_eq!(deployment.administer("config get maxmemory"), "maxmemory\n1073741824");
+    assert_eq!(
+        deployment.administer("config get maxmemory"),
+        "maxmemory\n1073741824"
+    );
 }
 
 /// A replay uploads the users and parameters apart from the stream.
 async fn wait_until_settings_are_archived(deployment: &Deployment) {
     let site = &deployment.site;
-    let status = site.wait_for_output("status", "the cluster's id", |status| status["cluster"].is_string());
+    let status = site.wait_for_output("status", "the cluster's id", |status| {
+        status["cluster"].is_string()
+    });
     let cluster = status.await["cluster"].as_str().unwrap().to_owned();
     let export = format!("redoubt settings export --archive s3://backups/redis --cluster {cluster} archived");
-    let line = site.localize(&format!("rm -f archived; {export} >/dev/null && grep -aq maxmemory archived && echo archived"));
+    let line = site.localize(&format!(
+        "rm -f archived; {export} >/dev/null && grep -aq maxmemory archived && echo archived"
+    ));
     site.host("a.example").wait_for_output(&line, "archived").await;
 }

@@ -52,7 +52,10 @@ fn name_machine(machine: &Machine, name: &str, naming: Naming) {
     machine.write("/etc/hostname", short);
     machine.write("/etc/hosts", &hosts);
     if naming == Naming::Ipv6 {
-        lan::ip(machine, &format!("address add fd00::{}/64 dev lan nodad", number(name)));
+        lan::ip(
+            machine,
+            &format!("address add fd00::{}/64 dev lan nodad", number(name)),
+        );
     }
 }
 
@@ -70,8 +73,12 @@ impl Site {
         admin.wait_until_up();
         admin.run("dpkg --install redoubt_*.deb");
         let address = format!("10.0.0.{ADMIN_NUMBER}:9000");
-        let keys = "AWS_REGION=us-east-1\nAWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=secret\nAWS_ALLOW_HTTP=true";
-        admin.write("/root/keys.env", &format!("AWS_ENDPOINT_URL=http://{address}\n{keys}\n"));
+        let keys =
+            "AWS_REGION=us-east-1\nAWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=secret\nAWS_ALLOW_HTTP=true";
+        admin.write(
+            "/root/keys.env",
+            &format!("AWS_ENDPOINT_URL=http://{address}\n{keys}\n"),
+        );
         let mut site = Site {
             _store: Store::start(&admin, &address).await,
             hosts: BTreeMap::new(),
@@ -100,7 +107,10 @@ impl Site {
     /// Boots these hosts at once, and waits until they are up. A host that was killed has its disk. A new or lost one is clean.
     pub(super) fn power_on(&mut self, names: &[&'static str]) {
         for &name in names {
-            let machine = self.hosts.entry(name).or_insert_with(|| Machine::new(&self.system));
+            let machine = self
+                .hosts
+                .entry(name)
+                .or_insert_with(|| Machine::new(&self.system));
             machine.power_on(|machine| {
                 lan::plug_in(&self.admin, machine, number(name));
                 name_machine(machine, name, self.naming);

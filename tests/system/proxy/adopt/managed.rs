@@ -82,12 +82,16 @@ impl Sentinel {
     async fn wait_for_replica(&self, port: u16) {
         eventually("the Sentinel knows the replica", SOON, || async {
             let question = words_of("SENTINEL replicas orders");
-            let replicas: Vec<Vec<String>> = try_query(&mut connect(self.port).await, question).await.unwrap();
+            let replicas: Vec<Vec<String>> =
+                try_query(&mut connect(self.port).await, question).await.unwrap();
             let has = |fields: &[String], name: &str, is_expected: &dyn Fn(&str) -> bool| {
-                fields.chunks(2).any(|pair| pair[0] == name && is_expected(&pair[1]))
+                fields
+                    .chunks(2)
+                    .any(|pair| pair[0] == name && is_expected(&pair[1]))
             };
             let is_known = replicas.iter().any(|fields| {
-                has(fields, "port", &|value| value == port.to_string()) && has(fields, "runid", &|id| !id.is_empty())
+                has(fields, "port", &|value| value == port.to_string())
+                    && has(fields, "runid", &|id| !id.is_empty())
             });
             ensure(is_known, format!("{replicas:?}"))
         })
@@ -100,11 +104,18 @@ impl Managed {
         let journal = Journal::start().await;
         let flags = format!("{MASTER_FLAGS} {more_master_flags}");
         let master = ServerProcess::start(REDIS_SERVER, &Vec::from_iter(flags.split_whitespace()), None);
-        let flags = format!("--repl-diskless-sync-delay 0 --replicaof 127.0.0.1 {}", master.port);
-        let replicas = Vec::from_iter((0..2).map(|_| ServerProcess::start(REDIS_SERVER, &words_of(&flags), None)));
+        let flags = format!(
+            "--repl-diskless-sync-delay 0 --replicaof 127.0.0.1 {}",
+            master.port
+        );
+        let replicas =
+            Vec::from_iter((0..2).map(|_| ServerProcess::start(REDIS_SERVER, &words_of(&flags), None)));
         let (host, port) = journal.replay.split_once(':').unwrap();
         let standby = Server::start(&["--replicaof", host, port]).await;
-        let upstreams = [("a", format!("127.0.0.1:{}", master.port)), ("b", standby.address())];
+        let upstreams = [
+            ("a", format!("127.0.0.1:{}", master.port)),
+            ("b", standby.address()),
+        ];
         let proxies = upstreams.map(|(name, at)| journal.proxy_at(&at, name, &["--wait-for-adoption"]));
         let mut sentinels = Vec::new();
         // Only the first Sentinel starts failovers, so no election ends in a split vote.
@@ -148,7 +159,9 @@ impl Managed {
         let client = self.journal.client();
         eventually("the cell serves", SOON, || async {
             let writer = client.describe(SOON).await.unwrap().writer;
-            let has_session = writer.session.is_some_and(|session| Some(session.epoch) == writer.epoch);
+            let has_session = writer
+                .session
+                .is_some_and(|session| Some(session.epoch) == writer.epoch);
             ensure(has_session && writer.holder_name == cell, writer.holder_name)
         })
         .await;

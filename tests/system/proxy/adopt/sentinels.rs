@@ -4,8 +4,8 @@
 use super::managed::Managed;
 use super::{SOON, connect_when_serving};
 use redoubt_tests::{
-    TokenWriters, assert_contains, connect, ensure, eventually, query, run_commands, try_connect,
-    try_exec, try_query, wait_for_log,
+    TokenWriters, assert_contains, connect, ensure, eventually, query, run_commands, try_connect, try_exec,
+    try_query, wait_for_log,
 };
 
 /// Adopts the master, and starts to write through the standby's proxy.
@@ -39,7 +39,10 @@ async fn wait_for_check(managed: &Managed, code: i32, text: &str) {
     let line = format!("adopt 127.0.0.1:{} --check", managed.master.port);
     eventually(text, SOON, || async {
         let (found, printed) = managed.redoubt(&line).await;
-        ensure(found == code && printed.contains(text), format!("{found}: {printed}"))
+        ensure(
+            found == code && printed.contains(text),
+            format!("{found}: {printed}"),
+        )
     })
     .await;
 }
@@ -63,7 +66,10 @@ async fn adopt_names_the_sentinels_and_its_check_leads_to_the_handover() {
     let replica = format!("127.0.0.1:{}", managed.replicas[1].port);
     assert_contains(&printed, &["as `orders`", &replica]);
     let settings = managed.redoubt("settings list").await.1;
-    assert!(settings.contains("save 900 1") && !settings.contains("replica"), "{settings}");
+    assert!(
+        settings.contains("save 900 1") && !settings.contains("replica"),
+        "{settings}"
+    );
     for sentinel in &managed.sentinels {
         wait_for_check(&managed, 1, "They can fail over").await;
         let prefix = format!("redis-cli -h 127.0.0.1 -p {} ", sentinel.port);
@@ -76,7 +82,12 @@ async fn adopt_names_the_sentinels_and_its_check_leads_to_the_handover() {
     run_commands(&mut moved, "WATCH key").await;
     let mut direct = connect(managed.master.port).await;
     run_commands(&mut direct, "GET key").await;
-    wait_for_check(&managed, 1, "127.0.0.1 as user default (connections: 1, last command: get)").await;
+    wait_for_check(
+        &managed,
+        1,
+        "127.0.0.1 as user default (connections: 1, last command: get)",
+    )
+    .await;
     drop(direct);
     wait_for_check(&managed, 0, "It is safe to hand over").await;
 
@@ -112,7 +123,10 @@ async fn a_demoted_master_that_is_promoted_again_loses_its_own_writes() {
     promotion.cmd("SLAVEOF").arg(&["NO", "ONE"]).ignore();
     promotion.cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]).ignore();
     promotion.cmd("SET").arg("foreign").arg(1).ignore();
-    promotion.query_async::<()>(&mut connect(old).await).await.unwrap();
+    promotion
+        .query_async::<()>(&mut connect(old).await)
+        .await
+        .unwrap();
     eventually("the old master follows the journal again", SOON, || async {
         let mut conn = connect(old).await;
         let is_foreign = try_query::<bool>(&mut conn, ("EXISTS", "foreign")).await;

@@ -4,7 +4,8 @@ use super::restore::{archiving_to, now, wait_until_archived};
 use super::{EACH_TYPE, SLOTS, SOON, assert_exports, assert_refused, run, write};
 use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
 use redoubt_tests::{
-    Server, assert_contains, connect, ensure, eventually, exec, query, redoubt, run_commands, try_connect_as, words_of,
+    Server, assert_contains, connect, ensure, eventually, exec, query, redoubt, run_commands, try_connect_as,
+    words_of,
 };
 
 /// Returns the command that restores into `dataset`, through the master of its second shard.
@@ -38,7 +39,12 @@ async fn s16_a_key_comes_back_from_its_owner_then_to_its_owner_now() {
     let line = restore_line(&dataset, &format!("--only-key {moved} --replace --journal")).await;
     run(&dataset, &format!("{line} data-1 --to-txid {txid}")).await;
     assert_eq!(get(&dataset, &moved).await.as_deref(), Some("old"));
-    assert_refused(&dataset, &format!("{line} data-1 --latest"), "was in another shard").await;
+    assert_refused(
+        &dataset,
+        &format!("{line} data-1 --latest"),
+        "was in another shard",
+    )
+    .await;
     assert_refused(&dataset, &format!("{line} data --latest"), "--dataset data").await;
 }
 
@@ -46,7 +52,10 @@ async fn s16_a_key_comes_back_from_its_owner_then_to_its_owner_now() {
 async fn one_command_refills_a_new_sharded_deployment_of_the_same_name() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().to_str().unwrap();
-    let (old, plain) = (Sharded::start(1, 1, archiving_to(url)).await, Server::start(&[]).await);
+    let (old, plain) = (
+        Sharded::start(1, 1, archiving_to(url)).await,
+        Server::start(&[]).await,
+    );
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     for mut conn in [old.connect(1).await, plain.connect().await] {
         exec(&mut conn, ("FUNCTION", "LOAD", library)).await;
@@ -65,14 +74,23 @@ async fn one_command_refills_a_new_sharded_deployment_of_the_same_name() {
     let new = Sharded::start(2, 1, archiving_to(url)).await;
     let key = key_in_slot(SLOTS[2], "newer");
     new.client().exec(("SET", &key, 1)).await;
-    let line = restore_line(&new, &format!("--dataset data --archive {url} --latest --with-settings")).await;
+    let line = restore_line(
+        &new,
+        &format!("--dataset data --archive {url} --latest --with-settings"),
+    )
+    .await;
     assert_refused(&new, &line, "it holds 1 keys").await;
     new.client().exec(("DEL", &key)).await;
     wait_until_archived(&new, 2, url).await;
-    assert_contains(&run(&new, &line).await, &["restored 21 keys", "the state is from"]);
+    assert_contains(
+        &run(&new, &line).await,
+        &["restored 21 keys", "the state is from"],
+    );
     assert_exports(&new, "data", &expected).await;
     for shard in 1..=2 {
-        let mut app = try_connect_as(new.port(shard).await, "app", "secret").await.unwrap();
+        let mut app = try_connect_as(new.port(shard).await, "app", "secret")
+            .await
+            .unwrap();
         assert_eq!(query::<u8>(&mut app, ("FCALL", "f", 0)).await, 1);
     }
 }
@@ -103,7 +121,11 @@ async fn a_restore_outlasts_a_failover_and_a_move() {
     let ((code, out, err), ()) = tokio::join!(redoubt(&words), disturb);
     assert_eq!(code, 0, "{out}{err}");
     for (shard, slot) in [(2, SLOTS[0]), (1, SLOTS[1])] {
-        let count: u64 = query(&mut dataset.connect(shard).await, ("CLUSTER", "COUNTKEYSINSLOT", slot)).await;
+        let count: u64 = query(
+            &mut dataset.connect(shard).await,
+            ("CLUSTER", "COUNTKEYSINSLOT", slot),
+        )
+        .await;
         assert_eq!(count, KEYS / 2);
     }
 }
@@ -111,20 +133,25 @@ async fn a_restore_outlasts_a_failover_and_a_move() {
 #[tokio::test]
 async fn a_saved_shard_deletes_no_key_of_a_slot_that_may_have_moved() {
     let mut dataset = Sharded::start(2, 2, CellOptions::default()).await;
-    let [changed, deleted, alone] = [(5, "changed"), (5, "deleted"), (6, "alone")].map(|(slot, name)| key_in_slot(slot, name));
+    let [changed, deleted, alone] =
+        [(5, "changed"), (5, "deleted"), (6, "alone")].map(|(slot, name)| key_in_slot(slot, name));
     let commands = format!("MSET {changed} old {deleted} old|SET {alone} old");
     run_commands(&mut dataset.connect(1).await, &commands).await;
     let cell = dataset.serving(1).await;
     cell.proxy.kill().await;
     let (mut former, file) = (connect(cell.server_port).await, cell.dir().join("dump.rdb"));
-    let commands = format!("CONFIG SET min-replicas-to-write 0|SET {changed} new|DEL {deleted}|DEL {alone}|SAVE");
+    let commands =
+        format!("CONFIG SET min-replicas-to-write 0|SET {changed} new|DEL {deleted}|DEL {alone}|SAVE");
     run_commands(&mut former, &commands).await;
     dataset.wait_until_serving().await;
 
     let line = restore_line(&dataset, &format!("--journal data-1 --saved {}", file.display())).await;
     let (code, out, err) = dataset.admin(&words_of(&line)).await;
     assert_eq!(code, 1, "{out}{err}");
-    assert_contains(&out, &["1 replaced, 1 deleted, 1 in conflict", "moved to another shard"]);
+    assert_contains(
+        &out,
+        &["1 replaced, 1 deleted, 1 in conflict", "moved to another shard"],
+    );
     for (key, value) in [(changed, Some("new")), (deleted, None), (alone, Some("old"))] {
         assert_eq!(get(&dataset, &key).await.as_deref(), value);
     }

@@ -126,7 +126,12 @@ mod tests {
     fn a_removal_stays_unchanged_behind_nopass_or_a_blocked_command_and_in_a_transaction() {
         let removal = "ACL SETUSER a <old\n";
         assert_eq!(pass(true, removal).0, encoded("ACL SETUSER a <old >old <old"));
-        for before in ["ACL SETUSER a nopass\n", "ACL DELUSER a\n", "BLPOP k 0\n", "MULTI\n"] {
+        for before in [
+            "ACL SETUSER a nopass\n",
+            "ACL DELUSER a\n",
+            "BLPOP k 0\n",
+            "MULTI\n",
+        ] {
             let lines = format!("{before}{removal}");
             assert_eq!(pass(true, &lines).0, lines.as_bytes());
         }
@@ -136,10 +141,18 @@ mod tests {
     fn a_removal_is_repeatable_once_the_blocked_command_has_its_reply() {
         let mut requests = Requests::new(Peers::default(), "MARKER-".into());
         requests.cursor_tag = Some(CursorTag::of(Epoch::FIRST));
-        requests.pass(&mut BytesMut::from("BLPOP k 1\n"), &mut BytesMut::new(), usize::MAX);
+        requests.pass(
+            &mut BytesMut::from("BLPOP k 1\n"),
+            &mut BytesMut::new(),
+            usize::MAX,
+        );
         requests.record_replies(0, &[FrameEnd { end: 5, kind: b'*' }], None::<fn(u64, bool)>);
         let mut output = BytesMut::new();
-        requests.pass(&mut BytesMut::from("ACL SETUSER a <old\n"), &mut output, usize::MAX);
+        requests.pass(
+            &mut BytesMut::from("ACL SETUSER a <old\n"),
+            &mut output,
+            usize::MAX,
+        );
         assert_eq!(output, encoded("ACL SETUSER a <old >old <old"));
     }
 }

@@ -12,7 +12,12 @@ use redoubt_resp::stream::encode_command;
 
 impl Requests {
     /// Decides what happens to a command's bytes. Appends the command that replaces it, if there is one, to `output`.
-    pub(super) fn route_command(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
+    pub(super) fn route_command(
+        &mut self,
+        head: &RequestHead,
+        output: &mut BytesMut,
+        passed: &mut Passed,
+    ) -> Route {
         match inspect(head, || self.scanner.whole_head(), &self.peers) {
             CommandAction::Forward if is_asking(head) && self.peers.shard().is_some() => {
                 encode_command(ASKING_REPLACEMENT, output);

@@ -123,7 +123,11 @@ impl Connection<'_> {
         } else if hides_option(head) {
             return Ok(Err("-ERR Syntax error in HELLO option".to_owned()));
         }
-        let (cell, links, is_login) = (self.queries.cell, &mut self.queries.links, login_in(head).is_some());
+        let (cell, links, is_login) = (
+            self.queries.cell,
+            &mut self.queries.links,
+            login_in(head).is_some(),
+        );
         let has_server = !links.is_listening() && links.open_server().await?;
         let is_here = match links
             .server

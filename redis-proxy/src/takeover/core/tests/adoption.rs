@@ -40,7 +40,10 @@ fn the_old_master_is_left_alone_and_then_resumed() {
     let mut core = waiting();
     core.play(&[(Event::Started, "look"), (old_master(), "describe")]);
     let why = refusal(core.step(described(unused()), second(0)));
-    assert!(why.contains("redoubt adopt") && !why.contains("--replicaof"), "{why}");
+    assert!(
+        why.contains("redoubt adopt") && !why.contains("--replicaof"),
+        "{why}"
+    );
     core.play(&[
         (Event::Done, "look"),
         (old_master(), "describe"),

@@ -85,7 +85,12 @@ impl Pipeline {
 }
 
 /// Gives each request its replies. Returns an error reply if a request must be repeated.
-pub(super) fn record(address: &str, pipeline: &Pipeline, replies: Vec<Value>, answers: &mut [Answer]) -> Option<String> {
+pub(super) fn record(
+    address: &str,
+    pipeline: &Pipeline,
+    replies: Vec<Value>,
+    answers: &mut [Answer],
+) -> Option<String> {
     let mut by_request = BTreeMap::<usize, Vec<Value>>::new();
     for (owner, reply) in pipeline.owners.iter().zip(replies) {
         if let Some(index) = owner {
@@ -95,7 +100,11 @@ pub(super) fn record(address: &str, pipeline: &Pipeline, replies: Vec<Value>, an
     let mut failure = None;
     for (index, replies) in by_request {
         let must_repeat = |error: &&str| is_temporary(error) || Redirect::parse(error, address).is_some();
-        let error = replies.iter().filter_map(Value::as_error).find(must_repeat).map(str::to_owned);
+        let error = replies
+            .iter()
+            .filter_map(Value::as_error)
+            .find(must_repeat)
+            .map(str::to_owned);
         let answer = &mut answers[index];
         answer.redirect = error.as_deref().and_then(|error| Redirect::parse(error, address));
         if error.is_none() {

@@ -114,10 +114,16 @@ fn a_value_whose_text_is_lost_is_refused_by_name() {
         (server("--maxmemory: 4gb"), "cells.server.args[0]"),
         ("cells: {passwordSecret: no}".into(), "cells.passwordSecret"),
         ("journal: {otherNodes: [no, b]}".into(), "journal.otherNodes[0]"),
-        ("service: {annotations: {internal: yes}}".into(), "service.annotations.internal"),
+        (
+            "service: {annotations: {internal: yes}}".into(),
+            "service.annotations.internal",
+        ),
     ] {
         let error = template(&file, "").unwrap_err();
-        assert!(error.contains(name) && error.contains("put it in quotes"), "{file}: {error}");
+        assert!(
+            error.contains(name) && error.contains("put it in quotes"),
+            "{file}: {error}"
+        );
     }
     for (value, expected) in [
         ("tls.enabled=maybe", "tls.enabled must be true or false"),

@@ -65,6 +65,10 @@ impl Application {
         let stored = BTreeSet::from_iter(members.lines().filter_map(|line| line.parse::<u64>().ok()));
         let first = if all { 1 } else { self.last_before_move + 1 };
         let lost = Vec::from_iter((first..=self.last).filter(|number| !stored.contains(number)));
-        assert!(first <= self.last && lost.is_empty(), "{} has lost {lost:?}", self.library);
+        assert!(
+            first <= self.last && lost.is_empty(),
+            "{} has lost {lost:?}",
+            self.library
+        );
     }
 }

@@ -35,7 +35,12 @@ pub(super) async fn start(site: &mut Site) {
             .run("cat more.conf >> /etc/redis/redis.conf && systemctl restart redis-server");
     }
     // No file has this user or this parameter.
-    ask(site, MASTER, 6379, "acl setuser report on '>report-secret' '~*' +@read");
+    ask(
+        site,
+        MASTER,
+        6379,
+        "acl setuser report on '>report-secret' '~*' +@read",
+    );
     ask(site, MASTER, 6379, "config set maxmemory-policy volatile-lru");
     let online = format!("REDISCLI_AUTH={PASSWORD} redis-cli info replication | grep -c state=online");
     site.host(MASTER).wait_for_output(&online, "2").await;
@@ -50,15 +55,18 @@ pub(super) async fn start(site: &mut Site) {
     }
     for name in OLD_HOSTS {
         let known = "redis-cli -p 26379 info sentinel | grep -o 'slaves=.,sentinels=.'";
-        site.host(name).wait_for_output(known, "slaves=2,sentinels=3").await;
+        site.host(name)
+            .wait_for_output(known, "slaves=2,sentinels=3")
+            .await;
     }
 }
 
 /// Sends a command to a server or proxy as the user `default`.
 pub(super) fn ask(site: &Site, host: &str, port: u16, command: &str) -> String {
     let host = site.localize(host);
-    site.admin()
-        .run(&format!("REDISCLI_AUTH={PASSWORD} redis-cli -h {host} -p {port} {command}"))
+    site.admin().run(&format!(
+        "REDISCLI_AUTH={PASSWORD} redis-cli -h {host} -p {port} {command}"
+    ))
 }
 
 /// Waits until the Sentinels have replaced [`MASTER`], and returns the new master's host.
@@ -67,7 +75,11 @@ pub(super) async fn wait_for_new_master(site: &Site) -> &'static str {
     let [_, survivors @ ..] = OLD_HOSTS;
     eventually("the Sentinels fail over", SOON, || async {
         let named = survivors.map(|name| site.host(name).run(&line));
-        let is_named = |name: &&str| named.iter().all(|reply| *reply == format!("{}\n6379", site.localize(name)));
+        let is_named = |name: &&str| {
+            named
+                .iter()
+                .all(|reply| *reply == format!("{}\n6379", site.localize(name)))
+        };
         survivors.into_iter().find(is_named).ok_or(named.join(", "))
     })
     .await

@@ -6,7 +6,7 @@ mod shell;
 mod variables;
 
 pub(crate) use list::list;
-pub(crate) use open::{at, at_with, client, client_in, describe_all, read_variables, reader, to_failure};
+pub(crate) use open::{at, at_with, client_in, describe_all, read_variables, reader, to_failure};
 pub(crate) use shell::shell_word;
 
 use crate::args::Archived;

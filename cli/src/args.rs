@@ -112,7 +112,7 @@ pub(crate) enum Command {
     /// master, and so does a server that you restore into.
     ///
     /// After an accidental FLUSHALL, --into redis://PROXY:PORT restores the keys through the proxy while it keeps serving.
-    Restore(Restore),
+    Restore(Box<Restore>),
     /// Export the dataset for a plain Redis, as an RDB file or a directory of append-only files.
     Export(Export),
     /// Start a new journal from the dataset of a running Redis, which keeps serving.

@@ -103,7 +103,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         Command::Rebuild { source, into } => {
             rebuild::run(env, reader(env, source).await?, into, Moment::Tail).await
         }
-        Command::Restore(args) => restore::run(env, args).await,
+        Command::Restore(args) => restore::run(env, *args).await,
         Command::Export(args) => restore::export(env, args).await,
         Command::Adopt(args) => adopt::run(env, args).await,
         Command::Verify {

@@ -165,7 +165,7 @@ fn a_node_in_use_or_used_since_is_left_alone() {
 #[test]
 fn h26_a_recovered_journal_has_no_writer() {
     let (_, env) = killed_node();
-    let has_writer = || release_of_last_writer(&env, Path::new(DIR)).unwrap().is_some();
+    let has_writer = || release_of_last_writer(&read_admission(&env, Path::new(DIR)).unwrap()).is_some();
     assert!(has_writer());
     recover(&env, &inspect(&env)).unwrap();
     assert!(!has_writer());
@@ -217,7 +217,7 @@ fn a_recovery_interrupted_at_any_call_finishes_when_repeated() {
             assert_eq!(done.address(), Some("new:1"));
             assert!(done.end.term > TERM_GAP && done.end.index == END.index + 2);
             assert!(
-                release_of_last_writer(&env, Path::new(DIR)).unwrap().is_none(),
+                release_of_last_writer(&read_admission(&env, Path::new(DIR)).unwrap()).is_none(),
                 "call {nth}"
             );
         }

@@ -28,17 +28,20 @@ impl ClusterId {
 }
 
 impl Lineage {
+    /// Returns the replid that was last at the journal's newest recovery, if it was ever recovered. `cluster` is the journal's.
+    pub fn recovered_in(&self, cluster: ClusterId) -> Option<ReplId> {
+        let mut replids = self.steps().map(|step| step.replid);
+        replids.find(|replid| mark_of(replid) == cluster.as_bytes()[RANDOM_BYTES..])
+    }
+
     /// Whether a server that holds the stream `replid` up to `held` may have acknowledged writes that this journal has lost. `cluster` and
     /// `tail` are the journal's. The result is always `false` for a journal that was never recovered.
     pub fn may_have_lost(&self, cluster: ClusterId, tail: Offset, (replid, held): (ReplId, Offset)) -> bool {
-        let mark = &cluster.as_bytes()[RANDOM_BYTES..];
-        let Some(recovered_at) = self.steps().position(|step| mark_of(&step.replid) == mark) else {
+        let Some(recovered) = self.recovered_in(cluster) else {
             return false;
         };
-        let began_later = self
-            .steps()
-            .skip(recovered_at + 1)
-            .any(|step| step.replid == replid);
+        let mut later = self.steps().skip_while(|step| step.replid != recovered).skip(1);
+        let began_later = later.any(|step| step.replid == replid);
         !began_later && held > self.end_of(&replid, tail).unwrap_or(Offset::ZERO)
     }
 }

@@ -115,6 +115,8 @@ help:
 	@echo 'make shards  $(SHARD_MOVES) moves of slots under load and faults, on three servers and a stock Redis Cluster (SHARD_MOVES=N, SHARD_SEED=S)'
 	@echo 'make cluster-clients  run the cluster client of go-redis against shards; needs Go'
 	@echo 'make rolling-clients  seven cluster clients through a rolling restart and a rebalance, beside a stock cluster; needs Go, a JDK and Maven'
+	@echo 'make three-hosts  deployments of `redoubt setup` under systemd, through faults, routine changes and each recovery of the manual'
+	@echo 'make from-sentinel  the move from three real Sentinels, with the old master killed at each step; prints the longest pauses'
 	@echo 'make operator  $(OPERATOR_ROUNDS) rounds of faults in two data centres, in network namespaces (OPERATOR_ROUNDS=N, OPERATOR_SEED=S)'
 	@echo 'make members  $(MEMBER_EDITS) edits of the members file with crashes, for the journal and for etcd (MEMBER_EDITS=N, MEMBER_SEED=S)'
 	@echo 'make handovers  $(VIP_HANDOVERS) handovers of a virtual IP under load, with the longest pause of a client (VIP_HANDOVERS=N)'
@@ -207,6 +209,15 @@ rolling-clients: servers clients nextest test-build
 	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
 		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E 'test(shards::clients::rolling::)'
+
+# These boot Debian systems with systemd, and need root. One test runs at a time, and prints its figures.
+.PHONY: three-hosts from-sentinel
+HOST_TESTS = $(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E
+three-hosts: system-tools test-build
+	$(HOST_TESTS) 'test(privileged::three_hosts::) & not test(::from_sentinel::)'
+
+from-sentinel: system-tools test-build
+	$(HOST_TESTS) 'test(privileged::three_hosts::from_sentinel::)'
 
 examples: servers clients nextest test-build
 	@$(FETCH) protoc

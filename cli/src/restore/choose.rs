@@ -1,7 +1,7 @@
 //! Chooses among the archives that one place holds under the same name.
 //!
 //! A deployment that replaces a lost one archives to the same place. So the archives fall into *eras*, which follow each other in time. An
-//! era has one deployment, unless two ran at once or one was recovered from the other.
+//! era has one deployment, unless two ran at once.
 
 use crate::args::To;
 use crate::{archive, output};
@@ -48,7 +48,7 @@ impl Wish {
 pub(super) fn among(all: &[Overview], wish: &Wish, remedy: &str) -> Vec<Overview> {
     let periods = all.iter().map(|found| Period {
         journal: found.last.journal.clone(),
-        since: found.since,
+        since: own_start(found, all),
         until: found.last.captured,
         is_own: matches!(wish, Wish::Latest(own) if own.has_written(&found.last)),
     });
@@ -68,6 +68,21 @@ pub(super) fn among(all: &[Overview], wish: &Wish, remedy: &str) -> Vec<Overview
         ));
     }
     chosen
+}
+
+/// Returns when an archive's own era begins. The archive of a recovered journal repeats the history of its predecessor.
+fn own_start(found: &Overview, all: &[Overview]) -> WallTime {
+    let last = &found.last;
+    if last.lineage.recovered_in(last.cluster).is_none() {
+        return found.since;
+    }
+    let is_predecessor = |other: &&Span| {
+        let is_shared = |replid| last.lineage.steps().any(|step| step.replid == replid);
+        other.captured < last.captured && other.lineage.steps().any(|step| is_shared(step.replid))
+    };
+    let predecessors = all.iter().map(|other| &other.last).filter(is_predecessor);
+    let ends = predecessors.map(|other| WallTime::from_ms(other.captured.ms() + 1));
+    ends.fold(found.since, WallTime::max)
 }
 
 /// The time that one archive covers.

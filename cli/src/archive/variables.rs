@@ -1,7 +1,7 @@
 //! Parses a file of environment variables, in the syntax of systemd's `EnvironmentFile`. This module is pure.
 //!
-//! It also accepts `export` before a name, a byte order mark and CRLF. It refuses the lines that systemd would ignore. An error never
-//! quotes the file, because any part of it may be a secret.
+//! It also accepts `export` before a name, a comment after a space, a byte order mark and any line ending. It refuses the lines that
+//! systemd would ignore. An error never quotes the file, because any part of it may be a secret.
 
 use redoubt_env::files::trim_boms;
 use std::iter::Peekable;
@@ -23,7 +23,7 @@ struct Input<'a> {
 
 /// Returns the names and values. A later value of a name replaces the earlier one.
 pub(super) fn parse(text: &str) -> Result<Vec<(String, String)>, BadLine> {
-    let text = trim_boms(text).replace("\r\n", "\n");
+    let text = trim_boms(text).replace("\r\n", "\n").replace('\r', "\n");
     let mut input = Input {
         chars: text.chars().peekable(),
         line: 1,
@@ -79,8 +79,9 @@ impl Input<'_> {
     /// Reads any quoted parts, and then the rest of the line. Returns `None` if a quote is not closed.
     fn value(&mut self) -> Option<String> {
         let mut value = String::new();
+        let mut follows_space;
         loop {
-            self.take_while(|c| c == ' ' || c == '\t');
+            follows_space = !self.take_while(|c| c == ' ' || c == '\t').is_empty();
             match self.take_if(|c| c == '\'' || c == '"') {
                 Some(quote) => self.quoted(quote, &mut value)?,
                 None => break,
@@ -90,10 +91,15 @@ impl Input<'_> {
         let mut length = value.len();
         while let Some(c) = self.take_if(|c| c != '\n') {
             match c {
+                '#' if follows_space => {
+                    self.take_while(|c| c != '\n');
+                    break;
+                }
                 '\\' => value.extend(self.take().filter(|c| *c != '\n')),
                 c => value.push(c),
             }
-            if !c.is_whitespace() {
+            follows_space = c.is_whitespace();
+            if !follows_space {
                 length = value.len();
             }
         }
@@ -126,6 +132,8 @@ mod tests {
             ("A=b/c+d==", "b/c+d=="),
             ("\u{feff}# note\r\n; note\r\n\r\n export A = b c \r\n", "b c"),
             ("A=old\nA=", ""),
+            ("A=old\rA=b  # checked\r", "b"),
+            ("A='b #' # checked", "b #"),
             ("A=b#c 'd' $E", "b#c 'd' $E"),
             ("A=b\\\nc\\ ", "bc "),
             ("A='{\"k\": \"x\\n\"\n} '", "{\"k\": \"x\\n\"\n} "),

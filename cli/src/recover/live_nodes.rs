@@ -21,7 +21,7 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The first byte of a TLS alert.
 const TLS_ALERT: u8 = 0x15;
 
-/// What is at a member's address.
+/// The result of asking a member's address.
 enum Found {
     Lost,
     Member,

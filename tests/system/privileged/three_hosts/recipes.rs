@@ -89,7 +89,7 @@ pub(super) async fn one_host_is_lost(deployment: &mut Deployment, successor: &'s
     deployment.assert_whole().await;
 }
 
-/// What the surviving host's cell does when the others are lost.
+/// The role of the surviving host's cell when the others are lost.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Survivor {
     Serves,

@@ -2,12 +2,10 @@
 
 mod list;
 mod open;
-mod shell;
 mod variables;
 
 pub(crate) use list::list;
 pub(crate) use open::{at, at_with, client_in, describe_all, read_variables, reader, to_failure};
-pub(crate) use shell::shell_word;
 
 use crate::args::Archived;
 use crate::failure::Failure;

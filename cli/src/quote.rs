@@ -1,4 +1,4 @@
-//! Quotes bytes as redis-cli and MONITOR do: in double quotes, with unprintable bytes escaped.
+//! Quotes bytes, either as redis-cli and MONITOR do, or for a shell.
 
 use std::fmt::Write;
 
@@ -22,6 +22,17 @@ pub(crate) fn quote(bytes: &[u8], out: &mut String) {
     out.push('"');
 }
 
+/// Quotes `word` so that a shell reads it as one word. Bytes that a terminal can't show need the `$'…'` of bash and zsh.
+pub(crate) fn shell_word(word: impl AsRef<[u8]>) -> String {
+    let word = word.as_ref();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%".contains(c);
+    match str::from_utf8(word) {
+        Ok(text) if !text.is_empty() && text.chars().all(is_plain) => text.to_owned(),
+        Ok(text) if !text.contains(char::is_control) => format!("'{}'", text.replace('\'', r"'\''")),
+        _ => format!("$'{}'", word.escape_ascii()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -30,6 +41,14 @@ mod tests {
         let mut out = String::new();
         quote(bytes, &mut out);
         out
+    }
+
+    #[test]
+    fn any_bytes_become_one_word() {
+        assert_eq!(shell_word(b"user:42"), "user:42");
+        assert_eq!(shell_word(b""), "''");
+        assert_eq!(shell_word(b"{a} it's"), r"'{a} it'\''s'");
+        assert_eq!(shell_word(b"\xff\n'"), r"$'\xff\n\''");
     }
 
     #[test]

@@ -4,6 +4,7 @@ pub(crate) mod choose;
 pub(crate) mod dataset;
 mod live;
 pub(crate) mod notes;
+mod replaced;
 pub(crate) mod scratch;
 mod source;
 
@@ -25,6 +26,11 @@ pub(crate) async fn run(env: &Env, args: Restore) -> Result<(), Failure> {
             "--skip needs --dataset. To choose among the archives of one journal, pass --cluster",
         ));
     }
+    if args.dataset.is_some() && args.source.archive.is_some() && args.source.cluster.is_some() {
+        return Err(Failure::failed(
+            "in an archive, --cluster names one shard, so it can't choose a dataset. Leave out the unwanted archives with --skip",
+        ));
+    }
     let file = args.rdb.clone().unwrap_or_default();
     let server = match args.into.clone() {
         Some(Destination::InUse(into)) => return live::run(env, into, args).await,
@@ -37,16 +43,17 @@ pub(crate) async fn run(env: &Env, args: Restore) -> Result<(), Failure> {
             )));
         }
         Some(Destination::Empty(into)) => Some(into),
-        None => check_absent(&file).map(|()| None)?,
+        None => None,
     };
-    let opened = source::open(env, args.source, &Wish::of(args.to, Vec::new())).await?;
+    let scratch = config(args.scratch.clone(), directory_of(&file));
+    let opened = source::open(env, args.source, &Wish::of(args.to, Vec::new()), &scratch).await?;
     let moment = args.to.moment();
     match server {
         Some(into) => rebuild::restore(env, opened.client, into, moment).await?,
         None => to_file(env, &opened.client, moment, &file, args.scratch).await?,
     }
     // The result's line has the time of any other moment.
-    notes::say_age(env, opened.end.filter(|_| args.to.latest));
+    notes::say_age(env, opened.end.filter(|_| args.to.latest), true);
     Ok(())
 }
 
@@ -70,18 +77,19 @@ pub(crate) async fn to_file(
 
 /// Exports the journal's current dataset.
 pub(crate) async fn export(env: &Env, args: Export) -> Result<(), Failure> {
-    check_absent(&args.path)?;
-    let opened = source::open(env, args.source, &Wish::TheOnly).await?;
+    let scratch = config(args.scratch.clone(), directory_of(&args.path));
+    let opened = source::open(env, args.source, &Wish::TheOnly, &scratch).await?;
     match args.to {
         ExportFormat::Rdb => to_file(env, &opened.client, Moment::Tail, &args.path, args.scratch).await?,
         ExportFormat::Aof => to_directory(env, &opened.client, args.path, args.scratch).await?,
     }
-    notes::say_age(env, opened.end);
+    notes::say_age(env, opened.end, false);
     Ok(())
 }
 
 /// Writes the journal's current dataset to a new directory of append-only files.
 async fn to_directory(env: &Env, client: &Client, path: PathBuf, scratch: Scratch) -> Result<(), Failure> {
+    check_absent(&path)?;
     env.files()
         .create_dir(&path)
         .map_err(Failure::at("make", &path))?;

@@ -69,7 +69,10 @@ pub async fn restore_into(
     progress: impl Fn(String) + Send + Sync,
 ) -> Result<(RestoreReport, Given), RestoreError> {
     let mut live = LiveRestore::connect(env, net, to, Options::default(), Box::new(drop::<String>)).await?;
-    let past = Past::of_journal(env, client, moment).await?;
+    let mut past = Past::of_journal(env, client, moment).await?;
+    if live.is_sharded() {
+        live.keep_owned_slots(&mut past).await?;
+    }
     let mut outcome = live.restore(&past, scratch, &progress).await?;
     // One journal has one dataset, and no key is named that could exclude it.
     Ok((outcome.datasets.remove(0), outcome.given))

@@ -1,10 +1,10 @@
 //! `redoubt archive list`: shows what one archive can restore, or which archives share a location.
 
 use super::open::{at, describe_all, to_failure, with_choices};
-use super::shell::shell_word;
 use crate::args::Archived;
 use crate::failure::Failure;
 use crate::output::{self, Output};
+use crate::quote::shell_word;
 use crate::timestamp;
 use redoubt_archive::{Archive, ArchiveError, Contents, Gap, JournalArchive, Overview};
 use redoubt_env::Env;
@@ -170,13 +170,13 @@ fn print_choices(place: &Archive, found: &[Overview], format: Output) -> Result<
         let archives = found.iter().map(Choice::from).collect();
         return output::print_json(&Choices { archives });
     }
-    output::line(&describe_all(found));
+    output::line(&format!("there are these archives:\n{}", describe_all(found)));
     if let Some(Overview { last, .. }) = found.iter().max_by_key(|it| it.last.captured) {
         let journal =
             output::name_of(&last.journal).map_or(String::new(), |name| format!(" --journal {name}"));
         output::line(&format!(
             "to see one of them, such as the one with the latest write:\n  redoubt archive list {} --cluster {}{journal}",
-            shell_word(place.url().as_bytes()),
+            shell_word(place.url()),
             last.cluster
         ));
     }

@@ -3,7 +3,7 @@
 use super::variables;
 use crate::args::{Journal, Source};
 use crate::failure::Failure;
-use crate::{output, timestamp};
+use crate::output;
 use redoubt_archive::{Archive, ArchiveError, ENDPOINT, Overview, serve};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -138,28 +138,17 @@ pub(super) async fn with_choices(
         && let Ok(found) = archive.overview().await
         && !found.is_empty()
     {
-        let table = describe_all(&found);
+        let list = describe_all(&found);
         return Failure::failed(format!(
-            "{error}; choose one with --cluster and --journal:\n{table}"
+            "{error}; choose one with --cluster and --journal:\n{list}"
         ));
     }
     to_failure(error)
 }
 
-/// Returns a table with the id, journal, dates and last transaction of each archive.
+/// Returns one indented line for each archive.
 pub(crate) fn describe_all(found: &[Overview]) -> String {
-    let mut table = output::headed_table(["CLUSTER", "JOURNAL", "FROM", "TO", "LAST TRANSACTION"]);
-    for Overview { since, last, .. } in found {
-        table.add_row([
-            last.cluster.to_string(),
-            last.journal.to_string(),
-            timestamp::format(*since),
-            timestamp::format(last.captured),
-            last.end.groups.to_string(),
-        ]);
-    }
-    // A wrapped id could not be copied.
-    output::render_to_width(&table, None)
+    Vec::from_iter(found.iter().map(|found| format!("  {found}"))).join("\n")
 }
 
 #[cfg(test)]

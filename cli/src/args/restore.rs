@@ -21,8 +21,9 @@ pub(crate) struct Restore {
     pub(crate) source: Source,
     #[command(flatten)]
     pub(crate) to: To,
-    /// Bring back the writes that this RDB file of a saved server holds and the journal lacks. Keys that were written since are kept and
-    /// listed, unless you pass --replace. Name a moment only if the command asks for the point where the histories part.
+    /// Bring back the writes that this RDB file of a saved server holds and the journal lacks. Keys whose value has changed since are
+    /// kept and listed, unless you pass --replace. Name a moment only if the command asks for the point where the histories
+    /// part.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rdb", "latest", "dataset", "keep", "with_settings"])]
     pub(crate) saved: Option<PathBuf>,
     /// Read all shards of this sharded dataset, each slot from its owner. It needs a URL in --into, and --to-time or --latest.
@@ -118,7 +119,7 @@ pub(crate) struct Merge {
     /// Restore only the key with exactly this name (can be repeated).
     #[arg(long, value_name = "KEY", conflicts_with = "rdb")]
     pub(crate) only_key: Vec<OsString>,
-    /// Also restore the newest users and parameters that the journal keeps.
+    /// Also restore the newest users and parameters that the journal keeps. With --keep, only users that the server lacks.
     #[arg(long, conflicts_with = "rdb")]
     pub(crate) with_settings: bool,
     /// Change nothing, and list each key that would be created, replaced or kept.

@@ -10,6 +10,7 @@ use super::paths::Paths;
 use super::shards;
 use crate::duration;
 use crate::output::{self, Output};
+use crate::quote::shell_word;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -61,9 +62,9 @@ impl DevOutput {
     }
 
     fn hints(&self, paths: &Paths, took: Duration) -> String {
-        let program = shell_word(&std::env::args().next().unwrap_or_else(|| "redoubt".to_owned()));
+        let program = shell_word(std::env::args().next().unwrap_or_else(|| "redoubt".to_owned()));
         let nodes = endpoints(&self.parts).join(",");
-        let dir = shell_word(&paths.dir().to_string_lossy());
+        let dir = shell_word(paths.dir().as_os_str().as_encoded_bytes());
         let mut lines = vec![format!(
             "\nReady after {}. Clients connect to the proxy. Try:",
             duration::format(took)
@@ -167,15 +168,6 @@ fn describe_read_replica(proxy: &ComponentSpec) -> String {
     format!("The read replica {name} of journal {journal} serves reads at {address}")
 }
 
-/// Quotes `word` so that a shell reads it as one word.
-fn shell_word(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 fn describe_restart(restart_in: Option<Duration>) -> String {
     restart_in.map_or_else(
         || "it stays down".to_owned(),
@@ -213,13 +205,6 @@ fn describe_notice(notice: &Notice, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn shell_word_quotes_special_characters() {
-        assert_eq!(shell_word("/tmp/.redoubt-1"), "/tmp/.redoubt-1");
-        assert_eq!(shell_word("/tmp/my data"), "'/tmp/my data'");
-        assert_eq!(shell_word("it's"), r"'it'\''s'");
-    }
 
     #[test]
     fn a_death_notice_says_whether_a_restart_follows() {

@@ -1,10 +1,9 @@
-//! Chooses among the archives that one place holds under the same name.
+//! Chooses among the archives that one place holds under the same name. This module is pure.
 //!
 //! A deployment that replaces a lost one archives to the same place. So the archives fall into *eras*, which follow each other in time. An
 //! era has one deployment, unless two ran at once.
 
 use crate::args::To;
-use crate::{archive, output};
 use redoubt_archive::{Overview, Span};
 use redoubt_types::{ClusterId, JournalName, ReplId, WallTime};
 
@@ -26,6 +25,8 @@ impl Own {
 pub(super) enum Wish {
     /// The newest, but not the target's own if there is another.
     Latest(Own),
+    /// The target's own.
+    Own(Own),
     /// The one that was being written at this time, or else the last before it.
     At(WallTime),
     /// An offset or a txid exists in every archive, so it can't choose.
@@ -44,45 +45,37 @@ impl Wish {
     }
 }
 
-/// Returns the archives that fit `wish`, in their order. If they are not all, it prints the choice and the `remedy` for a wrong one.
-pub(super) fn among(all: &[Overview], wish: &Wish, remedy: &str) -> Vec<Overview> {
-    let periods = all.iter().map(|found| Period {
+/// The result of a choice. Both lists keep their order.
+pub(super) struct Choice {
+    pub(super) chosen: Vec<Overview>,
+    pub(super) ignored: Vec<Overview>,
+    /// Whether an earlier deployment was ignored. The chosen one may be its replacement, and may never have got its data.
+    pub(super) follows_another: bool,
+}
+
+/// Returns the archives that fit `wish`.
+pub(super) fn among(all: &[Overview], wish: &Wish) -> Choice {
+    let periods = Vec::from_iter(all.iter().map(|found| Period {
         journal: found.last.journal.clone(),
-        since: own_start(found, all),
+        since: found.since,
         until: found.last.captured,
-        is_own: matches!(wish, Wish::Latest(own) if own.has_written(&found.last)),
-    });
-    let indexes = choose(&Vec::from_iter(periods), wish);
-    let (mut chosen, mut others) = (Vec::new(), Vec::new());
+        is_own: matches!(wish, Wish::Latest(own) | Wish::Own(own) if own.has_written(&found.last)),
+    }));
+    let indexes = choose(&periods, wish);
+    let since = indexes.iter().map(|index| periods[*index].since).min();
+    let is_earlier = |period: &Period| !period.is_own && Some(period.since) < since;
+    let (mut chosen, mut ignored) = (Vec::new(), Vec::new());
     for (index, found) in all.iter().enumerate() {
         match indexes.contains(&index) {
             true => chosen.push(found.clone()),
-            false => others.push(found.clone()),
+            false => ignored.push(found.clone()),
         }
     }
-    if !others.is_empty() {
-        output::note(&format!(
-            "choosing from the archive:\n{}\nand ignoring ({remedy}):\n{}",
-            archive::describe_all(&chosen),
-            archive::describe_all(&others)
-        ));
+    Choice {
+        chosen,
+        ignored,
+        follows_another: !matches!(wish, Wish::Own(_)) && periods.iter().any(is_earlier),
     }
-    chosen
-}
-
-/// Returns when an archive's own era begins. The archive of a recovered journal repeats the history of its predecessor.
-fn own_start(found: &Overview, all: &[Overview]) -> WallTime {
-    let last = &found.last;
-    if last.lineage.recovered_in(last.cluster).is_none() {
-        return found.since;
-    }
-    let is_predecessor = |other: &&Span| {
-        let is_shared = |replid| last.lineage.steps().any(|step| step.replid == replid);
-        other.captured < last.captured && other.lineage.steps().any(|step| is_shared(step.replid))
-    };
-    let predecessors = all.iter().map(|other| &other.last).filter(is_predecessor);
-    let ends = predecessors.map(|other| WallTime::from_ms(other.captured.ms() + 1));
-    ends.fold(found.since, WallTime::max)
 }
 
 /// The time that one archive covers.
@@ -96,10 +89,13 @@ struct Period {
 /// Returns the indexes of the periods that fit `wish`. Several with one name mean that the user must choose.
 fn choose(periods: &[Period], wish: &Wish) -> Vec<usize> {
     let has_others = periods.iter().any(|period| !period.is_own);
-    let indexes = (0..periods.len()).filter(|index| !has_others || !periods[*index].is_own);
+    let indexes = (0..periods.len()).filter(|index| match wish {
+        Wish::Own(_) => periods[*index].is_own,
+        _ => !has_others || !periods[*index].is_own,
+    });
     let mut eras = eras(periods, indexes.collect());
     match wish {
-        Wish::TheOnly => eras.concat(),
+        Wish::TheOnly | Wish::Own(_) => eras.concat(),
         Wish::Latest(_) => eras.pop().unwrap_or_default(),
         Wish::At(time) => {
             let begun = eras.iter().rposition(|era| periods[era[0]].since <= *time);
@@ -184,6 +180,8 @@ mod tests {
         let at_once = [("a", 1, 2), ("a", 10, 40), ("a", 30, 60)];
         assert_eq!(chosen(&at_once, 3, &latest), [1, 2]);
         assert_eq!(chosen(&at_once, 2, &latest), [1]);
+        assert_eq!(chosen(&at_once, 2, &Wish::Own(Own::default())), [2]);
+        assert!(chosen(&at_once, 3, &Wish::Own(Own::default())).is_empty());
     }
 
     #[test]

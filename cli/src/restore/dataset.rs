@@ -1,18 +1,22 @@
 //! Finds one moment of a sharded dataset, on the nodes or in an archive.
 
-use super::choose::{self, Own, Wish};
-use super::{notes, scratch, source};
+use super::choose::{Choice, Own, Wish};
+use super::{notes, replaced, scratch, source};
 use crate::args::DatasetSource;
 use crate::failure::Failure;
 use crate::{archive, duration, output, timestamp};
-use redoubt_archive::{Archive, Span};
+use redoubt_archive::{Archive, Overview};
 use redoubt_client::Client;
 use redoubt_dataset::{Dataset, Error};
 use redoubt_env::Env;
+use redoubt_replay::restore::into_live::Past;
 use redoubt_replay::restore::sharded::{DatasetMoment, Origin, OwnerError, ShardedError};
-use redoubt_shards::split_shard_name;
-use redoubt_types::{ClusterId, JournalName, WallTime};
+use redoubt_types::WallTime;
+use std::path::Path;
 use std::time::Duration;
+
+/// The remedy for a wrong choice.
+const SKIP: &str = "--skip CLUSTER-ID,… leaves out the archives that you don't want";
 
 /// A moment of a dataset.
 pub(crate) struct Found {
@@ -22,21 +26,29 @@ pub(crate) struct Found {
     pub(crate) time: Option<WallTime>,
 }
 
-/// Finds the moment, and prints where each slot comes from. `own` describes the dataset that will get the keys.
+/// Finds the moment, and prints where each slot comes from. `own` describes the dataset that will get the keys. A check may
+/// need space in `dir`.
 pub(crate) async fn find(
     env: &Env,
     nodes: &Client,
     source: &DatasetSource,
     own: Own,
+    dir: &Path,
 ) -> Result<Found, Failure> {
     let (name, mut shards, mut archived) = (source.name.as_str(), Vec::new(), Vec::new());
+    let mut doubted = None;
     let (origin, place) = if let Some(url) = &source.archive {
         let store = archive::at(env, url)?;
-        for (cluster, journal) in choose_archives(&store, source, own).await? {
-            let (client, last) = source::open_archived(env, &store, cluster, &journal).await?;
+        let choice = choose_archives(env, &store, source, own).await?;
+        for mut found in choice.chosen.clone() {
+            let (client, last) =
+                source::open_archived(env, &store, found.last.cluster, &found.last.journal).await?;
+            // The archive may have grown since it was listed.
+            found.last = last;
             shards.push(client);
-            archived.push(last);
+            archived.push(found);
         }
+        doubted = Some(choice).filter(|choice| choice.follows_another);
         (Origin::Archive, "in this archive")
     } else {
         let map = Dataset::new(env, nodes, name).map().await?;
@@ -48,42 +60,46 @@ pub(crate) async fn find(
     }
     let found = DatasetMoment::find(env, &shards, origin, source.to_time).await;
     let moment = found.map_err(|error| with_advice(error, &archived))?;
+    if let Some(choice) = doubted {
+        let config = scratch::config(source.scratch.clone(), dir);
+        replaced::refuse_incomplete(env, &choice, &Past::of_dataset(&moment), &config, SKIP).await?;
+    }
     let time = review_parts(&moment, &shards, &archived, source)?;
     Ok(Found { shards, moment, time })
 }
 
 /// Returns the archives of one dataset's shards. The place may also hold those of earlier and later datasets with the same name.
 async fn choose_archives(
+    env: &Env,
     store: &Archive,
     source: &DatasetSource,
     own: Own,
-) -> Result<Vec<(ClusterId, JournalName)>, Failure> {
-    let mut journals = store.journals().await.map_err(archive::to_failure)?;
-    journals.retain(|(cluster, journal)| {
-        let is_shard = split_shard_name(journal).is_some_and(|(of, _)| of == source.name.as_str());
-        is_shard && !source.archives.skip.contains(cluster)
-    });
+) -> Result<Choice, Failure> {
+    let mut journals = store
+        .shards_of(source.name.as_str())
+        .await
+        .map_err(archive::to_failure)?;
+    journals.retain(|(cluster, _)| !source.archives.skip.contains(cluster));
     let all = store.overview_of(journals).await.map_err(archive::to_failure)?;
     let wish = source.to_time.map_or(Wish::Latest(own), Wish::At);
-    let chosen = choose::among(&all, &wish, "--skip CLUSTER-ID leaves one out");
-    Ok(chosen
-        .into_iter()
-        .map(|found| (found.last.cluster, found.last.journal))
-        .collect())
+    replaced::choose(env, store, all, &wish, SKIP).await
 }
 
 /// Prints each part, and refuses a part that is too old. Returns the time of the oldest part.
 fn review_parts(
     moment: &DatasetMoment,
     shards: &[Client],
-    archived: &[Span],
+    archived: &[Overview],
     source: &DatasetSource,
 ) -> Result<Option<WallTime>, Failure> {
-    let newest = archived.iter().map(|last| last.captured).max();
+    let newest = archived.iter().map(|found| found.last.captured).max();
     let wanted = newest.map(|newest| newest.min(source.to_time.unwrap_or(newest)));
     let (mut times, mut ends) = (Vec::new(), Vec::new());
     for (part, captured) in moment.parts() {
-        let last = archived.get(part.shard).filter(|last| last.end.at == part.at);
+        let last = archived
+            .get(part.shard)
+            .map(|found| &found.last)
+            .filter(|last| last.end.at == part.at);
         let captured = captured.or(last.map(|last| last.captured));
         let time = timestamp::format_as_suffix(captured);
         let remark = match last {
@@ -121,22 +137,14 @@ fn review_parts(
     Ok(times.into_iter().min())
 }
 
-fn with_archive_list(why: &str, archived: &[Span]) -> Failure {
-    let line = |last: &Span| {
-        format!(
-            "\n  {} {} until {}",
-            last.cluster,
-            last.journal,
-            timestamp::format(last.captured)
-        )
-    };
-    let list = String::from_iter(archived.iter().map(line));
+fn with_archive_list(why: &str, archived: &[Overview]) -> Failure {
+    let list = archive::describe_all(archived);
     Failure::failed(format!(
-        "{why}. To ignore one of the archive's journals, pass --skip CLUSTER-ID. They are:{list}"
+        "{why}. To ignore one of the archive's journals, pass --skip CLUSTER-ID. They are:\n{list}"
     ))
 }
 
-fn with_advice(error: ShardedError, archived: &[Span]) -> Failure {
+fn with_advice(error: ShardedError, archived: &[Overview]) -> Failure {
     match error {
         ShardedError::Owner(_) | ShardedError::NoRecord(_) if !archived.is_empty() => {
             with_archive_list(&error.to_string(), archived)

@@ -10,11 +10,11 @@ use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::tls::{ClientFiles, Identity};
-use redoubt_replay::Moment;
 use redoubt_replay::client_mode::{Endpoint, Filter};
 use redoubt_replay::restore::into_live::{
     Existing, GiveError, LiveRestore, Options, Outcome, Past, Recipient,
 };
+use redoubt_replay::{Moment, ScratchConfig};
 use redoubt_types::{Db, WallTime};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
@@ -48,7 +48,9 @@ pub(super) async fn run(env: &Env, into: Endpoint, args: Restore) -> Result<(), 
     if outcome.conflicts > 0 {
         let remedy = match args.merge.replace {
             true => "",
-            false => ". To take a saved value, run the command again with --replace and --only-key KEY",
+            false => {
+                ". For a key that has changed on both sides, --replace --only-key KEY takes the saved value"
+            }
         };
         failures.push(format!(
             "the {} listed conflicts keep their current values{remedy}",
@@ -76,7 +78,7 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     );
     let (progress, is_dry_run) = (output::progress_printer(env), args.merge.dry_run);
     if let Some(saved) = &args.saved {
-        let journal = source::open(env, args.source.clone(), &Wish::Latest(own))
+        let journal = source::open(env, args.source.clone(), &Wish::Own(own), &scratch)
             .await?
             .client;
         let fork = Some(args.to.moment()).filter(|moment| *moment != Moment::Tail);
@@ -88,7 +90,12 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
         output::line_about(journal.journal(), &text);
         return Ok(outcome);
     }
-    let (past, journals, time) = find_past(env, args, own).await?;
+    let (mut past, journals, time) = find_past(env, args, own, &scratch).await?;
+    match (&args.dataset, live.is_sharded()) {
+        (Some(_), _) => {}
+        (None, true) => live.keep_owned_slots(&mut past).await.map_err(failure)?,
+        (None, false) => notes::warn_if_shard(&journals[0]).await,
+    }
     let outcome = live.restore(&past, &scratch, &progress).await.map_err(failure)?;
     let keys = match is_dry_run {
         true => describe_changes(&outcome, true),
@@ -107,11 +114,12 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
             "{verb} the settings (users: {users}, parameters: {parameters})"
         ));
     } else if args.merge.only_key.is_empty() {
-        let remedy = "if the target lacks them, run the command with --with-settings, and with --keep once it holds keys";
+        let remedy = "if the target lacks them, run the command with --with-settings. Once it holds keys, add --keep, which \
+                      restores only missing users";
         notes::note_left_out_settings(&journals, remedy).await;
     }
     let captured = outcome.datasets.iter().filter_map(|report| report.captured).min();
-    notes::say_age(env, time.or(captured));
+    notes::say_age(env, time.or(captured), args.to.latest);
     if args.merge.only_key.is_empty() && outcome.datasets.iter().all(|report| report.keys == 0) {
         output::note(
             "warning: the source had no keys at that moment: check the moment, --archive and --cluster",
@@ -166,9 +174,10 @@ async fn find_past(
     env: &Env,
     args: &Restore,
     own: Own,
+    scratch: &ScratchConfig,
 ) -> Result<(Past, Vec<Client>, Option<WallTime>), Failure> {
     let Some(name) = &args.dataset else {
-        let opened = source::open(env, args.source.clone(), &Wish::of(args.to, own.replids)).await?;
+        let opened = source::open(env, args.source.clone(), &Wish::of(args.to, own.replids), scratch).await?;
         let past = Past::of_journal(env, &opened.client, args.to.moment()).await;
         let past = past.map_err(|error| moment_failure(&error))?;
         return Ok((past, vec![opened.client], opened.end.filter(|_| args.to.latest)));
@@ -181,7 +190,14 @@ async fn find_past(
         scratch: args.scratch.clone(),
     };
     let nodes = Journal::default_at(args.source.endpoints.clone().into(), args.source.cluster);
-    let found = dataset::find(env, &crate::connect::client(env, nodes), &source, own).await?;
+    let found = dataset::find(
+        env,
+        &crate::connect::client(env, nodes),
+        &source,
+        own,
+        &scratch.dir,
+    )
+    .await?;
     Ok((Past::of_dataset(&found.moment), found.shards, found.time))
 }
 

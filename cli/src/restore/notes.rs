@@ -29,11 +29,12 @@ pub(super) fn describe_dataset(report: &RestoreReport) -> String {
     )
 }
 
-/// Says how old the restored state is.
-pub(crate) fn say_age(env: &Env, state: Option<WallTime>) {
+/// Says how old the restored state is. That is a part of the result only if the user has asked for the latest state.
+pub(crate) fn say_age(env: &Env, state: Option<WallTime>, is_result: bool) {
     if let Some(state) = state {
         let (time, age) = (timestamp::format(state), time_between(state, env.wall()));
-        output::line(&format!("the state is from {time}, {age} ago"));
+        let say = if is_result { output::line } else { output::note };
+        say(&format!("the state is from {time}, {age} ago"));
     }
 }
 

@@ -1,7 +1,8 @@
 //! Opens the journal that a restore or an export reads, on the nodes or in an archive.
 
-use super::choose::{self, Wish};
-use super::notes;
+use super::choose::{Choice, Wish};
+use super::scratch::moment_failure;
+use super::{notes, replaced};
 use crate::args::{Endpoints, Journal, Source};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
@@ -10,8 +11,12 @@ use redoubt_archive::{Archive, ArchiveError, Contents, Span};
 use redoubt_client::{Client, ClientError, Reason};
 use redoubt_dataset::Dataset;
 use redoubt_env::Env;
-use redoubt_shards::split_shard_name;
+use redoubt_replay::restore::into_live::Past;
+use redoubt_replay::{Moment, ScratchConfig};
 use redoubt_types::{ClusterId, JournalName, WallTime};
+
+/// The remedy for a wrong choice.
+const NAME_ONE: &str = "--cluster CLUSTER-ID names one";
 
 /// A journal that can be read.
 pub(super) struct Opened {
@@ -21,34 +26,65 @@ pub(super) struct Opened {
 }
 
 /// Opens `source`. If the archive has several clusters and `source` names none, `wish` chooses.
-pub(super) async fn open(env: &Env, source: Source, wish: &Wish) -> Result<Opened, Failure> {
+pub(super) async fn open(
+    env: &Env,
+    source: Source,
+    wish: &Wish,
+    scratch: &ScratchConfig,
+) -> Result<Opened, Failure> {
     let Some(url) = source.archive.clone() else {
         let client = archive::reader(env, source).await?;
         refuse_dataset(env, &client).await?;
         return Ok(Opened { client, end: None });
     };
     let (store, journal) = (archive::at(env, &url)?, &source.journal);
-    let cluster = match source.cluster {
-        Some(cluster) => cluster,
-        None => choose_cluster(&store, journal, wish).await?,
+    let (cluster, choice) = match source.cluster {
+        Some(cluster) => (cluster, None),
+        None => {
+            let choice = choose_cluster(env, &store, journal, wish).await?;
+            (choice.chosen[0].last.cluster, Some(choice))
+        }
     };
     let (client, last) = open_archived(env, &store, cluster, journal).await?;
+    let mut moment = Moment::Tail;
     if let Wish::At(time) = wish {
         notes::warn_if_older(last.captured, Some(*time));
+        moment = Moment::Time(*time);
+    }
+    if let Some(choice) = choice.filter(|choice| choice.follows_another) {
+        let past = Past::of_journal(env, &client, moment).await;
+        let past = past.map_err(|error| moment_failure(&error))?;
+        replaced::refuse_incomplete(env, &choice, &past, scratch, NAME_ONE).await?;
     }
     let end = Some(last.captured);
     Ok(Opened { client, end })
 }
 
-async fn choose_cluster(store: &Archive, journal: &JournalName, wish: &Wish) -> Result<ClusterId, Failure> {
+/// Returns a choice of exactly one archive.
+async fn choose_cluster(
+    env: &Env,
+    store: &Archive,
+    journal: &JournalName,
+    wish: &Wish,
+) -> Result<Choice, Failure> {
     let mut journals = store.journals().await.map_err(archive::to_failure)?;
-    let is_shard = |name: &JournalName| split_shard_name(name).is_some_and(|(of, _)| of == journal.as_str());
-    let is_dataset = journals.iter().any(|(_, name)| is_shard(name));
     journals.retain(|(_, name)| name == journal);
     let all = store.overview_of(journals).await.map_err(archive::to_failure)?;
-    match &choose::among(&all, wish, "--cluster CLUSTER-ID names another")[..] {
-        [only] => Ok(only.last.cluster),
-        [] if is_dataset => Err(dataset_failure(journal)),
+    let choice = replaced::choose(env, store, all, wish, NAME_ONE).await?;
+    match &choice.chosen[..] {
+        [_] => Ok(choice),
+        [] if !choice.ignored.is_empty() => Err(Failure::failed(format!(
+            "no archive here has the writes of the target's current master. Leave out --archive, or name the journal that the saved \
+             server has left with --cluster:\n{}",
+            archive::describe_all(&choice.ignored)
+        ))),
+        [] if store
+            .shards_of(journal.as_str())
+            .await
+            .is_ok_and(|shards| !shards.is_empty()) =>
+        {
+            Err(dataset_failure(journal))
+        }
         // The search explains what the place holds instead.
         [] => Err(match store.find(None, journal).await {
             Err(error) => archive::to_failure(error),

@@ -3,7 +3,7 @@
 use super::choices::Choices;
 use super::folder::{BOOTSTRAP, CERTIFICATES};
 use super::host::{Host, listed};
-use super::plan::{CA, CONFIG, ETC, NODE_PORT, PAGE_PORT, PASSWORD, PEER_PORT, TLS, TOKEN};
+use super::plan::{CA, CONFIG, ETC, NODE_PORT, PAGE_PORT, PASSWORD, PEER_PORT, PLAIN, TLS, TOKEN};
 use std::path::Path;
 
 /// Returns the command that makes `new` a member, in place of `old` if that is given.
@@ -51,7 +51,7 @@ pub(super) fn after_writing(
 }
 
 fn shell_word(word: &str) -> String {
-    crate::archive::shell_word(word.as_bytes())
+    crate::quote::shell_word(word)
 }
 
 fn step(sentence: &str, commands: impl IntoIterator<Item = String>) -> String {
@@ -184,6 +184,21 @@ pub(super) fn adopt_command(choices: &Choices, old: &str) -> String {
         shell_word(old),
         password.unwrap_or_default(),
         user_flag(choices)
+    )
+}
+
+/// Says how root brings back an earlier cluster's data from the archive at `url`.
+pub(super) fn restore_advice(choices: &Choices, url: &str) -> String {
+    let password = choices
+        .user
+        .as_ref()
+        .map(|_| format!(" --password-file {ETC}/{PASSWORD}"));
+    format!(
+        "This deployment is EMPTY, and the archive holds an earlier cluster. To bring its data back, run this on a host with a cell, \
+         before applications write:\n    redoubt restore --archive {} --latest --with-settings --into redis://127.0.0.1:{}{}\n",
+        shell_word(url),
+        PLAIN.clients,
+        password.unwrap_or_default()
     )
 }
 

@@ -8,7 +8,6 @@ use redoubt_archive::{Archive, ArchiveError};
 use redoubt_client::Client;
 use redoubt_dataset::Dataset;
 use redoubt_env::Env;
-use redoubt_shards::split_shard_name;
 use redoubt_types::{ClusterId, JournalName};
 
 enum Place {
@@ -53,12 +52,7 @@ impl Shards {
                 let shards = dataset.map().await?.shards.into_iter();
                 Ok(shards.map(|shard| (shard.cluster, shard.journal)).collect())
             }
-            Place::Archive(archive) => {
-                let mut journals = archive.journals().await.map_err(archive::to_failure)?;
-                journals.retain(|(_, journal)| split_shard_name(journal).is_some_and(|(of, _)| of == name));
-                journals.sort_by_key(|(_, journal)| split_shard_name(journal).map(|(_, number)| number));
-                Ok(journals)
-            }
+            Place::Archive(archive) => archive.shards_of(name).await.map_err(archive::to_failure),
         }
     }
 

@@ -21,6 +21,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The words in the error for a value of an unreadable RDB version. That error has no code of its own.
+pub(crate) const UNREADABLE_VERSION: &str = "DUMP payload version";
 /// The deadline for connecting, and for the replies to small requests.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
 /// The deadline for one batch. It is long, because a large FLUSHALL takes a while.
@@ -136,7 +138,7 @@ impl Target {
         let probe: [&[u8]; 5] = [b"RESTORE", key.as_bytes(), b"0", &dump, b"REPLACE"];
         match self.reply_to(&probe).await?.as_error() {
             Some(error) if error.contains("Bad data format") => Ok(true),
-            Some(error) if error.contains("DUMP payload version") => Ok(false),
+            Some(error) if error.contains(UNREADABLE_VERSION) => Ok(false),
             other => Err(refused("RESTORE", other.unwrap_or("an unexpected reply"))),
         }
     }

@@ -114,8 +114,11 @@ impl Saver {
         }
         let inspecting = env.timeout(SERVER_DEADLINE, self.inspect(env, address, handshake));
         let (server, info) = inspecting.await.map_err(unreadable)??;
-        if let Some(why) = why_not_needed(info.as_bytes().unwrap_or_default(), replid) {
-            tracing::info!(address, "the replica is not saved before its full sync: {why}");
+        if is_empty(info.as_bytes().unwrap_or_default(), replid) {
+            tracing::info!(
+                address,
+                "the replica is not saved before its full sync: it is empty"
+            );
             return Ok(None);
         }
         if let Some((failure, until)) = &*turn
@@ -177,19 +180,12 @@ impl Saver {
     }
 }
 
-/// Returns why the replica of the stream `replid` needs no copy, if its reply to `INFO` shows that.
-fn why_not_needed(info: &[u8], replid: ReplId) -> Option<&'static str> {
+/// Whether the reply to `INFO` is from the replica of the stream `replid`, and shows that it holds nothing.
+fn is_empty(info: &[u8], replid: ReplId) -> bool {
     let info = parse_info(info);
-    if info.get("master_replid") != Some(replid.as_str()) {
-        return None;
-    }
-    if keys_by_db(info).all(|(_, keys)| keys == 0) && info.number("number_of_libraries") == Some(0) {
-        return Some("it is empty");
-    }
-    // A server that has had no link since it became a replica was either a master or has restarted. A restarted server has sent no RDB.
-    let had_no_link = info.get("master_link_down_since_seconds") == Some("-1");
-    let has_sent_rdb = info.number("sync_full").is_some_and(|count| count > 0);
-    (had_no_link && has_sent_rdb).then_some("it is a former master, which its proxy saves")
+    info.get("master_replid") == Some(replid.as_str())
+        && keys_by_db(info).all(|(_, keys)| keys == 0)
+        && info.number("number_of_libraries") == Some(0)
 }
 
 /// A file that is removed unless it has been renamed.
@@ -322,25 +318,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h35_only_an_empty_server_or_a_former_master_needs_no_copy() {
+    fn h35_only_an_empty_server_needs_no_copy() {
         let replid = ReplId::from_random([7; 20]);
-        let is_saved = |id: ReplId, down_since: i64, sent: u64, libraries: u64, keyspace: &str| {
-            let info = format!(
-                "number_of_libraries:{libraries}\r\nsync_full:{sent}\r\nmaster_link_down_since_seconds:{down_since}\r\n\
-                 master_replid:{id}\r\n{keyspace}\r\n"
-            );
-            why_not_needed(info.as_bytes(), replid).is_none()
+        let is_saved = |id: ReplId, libraries: u64, keyspace: &str| {
+            let info = format!("number_of_libraries:{libraries}\r\nmaster_replid:{id}\r\n{keyspace}\r\n");
+            !is_empty(info.as_bytes(), replid)
         };
-        let keys = "db3:keys=1,expires=0";
-        assert!(is_saved(replid, 4, 1, 0, keys), "a standby");
-        assert!(is_saved(replid, -1, 0, 0, keys), "restarted from its RDB");
-        assert!(is_saved(replid, 4, 0, 1, ""), "it has a function");
+        assert!(is_saved(replid, 0, "db3:keys=1,expires=0"));
+        assert!(is_saved(replid, 1, ""), "it has a function");
         assert!(
-            is_saved(ReplId::from_random([8; 20]), -1, 1, 0, ""),
+            is_saved(ReplId::from_random([8; 20]), 0, ""),
             "another server answers"
         );
-        assert!(!is_saved(replid, -1, 1, 0, keys), "a former master");
-        assert!(!is_saved(replid, 4, 0, 0, ""), "empty");
-        assert_eq!(why_not_needed(b"", replid), None, "INFO is refused");
+        assert!(!is_saved(replid, 0, ""));
+        assert!(!is_empty(b"", replid), "INFO is refused");
     }
 }

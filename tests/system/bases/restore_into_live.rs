@@ -113,7 +113,10 @@ async fn a_killed_restore_can_be_resumed() {
     run_commands(&mut client, "SET key:7 newer").await;
     // The unfinished restore can't be continued with another offset.
     let (code, _, err) = run_restore(&cluster, &tail(&cluster).await, &[]).await;
-    assert!(code == 1 && err.contains("was not finished"), "{err}");
+    assert!(
+        code == 1 && err.contains(&format!("--to-offset {before} ")),
+        "{err}"
+    );
     let out = succeeded(run_restore(&cluster, &before, &[]).await);
     println!("{part} keys before the kill; {out}");
     assert_eq!(keys(&mut client).await, KEYS);

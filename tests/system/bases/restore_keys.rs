@@ -36,13 +36,13 @@ async fn only_the_named_keys_come_back() {
     let mut client = cluster.connect("proxy-1").await;
     run_commands(
         &mut client,
-        "MSET user:42 old user:420 old gone old|SELECT 3|SET far old|SELECT 0",
+        "MSET user:42 old user:420 old gone old|SELECT 3|MSET far old twin old|SELECT 0|SET twin old",
     )
     .await;
     let txid = last_txid(&cluster).await;
     run_commands(
         &mut client,
-        "MSET user:42 new user:420 new|DEL gone|SELECT 3|SET far new|SELECT 0",
+        "MSET user:42 new user:420 new|DEL gone|SELECT 3|MSET far new twin new|SELECT 0|SET twin new",
     )
     .await;
     let restore = async |flags: &str| {
@@ -54,16 +54,15 @@ async fn only_the_named_keys_come_back() {
     assert_contains(&refusal, &["left as it was", "\"user:42\"", "--replace"]);
     assert_eq!(get(&mut client, "gone").await, None);
     let out = succeeded(restore("--only-key user:42 --replace").await);
-    assert_contains(
-        &out,
-        &[
-            "restored \"user:42\" of database 0",
-            "restored 1 keys",
-            "the state is from",
-        ],
-    );
+    assert_contains(&out, &["restored \"user:42\" of database 0", "restored 1 keys"]);
     assert_eq!(get(&mut client, "user:42").await.as_deref(), Some("old"));
     assert_eq!(get(&mut client, "user:420").await.as_deref(), Some("new"));
+
+    assert!(!out.contains("the state is from"), "{out}");
+    let refusal = failed(restore("--only-key twin --replace").await);
+    assert_contains(&refusal, &["left as it was", "databases 0, 3", "--only-db"]);
+    succeeded(restore("--only-key twin --only-db 3 --replace").await);
+    assert_eq!(get(&mut client, "twin").await.as_deref(), Some("new"));
 
     let output = failed(restore("--only-key gone --only-key never --only-key far").await);
     assert_contains(
@@ -144,6 +143,10 @@ async fn a_wrong_target_or_file_is_named_before_the_source_is_read() {
         (
             format!("redis://writer@{address} {good} --keep --with-settings"),
             "--with-settings needs",
+        ),
+        (
+            format!("redis://{address} --dataset data --cluster {:032}", 1),
+            "--skip",
         ),
         (format!("{address} --dry-run"), "pass --into redis://"),
     ] {

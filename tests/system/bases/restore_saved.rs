@@ -100,6 +100,8 @@ async fn the_lost_writes_come_back_and_later_writes_stay() {
     );
     assert!(query::<i64>(&mut client, ("TTL", "expiring")).await > 4000);
     assert_eq!(query::<u8>(&mut client, ("FCALL", "f", 0)).await, 7);
+    let typo = failed(forked.merge(&file, "--replace --only-key btoh").await);
+    assert_contains(&typo, &["no lost write of the key \"btoh\""]);
     succeeded(forked.merge(&file, "--replace").await);
     assert_eq!(
         query::<Vec<u32>>(&mut client, ("MGET", "both", "later")).await,

@@ -91,6 +91,18 @@ async fn a_keys_history_has_its_commands_and_the_way_back() {
             .await,
     );
     assert!(out.contains(" db=3 \"SET\"") && !out.contains("ann"), "{out}");
+
+    for (commands, dbs) in [
+        ("SET one 1", "0"),
+        ("SELECT 3|SET one 1|SELECT 0|FLUSHDB", "0"),
+        ("SET from 1|COPY from one DB 5", "5"),
+        ("SELECT 7|SET a 1|FLUSHDB", "5"),
+        ("FLUSHALL", "0 --only-db 3 --only-db 5"),
+    ] {
+        run_commands(&mut client, commands).await;
+        let (_, _, err) = cluster.admin(&["tail", "--key", "one"]).await;
+        assert_contains(&err, &[&format!("--only-key one --only-db {dbs} --replace")]);
+    }
     cluster.down().await;
 }
 

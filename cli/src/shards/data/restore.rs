@@ -22,12 +22,12 @@ pub(super) async fn export(
 ) -> Result<(), Failure> {
     restore::check_absent(path)?;
     let dir = restore::directory_of(path);
-    let found = find(env, nodes, source, Own::default()).await?;
+    let found = find(env, nodes, source, Own::default(), dir).await?;
     for rdb in merge(env, &found.moment, source, &[Slots::all()], dir).await? {
         rdb.keep_as(path).map_err(scratch::failure)?;
         output::line(&format!("{}: {}", path.display(), describe(&rdb)));
     }
-    notes::say_age(env, found.time);
+    notes::say_age(env, found.time, false);
     notes::note_left_out_settings(&found.shards, notes::COPY_SETTINGS).await;
     Ok(())
 }
@@ -59,7 +59,7 @@ pub(super) async fn into_new_dataset(
         clusters: existing.shards.iter().map(|shard| shard.cluster).collect(),
         ..Own::default()
     };
-    let Found { shards, moment, time } = find(env, nodes, source, own).await?;
+    let Found { shards, moment, time } = find(env, nodes, source, own, &target.dir).await?;
     let mut owners = Vec::from_iter(shards.iter().map(|client| (client, Slots::default())));
     for (part, _) in moment.parts() {
         owners[part.shard].1 = &owners[part.shard].1 | &part.slots;
@@ -101,7 +101,7 @@ pub(super) async fn into_new_dataset(
         );
     }
     dataset.finish_loading().await?;
-    notes::say_age(env, time);
+    notes::say_age(env, time, false);
     output::note("  now start the cells of these shards: docs/setup/shards.md");
     Ok(())
 }

@@ -44,6 +44,29 @@ struct LineView<'a> {
 }
 
 impl Line {
+    fn arg(&self, index: usize) -> &[u8] {
+        self.args.get(index).map_or(&[], |(arg, _)| arg)
+    }
+
+    /// Returns the database into which a `MOVE` or a `COPY` puts a wanted key, if the command names one.
+    pub(super) fn destination_db(&self) -> Option<u32> {
+        let is = |index: usize, word: &[u8]| self.arg(index).eq_ignore_ascii_case(word);
+        let index = match () {
+            () if is(0, b"MOVE") => 2,
+            () if is(0, b"COPY") && self.keys.iter().any(|key| key == self.arg(2)) => {
+                (3..self.args.len()).rfind(|index| is(*index, b"DB"))? + 1
+            }
+            () => return None,
+        };
+        str::from_utf8(self.arg(index)).ok()?.parse().ok()
+    }
+
+    /// Returns the database in which the command overwrites or removes the wanted keys.
+    pub(super) fn key_db(&self) -> u32 {
+        let is_copy = self.arg(0).eq_ignore_ascii_case(b"COPY");
+        self.destination_db().filter(|_| is_copy).unwrap_or(self.db)
+    }
+
     /// Returns the text, with its line feed.
     pub(super) fn format(&self, shard: Option<&JournalName>, output: Output) -> String {
         let time = timestamp::format(self.captured);

@@ -2,8 +2,8 @@
 
 use super::line::{Line, Reach};
 use super::reader::Origin;
-use crate::archive::shell_word;
 use crate::args::Tail;
+use crate::quote::shell_word;
 use crate::{output, timestamp};
 use redoubt_security::redact;
 use redoubt_types::WallTime;
@@ -19,8 +19,13 @@ pub(super) struct Summary {
 
 impl Summary {
     pub(super) fn add(&mut self, origin: &Origin, line: Line) {
-        if line.reach == Reach::Keys {
-            self.dbs.insert(line.db);
+        match line.reach {
+            Reach::Keys => self
+                .dbs
+                .extend([line.key_db()].into_iter().chain(line.destination_db())),
+            // This flush has not touched the key.
+            Reach::Database if !self.dbs.is_empty() && !self.dbs.contains(&line.db) => return,
+            _ => {}
         }
         self.last = Some((origin.clone(), line));
     }
@@ -68,9 +73,11 @@ impl Summary {
             command.push_str(&format!(" --only-key{separator}{}", shell_word(key)));
         }
         // Keys of the same name in other databases must stay as they are.
-        if line.reach != Reach::Databases && self.dbs.iter().any(|db| *db != line.db) {
-            command.push_str(&format!(" --only-db {}", line.db));
-        }
+        let dbs = match line.reach {
+            Reach::Databases => &self.dbs,
+            _ => &BTreeSet::from([line.key_db()]),
+        };
+        command.extend(dbs.iter().map(|db| format!(" --only-db {db}")));
         Some(format!(
             "# to go back to just before transaction {}: {command} --replace --into redis://HOST:PORT",
             line.txid

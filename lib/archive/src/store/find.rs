@@ -8,6 +8,7 @@ use object_store::path::Path;
 use redoubt_shards::split_shard_name;
 use redoubt_types::{ClusterId, JournalName, WallTime};
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The last second of the year 9999. `humantime` can't format a later time.
@@ -21,6 +22,22 @@ pub struct Overview {
     pub since: WallTime,
     /// The header of the newest object.
     pub last: Span,
+}
+
+/// One line with the cluster's id, the journal, the dates and the last transaction.
+impl fmt::Display for Overview {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [since, until] = [self.since, self.last.captured].map(|at| {
+            humantime::format_rfc3339_millis(
+                UNIX_EPOCH + Duration::from_millis(at.ms().min(FORMATTED_MS_MAX)),
+            )
+        });
+        let (cluster, journal, txid) = (self.last.cluster, &self.last.journal, self.last.end.groups);
+        write!(
+            f,
+            "{cluster}  {journal}  from {since} to {until}, last transaction {txid}"
+        )
+    }
 }
 
 impl Archive {
@@ -46,8 +63,10 @@ impl Archive {
             match archive.overview().await {
                 // A new cluster's replay has only tried whether it can write.
                 Ok(None) => {}
-                Ok(Some(found)) => choices.push((found.last.captured, cluster, dates(&found))),
-                Err(e) if e.is_damage() => choices.push((WallTime::default(), cluster, e.to_string())),
+                Ok(Some(found)) => choices.push((found.last.captured, cluster, found.to_string())),
+                Err(e) if e.is_damage() => {
+                    choices.push((WallTime::default(), cluster, format!("{cluster}  {e}")))
+                }
                 Err(e) => return Err(e),
             }
         }
@@ -59,9 +78,7 @@ impl Archive {
             ))),
             [(_, only_cluster, _)] => Ok(self.journal_archive(*only_cluster, journal)),
             _ => {
-                let lines = choices
-                    .iter()
-                    .map(|(_, cluster, text)| format!("\n  {cluster}  {text}"));
+                let lines = choices.iter().map(|(_, _, text)| format!("\n  {text}"));
                 Err(ArchiveError::Several(lines.collect()))
             }
         }
@@ -108,18 +125,19 @@ impl Archive {
     /// # Errors
     /// When the store fails, or a header is damaged.
     pub async fn find_shards(&self, dataset: &str) -> Result<Vec<Span>, ArchiveError> {
-        let mut found = Vec::new();
-        for (cluster, journal) in self.journals().await? {
-            if split_shard_name(&journal).is_some_and(|(of, _)| of == dataset) {
-                let archive = self.journal_archive(cluster, &journal);
-                if let Some(newest) = archive.spans(None).await?.last() {
-                    found.push(archive.span(*newest).await?);
-                }
-            }
-        }
-        let shard_number = |span: &Span| split_shard_name(&span.journal).map(|(_, number)| number);
-        found.sort_by_key(|span| (shard_number(span), span.captured));
-        Ok(found)
+        let found = self.overview_of(self.shards_of(dataset).await?).await?;
+        Ok(found.into_iter().map(|found| found.last).collect())
+    }
+
+    /// Returns those of [`Archive::journals`] that are named like a shard of `dataset`, in the order of their numbers.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn shards_of(&self, dataset: &str) -> Result<Vec<(ClusterId, JournalName)>, ArchiveError> {
+        let mut journals = self.journals().await?;
+        journals.retain(|(_, journal)| split_shard_name(journal).is_some_and(|(of, _)| of == dataset));
+        journals.sort_by_key(|(_, journal)| split_shard_name(journal).map(|(_, number)| number));
+        Ok(journals)
     }
 
     /// Returns the cluster id and name of every journal that has a folder here. It lists no stream, so some of them may be empty.
@@ -180,16 +198,4 @@ impl JournalArchive {
             last: self.span(*last).await?,
         }))
     }
-}
-
-fn dates(found: &Overview) -> String {
-    let format = |at: WallTime| {
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at.ms().min(FORMATTED_MS_MAX)))
-    };
-    format!(
-        "from {} to {}, last transaction {}",
-        format(found.since),
-        format(found.last.captured),
-        found.last.end.groups
-    )
 }

@@ -41,10 +41,13 @@ async fn clusters_are_told_apart_by_their_dates_and_an_empty_one_does_not_count(
     let Err(ArchiveError::Several(lines)) = place.find(None, &default).await else {
         panic!("one of two clusters was chosen");
     };
-    let line = |cluster, end| {
-        format!("\n  {cluster}  from 1970-01-01T00:00:40Z to 1970-01-01T00:00:{end}Z, last transaction 2")
-    };
-    assert_eq!(lines, line(old, 41) + &line(new, 49));
+    assert_eq!(lines, format!("\n  {}\n  {}", found[2], found[3]));
+    assert!(
+        lines.contains(&format!("{old}  default  from 1970-01-01T00:00:40.")),
+        "{lines}"
+    );
+    let shards = place.find_shards("data").await.unwrap();
+    assert_eq!(shards, [found[0].last.clone(), found[1].last.clone()]);
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use super::options::{Existing, FIRST_DB, MARKER_KEY, Options, Recipient, Selecti
 use super::outcome::{Outcome, Tally};
 use super::router::{Request, Router};
 use super::session::LiveRestore;
+use crate::client_mode::target::UNREADABLE_VERSION;
 use crate::config::ScratchConfig;
 use crate::keyspace::keys_by_db;
 use crate::restore::dataset::RestoreError;
@@ -15,7 +16,8 @@ use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Net};
 use redoubt_rdb::{KeyName, Summary, empty_dump};
 use redoubt_resp::info::{parse_info, parse_replication};
-use redoubt_types::ReplId;
+use redoubt_types::{Db, ReplId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The code of the error for a command or key that the user may not use.
@@ -60,7 +62,8 @@ impl LiveRestore {
         })
     }
 
-    /// Returns the current and the previous replid of each master. They show which archives are the target's own.
+    /// Returns the current and the previous replid of each master. They show which archives are the target's own. A merge omits the
+    /// previous ones, because the archive from before a recovery has those too, and not the fork.
     ///
     /// # Errors
     /// When a master does not answer.
@@ -70,7 +73,7 @@ impl LiveRestore {
             for (_, answer) in self.router.ask_masters(&[b"INFO", b"replication"]).await? {
                 if let Ok(info) = parse_replication(answer.replies[0].as_bytes().unwrap_or_default()) {
                     replids.push(info.replid);
-                    replids.extend(info.replid2);
+                    replids.extend(info.replid2.filter(|_| !self.options.is_merge));
                 }
             }
             Ok(replids)
@@ -166,6 +169,32 @@ impl LiveRestore {
         Ok(())
     }
 
+    /// Whether a named key would be overwritten in every database that has it.
+    pub(super) fn replaces_in_any_database(&self) -> bool {
+        self.existing == Existing::Replace
+            && !self.selection.keys.is_empty()
+            && self.selection.filter.dbs.is_empty()
+    }
+
+    /// Refuses to overwrite a named key in several databases, unless the user has named them. `keys` are the source's.
+    pub(super) fn check_one_database<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a (Db, Vec<u8>)>,
+    ) -> Result<(), GiveError> {
+        let mut dbs_by_name = BTreeMap::<&[u8], BTreeSet<Db>>::new();
+        for (db, name) in keys.filter(|(_, name)| self.selection.keys.contains(name)) {
+            dbs_by_name.entry(name).or_default().insert(*db);
+        }
+        match dbs_by_name.iter().find(|(_, dbs)| dbs.len() > 1) {
+            Some((name, dbs)) if self.replaces_in_any_database() => Err(self.router.unfit(format!(
+                "the source has the key \"{}\" in the databases {}. Name those that you want with --only-db",
+                name.escape_ascii(),
+                Vec::from_iter(dbs.iter().map(Db::to_string)).join(", ")
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that the scratch server starts, and that the target reads its values.
     pub(super) async fn check_scratch(&mut self, config: &ScratchConfig) -> Result<(), RestoreError> {
         let mut scratch = Scratch::load(&self.env, config, None).await?;
@@ -192,10 +221,9 @@ impl LiveRestore {
         };
         let request = Request::about(key).and(&[b"RESTORE", key, b"0", &empty_dump(version)]);
         let answer = self.router.send(FIRST_DB, &[request]).await?.remove(0);
-        // This error has no code of its own.
         Ok(!answer
             .error()
-            .is_some_and(|error| error.contains("DUMP payload version")))
+            .is_some_and(|error| error.contains(UNREADABLE_VERSION)))
     }
 
     /// Checks that the target has the wanted databases of a dataset.

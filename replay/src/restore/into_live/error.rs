@@ -19,8 +19,8 @@ pub enum GiveError {
     },
     /// The restore of another dataset is unfinished.
     #[error(
-        "{target} was left as it was: another restore into it was not finished ({found}). Repeat that restore to finish it, or \
-         pass --keep or --replace"
+        "{target} was left as it was: another restore into it was not finished ({found}). {}, or pass --keep or --replace",
+        how_to_finish(.found)
     )]
     Unfinished {
         /// Its address.
@@ -62,4 +62,13 @@ pub enum GiveError {
     /// The RDB is damaged.
     #[error("the RDB file to restore can't be read: {0}")]
     Rdb(#[from] RdbError),
+}
+
+/// Words the remedy for the unfinished restore that the marker `found` names. The latest state may have changed since that restore.
+fn how_to_finish(found: &str) -> String {
+    let words = found.split(' ').take_while(|word| !word.starts_with("filter="));
+    match Vec::from_iter(words.filter_map(|word| word.strip_prefix("offset=")))[..] {
+        [offset] => format!("To finish it, repeat it with --to-offset {offset} as its moment"),
+        _ => "To finish it, repeat it with the same --to-time".to_owned(),
+    }
 }

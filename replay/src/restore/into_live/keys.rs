@@ -45,6 +45,12 @@ impl LiveRestore {
                 let making = make_dataset_at(&self.env, &part.client, part.point.clone(), scratch, progress);
                 let dataset = making.await?;
                 self.check_databases(&dataset.content.summary).await?;
+                if self.replaces_in_any_database() && dataset.content.summary.keys_by_db.len() > 1 {
+                    let file = RdbFile::open(&self.env, &dataset.server.rdb())?;
+                    let named = &self.selection.keys;
+                    let names = file.names(|_, name| named.contains(name)).await?;
+                    self.check_one_database(names.iter())?;
+                }
                 if index == 0 {
                     self.begin(&name).await?;
                     // A parameter such as `proto-max-bulk-len` can decide whether the target accepts a key.
@@ -106,6 +112,11 @@ impl LiveRestore {
             tokio::task::yield_now().await;
         }
         self.tally.outcome.given.lacks_module_data |= file.has_module_data && self.selection.has_libraries();
+        if file.has_marker && slots.contains(slot_of(MARKER_KEY)) {
+            let warning =
+                "a restore into the source was unfinished at that moment, so the source may have lacked keys";
+            self.tally.outcome.warnings.push(warning.to_owned());
+        }
         Ok(file.libraries)
     }
 

@@ -7,7 +7,6 @@ use super::error::GiveError;
 use super::fork;
 use super::options::Existing;
 use super::outcome::Outcome;
-use super::past::owned_slots;
 use super::rdb_file::{Key, RdbFile};
 use super::router::Request;
 use super::session::{LiveRestore, Progress};
@@ -21,7 +20,7 @@ use redoubt_rdb::{KeyName, Summary};
 use redoubt_resp::reply::Value;
 use redoubt_shards::{Slots, slot_of};
 use redoubt_types::{Db, Offset};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The most keys in one transaction. In a cluster, they also share a slot.
@@ -57,7 +56,7 @@ impl LiveRestore {
             let summary = self.check_file(saved).await?;
             let (fork, is_known) = self.find_fork(saved, &summary, journal, fork).await?;
             let point = locate(&env, journal, Moment::Offset(fork)).await?;
-            let slots = owned_slots(journal, fork).await?;
+            let slots = self.owned_slots(journal, fork).await?;
             let dataset = make_dataset_at(&env, journal, point, scratch, progress).await?;
             progress("comparing the file with the journal's dataset".to_owned());
             let at_fork = RdbFile::open(&env, &dataset.server.rdb())?;
@@ -71,6 +70,7 @@ impl LiveRestore {
                 return Err(self.router.unfit(why).into());
             }
             self.select_changes(&mut changes, slots.as_ref());
+            self.check_one_database(changes.written.keys().chain(changes.deleted.keys()))?;
             self.router.has_written = !self.options.is_dry_run;
             self.merge_libraries(&changes.fork_libraries, &changes.saved_libraries)
                 .await?;
@@ -126,7 +126,7 @@ impl LiveRestore {
         Ok((fork, lineage.end_of(&replid, tail).is_some()))
     }
 
-    /// Drops the changes that the user does not want, and those outside a shard's `slots`.
+    /// Drops the changes that the user does not want, and those outside a shard's `slots`. A named key without a change is a failure.
     fn select_changes(&mut self, changes: &mut Changes, slots: Option<&Slots>) {
         let is_owned = |name: &[u8]| slots.is_none_or(|slots| slots.contains(slot_of(name)));
         changes
@@ -141,6 +141,19 @@ impl LiveRestore {
             self.tally.outcome.warnings.push(format!(
                 "{} changed keys are left out, because the shard did not own their slots at the fork. Keep the file",
                 wanted - changes.written.len()
+            ));
+        }
+        let changed = BTreeSet::from_iter(
+            changes
+                .written
+                .keys()
+                .chain(changes.deleted.keys())
+                .map(|(_, name)| name),
+        );
+        for name in self.selection.keys.iter().filter(|name| !changed.contains(name)) {
+            self.tally.outcome.failures.push(format!(
+                "the file has no lost write of the key \"{}\": --dry-run without --only-key lists the changed keys",
+                name.escape_ascii()
             ));
         }
     }
@@ -264,7 +277,7 @@ impl LiveRestore {
                     living(live),
                     self.existing,
                 ) {
-                    Verdict::Deleted if change.may_have_moved => Verdict::MaybeMoved,
+                    Verdict::Deleted | Verdict::Conflict if change.may_have_moved => Verdict::MaybeMoved,
                     verdict => verdict,
                 }
             });

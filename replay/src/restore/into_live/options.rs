@@ -11,6 +11,10 @@ pub(super) const MARKER_KEY: &[u8] = b"redoubt:restoring";
 /// The database of the marker key, and of the commands that have no key.
 pub(super) const FIRST_DB: Db = Db::new(0);
 
+pub(super) fn is_marker(db: Db, name: &[u8]) -> bool {
+    db == FIRST_DB && name == MARKER_KEY
+}
+
 /// The treatment of the server's existing keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
@@ -60,7 +64,7 @@ pub(super) struct Selection {
 impl Selection {
     pub(super) fn has_key(&self, db: Db, name: &[u8]) -> bool {
         let is_wanted = self.keys.contains(name) || (!self.is_by_name() && self.filter.has_key(name));
-        is_wanted && self.filter.has_db(db) && (db != FIRST_DB || name != MARKER_KEY)
+        is_wanted && self.filter.has_db(db) && !is_marker(db, name)
     }
 
     /// Whether every wanted key is named.

@@ -1,14 +1,18 @@
 //! Names the journals, points and slots from which a restore takes its keys.
 
+use super::options::{MARKER_KEY, is_marker};
+use super::rdb_file::RdbFile;
+use super::session::LiveRestore;
 use crate::client_mode::filter::Filter;
-use crate::config::REBUILD_CONFIRM_DEADLINE;
+use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
+use crate::restore::dataset::{RestoreError, make_dataset_at};
 use crate::restore::point::{MomentError, RestorePoint, resolve};
 use crate::restore::sharded::DatasetMoment;
 use crate::source::Moment;
 use redoubt_client::{Client, ClientError, WriterError};
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
-use redoubt_shards::{SlotRecord, Slots};
+use redoubt_shards::{SlotRecord, Slots, slot_of};
 use redoubt_types::Offset;
 
 /// A moment of one journal, or of a sharded dataset.
@@ -24,7 +28,7 @@ pub(super) struct Part {
 }
 
 impl Past {
-    /// Finds `moment` in one journal. Of a shard, it includes only the slots that the shard owned then (S16).
+    /// Finds `moment` in one journal. Of a shard, it includes the outdated copies of other shards' keys.
     ///
     /// # Errors
     /// When the journal has no such moment, or can't be read.
@@ -35,11 +39,10 @@ impl Past {
     ) -> BoxFuture<'a, Result<Self, MomentError>> {
         Box::pin(async move {
             let point = resolve(env, client, moment).await?;
-            let slots = owned_slots(client, point.position.at).await?;
             let part = Part {
                 client: client.clone(),
                 point,
-                slots: slots.unwrap_or_else(Slots::all),
+                slots: Slots::all(),
             };
             Ok(Past { parts: vec![part] })
         })
@@ -57,6 +60,37 @@ impl Past {
         }
     }
 
+    /// Builds the dataset, and says why it looks like a deployment whose own restore was never finished. Returns `None` if it does not.
+    ///
+    /// # Errors
+    /// When a dataset can't be built.
+    pub fn why_incomplete<'a>(
+        &'a self,
+        env: &'a Env,
+        scratch: &'a ScratchConfig,
+        progress: &'a (dyn Fn(String) + Send + Sync),
+    ) -> BoxFuture<'a, Result<Option<&'static str>, RestoreError>> {
+        Box::pin(async move {
+            let mut has_keys = false;
+            for part in &self.parts {
+                let may_have_marker = part.slots.contains(slot_of(MARKER_KEY));
+                if has_keys && !may_have_marker {
+                    continue;
+                }
+                let dataset =
+                    make_dataset_at(env, &part.client, part.point.clone(), scratch, progress).await?;
+                has_keys |= dataset.report.keys > 0;
+                let file = RdbFile::open(env, &dataset.server.rdb())?;
+                if may_have_marker && !file.names(is_marker).await?.is_empty() {
+                    return Ok(Some(
+                        "holds the key redoubt:restoring, so a restore into it was not finished",
+                    ));
+                }
+            }
+            Ok((!has_keys).then_some("holds no keys"))
+        })
+    }
+
     /// Returns the text by which a later run recognizes this run's work.
     pub(super) fn name(&self, filter: &Filter) -> String {
         let parts = self.parts.iter().map(|part| {
@@ -71,19 +105,50 @@ impl Past {
     }
 }
 
-/// Returns the slots that a shard owned at offset `at`, or `None` if the journal is no shard.
-pub(super) async fn owned_slots(client: &Client, at: Offset) -> Result<Option<Slots>, MomentError> {
-    let shard = client.shard(REBUILD_CONFIRM_DEADLINE).await;
-    let shard = shard.map_err(|error| match error {
-        WriterError::Refused { reason, message, .. } => ClientError::Refused { reason, message },
-        WriterError::Unavailable(why) => ClientError::Unavailable(why),
-        error => ClientError::Unavailable(error.to_string()),
-    })?;
-    match shard {
-        Some(shard) if at < shard.record.transfers_from => Err(MomentError::TooOld {
-            oldest: shard.record.transfers_from,
-        }),
-        shard => Ok(shard.map(|shard| slots_at(&shard.record, at))),
+impl LiveRestore {
+    /// Whether the target is a sharded dataset or a Redis Cluster.
+    pub fn is_sharded(&self) -> bool {
+        self.router.is_cluster
+    }
+
+    /// Leaves out the slots that a shard did not own at its moment (S16). In a sharded target, their keys would overwrite other shards'.
+    ///
+    /// # Errors
+    /// When the shard can't be read, or no longer knows which slots it owned.
+    pub fn keep_owned_slots<'a>(&'a mut self, past: &'a mut Past) -> BoxFuture<'a, Result<(), RestoreError>> {
+        Box::pin(async move {
+            for part in &mut past.parts {
+                if let Some(owned) = self.owned_slots(&part.client, part.point.position.at).await? {
+                    part.slots = owned;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the slots that a shard owned at offset `at`, or `None` if the journal is no shard.
+    pub(super) async fn owned_slots(
+        &mut self,
+        client: &Client,
+        at: Offset,
+    ) -> Result<Option<Slots>, RestoreError> {
+        let shard = client.shard(REBUILD_CONFIRM_DEADLINE).await;
+        let shard = shard.map_err(|error| match error {
+            WriterError::Refused { reason, message, .. } => ClientError::Refused { reason, message },
+            WriterError::Unavailable(why) => ClientError::Unavailable(why),
+            error => ClientError::Unavailable(error.to_string()),
+        });
+        match shard.map_err(MomentError::from)? {
+            Some(shard) if at < shard.record.transfers_from => {
+                let why = format!(
+                    "shard {} no longer knows which slots it owned before offset {}. To see its keys of that time, restore that moment \
+                     into a plain server or with --rdb",
+                    shard.journal, shard.record.transfers_from
+                );
+                Err(self.router.unfit(why).into())
+            }
+            shard => Ok(shard.map(|shard| slots_at(&shard.record, at))),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::compare::State;
 use super::error::GiveError;
+use super::options::is_marker;
 use super::router::Request;
 use crate::config::RDB_READ_BYTES;
 use redoubt_env::Env;
@@ -65,6 +66,8 @@ pub(super) struct RdbFile {
     pub(super) libraries: Libraries,
     /// Whether module data that belongs to no key has appeared so far.
     pub(super) has_module_data: bool,
+    /// Whether the marker of an unfinished restore has appeared so far.
+    pub(super) has_marker: bool,
 }
 
 impl RdbFile {
@@ -76,6 +79,7 @@ impl RdbFile {
             has_ended: false,
             libraries: Libraries::new(),
             has_module_data: false,
+            has_marker: false,
         })
     }
 
@@ -98,12 +102,26 @@ impl RdbFile {
                     expires_at_ms: key.expires_at_ms,
                     dump: key.dump(),
                 }),
-                Item::Key(_) => {}
+                Item::Key(key) => self.has_marker |= is_marker(key.db, key.key),
                 Item::Function(code) => drop(self.libraries.insert(library_name(code), code.to_vec())),
                 Item::ModuleAux => self.has_module_data = true,
             })?;
         }
         Ok(Some(keys))
+    }
+
+    /// Reads the rest of the file, and returns the database and name of each key that `wants` accepts.
+    pub(super) async fn names(
+        mut self,
+        wants: impl Fn(Db, &[u8]) -> bool,
+    ) -> Result<Vec<(Db, Vec<u8>)>, GiveError> {
+        let mut names = Vec::new();
+        while let Some(keys) = self.next_keys(&wants)? {
+            names.extend(keys.into_iter().map(|key| (key.db, key.name)));
+            // Let the caller cancel.
+            tokio::task::yield_now().await;
+        }
+        Ok(names)
     }
 
     /// Reads the rest of the file, and checks that the file is complete.

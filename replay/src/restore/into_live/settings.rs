@@ -2,7 +2,7 @@
 //! command is followed by one that reads its result.
 
 use super::error::GiveError;
-use super::options::FIRST_DB;
+use super::options::{Existing, FIRST_DB};
 use super::past::Past;
 use super::router::{Answer, Request};
 use super::session::LiveRestore;
@@ -14,6 +14,8 @@ use std::collections::BTreeSet;
 
 /// The most settings that are sent at once.
 const SETTINGS_AT_ONCE: usize = 100;
+/// The most names in one line.
+const NAMES_MAX: usize = 20;
 /// A rule that no server knows, and the name of no parameter. A server quotes it in its refusal, and a proxy's own refusal does not.
 const UNKNOWN: &str = "redoubt-check";
 
@@ -23,7 +25,8 @@ pub(super) type Kept = Vec<(Slots, Vec<Setting>)>;
 /// The results on all masters. A setting appears once, however many masters have it.
 #[derive(Default)]
 struct Results {
-    applied: BTreeSet<SettingName>,
+    applied: BTreeSet<String>,
+    kept: BTreeSet<String>,
     warnings: BTreeSet<String>,
     failures: BTreeSet<String>,
 }
@@ -97,7 +100,8 @@ impl LiveRestore {
                 ));
             }
             for batch in entries.chunks(SETTINGS_AT_ONCE) {
-                self.send_settings(&slots, batch, &mut results).await?;
+                let batch = self.without_existing(&slots, batch, &mut results).await?;
+                self.send_settings(&slots, &batch, &mut results).await?;
             }
         }
         let outcome = &mut self.tally.outcome;
@@ -107,12 +111,49 @@ impl LiveRestore {
         }
         outcome.warnings.extend(results.warnings);
         outcome.failures.extend(results.failures);
+        if !results.kept.is_empty() {
+            outcome.warnings.push(format!(
+                "--keep leaves these as the target has them: {}. To overwrite them, use `redoubt settings export` and `redoubt settings \
+                 import`",
+                list_some(&results.kept)
+            ));
+        }
         if self.options.is_dry_run {
             for name in results.applied {
                 (self.tally.list)(format!("would set the {name}"));
             }
+        } else if !results.applied.is_empty() {
+            (self.tally.list)(format!("restored {}", list_some(&results.applied)));
         }
         Ok(())
+    }
+
+    /// If existing things must stay, leaves out the users that the master has, and its parameters that have another value. The target may
+    /// have revoked a password or a right since.
+    async fn without_existing(
+        &mut self,
+        slots: &Slots,
+        batch: &[Setting],
+        results: &mut Results,
+    ) -> Result<Vec<Setting>, GiveError> {
+        if self.existing != Existing::Keep {
+            return Ok(batch.to_vec());
+        }
+        let requests = Vec::from_iter(batch.iter().map(|entry| inspect(Request::to(slots), &entry.name)));
+        let mut missing = Vec::new();
+        for (entry, answer) in batch.iter().zip(self.router.send(FIRST_DB, &requests).await?) {
+            if let Some(error) = answer.error() {
+                return Err(self
+                    .router
+                    .refusal(format!("a read of the {}", entry.name), error));
+            }
+            match answer.replies[0].as_array().unwrap_or_default() {
+                [] => missing.push(entry.clone()),
+                [_, value] if value.as_bytes() == entry.value.as_deref() => {}
+                _ => drop(results.kept.insert(entry.name.to_string())),
+            }
+        }
+        Ok(missing)
     }
 
     async fn send_settings(
@@ -122,26 +163,21 @@ impl LiveRestore {
         results: &mut Results,
     ) -> Result<(), GiveError> {
         let Some(command_of) = self.options.setting_command.filter(|_| !self.options.is_dry_run) else {
-            results
-                .applied
-                .extend(batch.iter().map(|entry| entry.name.clone()));
+            results.applied.extend(batch.iter().map(label));
             return Ok(());
         };
         let (mut commands, mut requests) = (Vec::new(), Vec::new());
         for entry in batch {
             let command = command_of(entry);
             let request = Request::to(slots).and(&Vec::from_iter(command.iter().map(Vec::as_slice)));
-            requests.push(match &entry.name {
-                SettingName::User(name) => request.and(&[b"ACL", b"GETUSER", name]),
-                SettingName::Parameter(name) => request.and(&[b"CONFIG", b"GET", name]),
-            });
+            requests.push(inspect(request, &entry.name));
             commands.push(command);
         }
         let answers = self.router.send(FIRST_DB, &requests).await?;
         for (index, answer) in answers.iter().enumerate() {
             let name = &batch[index].name;
             let Some(why) = fault(&batch[index], &commands[index], answer) else {
-                results.applied.insert(name.clone());
+                results.applied.insert(label(&batch[index]));
                 continue;
             };
             if name.is_user()
@@ -165,6 +201,27 @@ impl LiveRestore {
         let request = Request::to(slots).and(&[b"ACL", b"SETUSER", user.as_bytes(), UNKNOWN.as_bytes()]);
         let answer = self.router.send(FIRST_DB, &[request]).await?.remove(0);
         Ok(answer.error().is_some_and(|error| !error.contains(UNKNOWN)))
+    }
+}
+
+/// Adds the command that reads a setting.
+fn inspect(request: Request, name: &SettingName) -> Request {
+    match name {
+        SettingName::User(name) => request.and(&[b"ACL", b"GETUSER", name]),
+        SettingName::Parameter(name) => request.and(&[b"CONFIG", b"GET", name]),
+    }
+}
+
+fn label(entry: &Setting) -> String {
+    let remark = if entry.value.is_none() { " (deleted)" } else { "" };
+    format!("{}{remark}", entry.name)
+}
+
+fn list_some(names: &BTreeSet<String>) -> String {
+    let first = Vec::from_iter(names.iter().take(NAMES_MAX).map(String::as_str)).join(", ");
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => first,
+        rest => format!("{first} and {rest} more"),
     }
 }
 

@@ -63,8 +63,12 @@ impl Cell {
     }
 
     fn start_replay(&mut self, nodes: &NodeSet) {
-        let flags = "--compact off --replica-password-file PASSWORD";
-        self.replay = self.start_program(nodes, "replay", self.replay_port, flags);
+        let archive = nodes.dir().join("archive");
+        let flags = format!(
+            "--compact off --replica-password-file PASSWORD --archive-every 100ms --archive {}",
+            archive.display()
+        );
+        self.replay = self.start_program(nodes, "replay", self.replay_port, &flags);
     }
 
     fn start_proxy(&mut self, nodes: &NodeSet) {
@@ -170,9 +174,31 @@ async fn the_only_cell_is_saved_and_takes_over(program: &Path) {
     standby.write("SET new 1").await;
     assert_eq!(query::<u64>(&mut standby.direct().await, "DBSIZE").await, 2);
 
-    let saved = summary(&standby.only_copy("replay", &standby.replay));
+    let file = standby.only_copy("replay", &standby.replay);
+    let saved = summary(&file);
     assert_eq!(saved.repl_id.unwrap().as_str(), replid);
     assert_eq!(saved.repl_offset.unwrap().get(), offset);
+
+    let (dir, port, server) = (nodes.dir().display(), standby.port, program.display());
+    let line = format!(
+        "restore --saved {} --into redis://:{PASSWORD}@127.0.0.1:{port} --dir {dir} --redis-server {server}",
+        file.display()
+    );
+    // The old cluster's archive lies beside the recovered one's, and does not have the fork.
+    let from_archive = format!("{line} --archive {dir}/archive --dry-run");
+    eventually("a fork in the archive", SOON, || async {
+        let (_, out, err) = redoubt(&words_of(&from_archive)).await;
+        ensure(
+            out.contains(&format!("{LOST_KEYS} keys would be created")),
+            out + &err,
+        )
+    })
+    .await;
+    succeeded(redoubt(&words_of(&format!("{line} --endpoints {}", nodes.endpoints()))).await);
+    assert_eq!(
+        query::<u64>(&mut standby.direct().await, "DBSIZE").await,
+        2 + LOST_KEYS
+    );
 }
 
 #[tokio::test]
@@ -191,7 +217,7 @@ async fn h35_a_standby_is_saved_on_valkey_9_1() {
 }
 
 #[tokio::test]
-async fn h35_late_servers_keep_their_data_until_each_is_saved_once() {
+async fn h35_late_servers_keep_their_data_until_each_is_saved() {
     let program = Path::new(REDIS_SERVER);
     let (nodes, mut master, mut standby) = recovered(program).await;
     // The journal grows past the old servers' offsets.
@@ -216,9 +242,9 @@ async fn h35_late_servers_keep_their_data_until_each_is_saved_once() {
     standby.only_copy("replay", &standby.replay);
     master.wait_for("new").await;
     master.only_copy("proxy", &master.proxy);
-    for cell in [&master, &new] {
-        assert_eq!(cell.saved_by("replay"), Vec::<PathBuf>::new());
-    }
+    // A replay can't know what a proxy has saved.
+    master.only_copy("replay", &master.replay);
+    assert_eq!(new.saved_by("replay"), Vec::<PathBuf>::new());
 }
 
 #[tokio::test]

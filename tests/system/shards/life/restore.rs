@@ -19,8 +19,9 @@ pub(super) fn archiving_to(url: &str) -> CellOptions {
 
 pub(super) async fn wait_until_archived(dataset: &Sharded, shard: usize, url: &str) {
     let tail = tail_of(&dataset.journal(shard), SOON).await.get();
+    let cluster = dataset.journal(shard).describe(SOON).await.unwrap().cluster;
     let line = format!(
-        "archive list {url} --journal {} --output json",
+        "archive list {url} --cluster {cluster} --journal {} --output json",
         dataset.journal_name(shard)
     );
     eventually("an archive up to the tail", SOON, || async {

@@ -4,8 +4,8 @@ use super::restore::{archiving_to, now, wait_until_archived};
 use super::{EACH_TYPE, SLOTS, SOON, assert_exports, assert_refused, run, write};
 use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
 use redoubt_tests::{
-    Server, assert_contains, connect, ensure, eventually, exec, query, redoubt, run_commands, try_connect_as,
-    words_of,
+    DevCluster, Options, Server, assert_contains, connect, ensure, eventually, exec, query, redoubt,
+    run_commands, succeeded, try_connect_as, words_of,
 };
 
 /// Returns the command that restores into `dataset`, through the master of its second shard.
@@ -155,4 +155,71 @@ async fn a_saved_shard_deletes_no_key_of_a_slot_that_may_have_moved() {
     for (key, value) in [(changed, Some("new")), (deleted, None), (alone, Some("old"))] {
         assert_eq!(get(&dataset, &key).await.as_deref(), value);
     }
+}
+
+#[tokio::test]
+async fn an_unsharded_journal_is_spread_over_the_shards() {
+    let (source, dataset) = tokio::join!(
+        DevCluster::start(Options::default().replicas(0)),
+        Sharded::start(2, 1, CellOptions::default())
+    );
+    let (keys, mut client) = (
+        SLOTS.map(|slot| key_in_slot(slot, "k")),
+        source.connect("proxy-1").await,
+    );
+    for key in &keys {
+        exec(&mut client, ("SET", key, key)).await;
+    }
+    run_commands(&mut client, "SELECT 3|SET far 1").await;
+    let line = restore_line(&dataset, "--latest").await;
+    let (code, _, err) = source.admin(&words_of(&line)).await;
+    assert!(code == 1 && err.contains("--only-db 0"), "{err}");
+    succeeded(source.admin(&words_of(&format!("{line} --only-db 0"))).await);
+    for key in &keys {
+        assert_eq!(get(&dataset, key).await.as_ref(), Some(key));
+    }
+}
+
+#[tokio::test]
+async fn a_plain_server_gets_a_shard_with_a_warning() {
+    let (dataset, plain) = (
+        Sharded::start(2, 1, CellOptions::default()).await,
+        Server::start(&[]).await,
+    );
+    write(&dataset, &Server::start(&[]).await, "SET s old").await;
+    let (address, dir) = (plain.address(), dataset.nodes.dir().display());
+    let line = format!("restore --journal data-1 --latest --into redis://{address} --dir {dir}");
+    let (code, out, err) = dataset.admin(&words_of(&line)).await;
+    assert!(
+        code == 0 && out.contains("restored 2 keys") && err.contains("is one shard"),
+        "{out}{err}"
+    );
+}
+
+#[tokio::test]
+async fn a_dataset_whose_own_restore_was_interrupted_is_not_exported() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().to_str().unwrap();
+    let mut last = String::new();
+    for key in ["precious", "redoubt:restoring"] {
+        let dataset = Sharded::start(1, 1, archiving_to(url)).await;
+        dataset.client().exec(("SET", key, 1)).await;
+        wait_until_archived(&dataset, 1, url).await;
+        last = dataset
+            .journal(1)
+            .describe(SOON)
+            .await
+            .unwrap()
+            .cluster
+            .to_string();
+    }
+    let line = format!("shards export data {url}/file --archive {url}");
+    let (code, _, err) = redoubt(&words_of(&line)).await;
+    assert!(code == 1 && err.contains("was not finished"), "{err}");
+    let (code, out, err) = redoubt(&words_of(&format!("{line} --skip {last}"))).await;
+    assert!(
+        code == 0 && out.lines().last().unwrap().contains("1 keys"),
+        "{out}{err}"
+    );
+    assert_contains(&err, &["the state is from"]);
 }

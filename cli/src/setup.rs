@@ -23,6 +23,18 @@ mod wait;
 use crate::args::Setup;
 use crate::failure::Failure;
 use redoubt_env::Env;
+use redoubt_types::JournalName;
+use std::path::Path;
+
+/// Returns the flags with which `redoubt restore` reaches `journal`. They are a placeholder unless `--install` has put its cell on this host.
+pub(crate) fn target_flags(journal: &JournalName) -> String {
+    let is_installed = |name: &str| Path::new(&changes::installed_path(name)).exists();
+    if !journal.is_default() || !is_installed(&plan::drop_in(plan::Unit::Server.name())) {
+        return "--into redis://HOST:PORT".to_owned();
+    }
+    let password = is_installed(plan::PASSWORD).then(|| format!(" --password-file {}", changes::installed_path(plan::PASSWORD)));
+    format!("--into redis://127.0.0.1:{}{}", plan::PLAIN.clients, password.unwrap_or_default())
+}
 
 /// Writes a deployment's directory, or installs one host's folder.
 ///

@@ -57,7 +57,7 @@ pub(super) struct Choice {
 pub(super) fn among(all: &[Overview], wish: &Wish) -> Choice {
     let periods = Vec::from_iter(all.iter().map(|found| Period {
         journal: found.last.journal.clone(),
-        since: found.since,
+        since: own_start(found, all),
         until: found.last.captured,
         is_own: matches!(wish, Wish::Latest(own) | Wish::Own(own) if own.has_written(&found.last)),
     }));
@@ -76,6 +76,21 @@ pub(super) fn among(all: &[Overview], wish: &Wish) -> Choice {
         ignored,
         follows_another: !matches!(wish, Wish::Own(_)) && periods.iter().any(is_earlier),
     }
+}
+
+/// Returns when an archive's own era begins. The archive of a recovered journal repeats the history of its predecessor.
+fn own_start(found: &Overview, all: &[Overview]) -> WallTime {
+    let last = &found.last;
+    if last.lineage.recovered_in(last.cluster).is_none() {
+        return found.since;
+    }
+    let is_predecessor = |other: &&Span| {
+        let is_shared = |replid| last.lineage.steps().any(|step| step.replid == replid);
+        other.captured < last.captured && other.lineage.steps().any(|step| is_shared(step.replid))
+    };
+    let predecessors = all.iter().map(|other| &other.last).filter(is_predecessor);
+    let ends = predecessors.map(|other| WallTime::from_ms(other.captured.ms() + 1));
+    ends.fold(found.since, WallTime::max)
 }
 
 /// The time that one archive covers.

@@ -96,7 +96,7 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
         (None, true) => live.keep_owned_slots(&mut past).await.map_err(failure)?,
         (None, false) => notes::warn_if_shard(&journals[0]).await,
     }
-    let outcome = live.restore(&past, &scratch, &progress).await.map_err(failure)?;
+    let mut outcome = live.restore(&past, &scratch, &progress).await.map_err(failure)?;
     let keys = match is_dry_run {
         true => describe_changes(&outcome, true),
         false => describe_restored_keys(&outcome),
@@ -121,9 +121,11 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     let captured = outcome.datasets.iter().filter_map(|report| report.captured).min();
     notes::say_age(env, time.or(captured), args.to.latest);
     if args.merge.only_key.is_empty() && outcome.datasets.iter().all(|report| report.keys == 0) {
-        output::note(
-            "warning: the source had no keys at that moment: check the moment, --archive and --cluster",
-        );
+        let text = "the source had no keys at that moment: check the moment, --archive and --cluster";
+        match args.to.latest {
+            true => outcome.failures.push(text.to_owned()),
+            false => outcome.warnings.push(text.to_owned()),
+        }
     }
     Ok(outcome)
 }

@@ -4,13 +4,18 @@ use super::choose::{self, Choice, Wish};
 use super::scratch::failure;
 use crate::archive::{self, describe_all};
 use crate::args::{Endpoints, Journal};
+use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
-use redoubt_archive::{Archive, Overview};
+use redoubt_archive::{Archive, Overview, Span};
+use redoubt_client::{Client, TailEvent};
 use redoubt_env::Env;
-use redoubt_replay::restore::into_live::Past;
+use redoubt_replay::restore::into_live::{MARKER_KEY, Past};
 use redoubt_replay::{Moment, MomentError, ScratchConfig};
 use redoubt_types::Offset;
+
+/// How much of a stream is searched for the start of a restore.
+const EARLY_BYTES: u64 = 64 << 20;
 
 /// Chooses among `all`, and passes over replacements that never got a write. If it ignores any archive, it prints the choice and the
 /// `remedy` for a wrong one.
@@ -30,6 +35,9 @@ pub(super) async fn choose(
         all.retain(|found| !choice.chosen.contains(found));
         choice = choose::among(&all, wish);
     }
+    if choice.follows_another && matches!(wish, Wish::Latest(_)) && !was_filled(env, store, &choice.chosen).await? {
+        return Err(refusal(&choice, "began empty, and no restore has filled it", remedy));
+    }
     if !choice.chosen.is_empty() && !choice.ignored.is_empty() {
         output::note(&format!(
             "choosing from the archive:\n{}\nand ignoring ({remedy}):\n{}",
@@ -40,16 +48,42 @@ pub(super) async fn choose(
     Ok(choice)
 }
 
+async fn open(env: &Env, store: &Archive, last: &Span) -> Result<Client, Failure> {
+    let journal = Journal {
+        endpoints: Endpoints::default(),
+        journal: last.journal.clone(),
+        cluster: Some(last.cluster),
+    };
+    archive::client_in(env, store, journal).await.map_err(archive::to_failure)
+}
+
+/// Whether a deployment got data from elsewhere: by a recovery, as its first base, or by a restore early in its stream. A deployment that
+/// has outlived the start of its archive counts too.
+async fn was_filled(env: &Env, store: &Archive, archives: &[Overview]) -> Result<bool, Failure> {
+    for Overview { last, .. } in archives {
+        let client = open(env, store, last).await?;
+        let journal = client.describe(REQUEST_TIMEOUT).await;
+        let journal = journal.map_err(|e| Failure::from_client_error("can't read the archive", &e))?;
+        if journal.beginning > Offset::ZERO || last.lineage.recovered_in(last.cluster).is_some() {
+            return Ok(true);
+        }
+        let mut stream = client.tail(Offset::ZERO, false);
+        while let Ok(Ok(event)) = env.timeout(REQUEST_TIMEOUT, stream.next()).await {
+            match event {
+                TailEvent::End => break,
+                TailEvent::Entry(entry) if entry.start.get() > EARLY_BYTES => break,
+                TailEvent::Entry(entry) if entry.bytes.windows(MARKER_KEY.len()).any(|it| it == MARKER_KEY) => return Ok(true),
+                _ => {}
+            }
+        }
+    }
+    Ok(false)
+}
+
 /// Returns `true` also if that is unknown. The restore itself reports a damaged archive.
 async fn has_a_write(env: &Env, store: &Archive, archives: &[Overview]) -> Result<bool, Failure> {
     for Overview { last, .. } in archives {
-        let journal = Journal {
-            endpoints: Endpoints::default(),
-            journal: last.journal.clone(),
-            cluster: Some(last.cluster),
-        };
-        let client = archive::client_in(env, store, journal).await;
-        let client = client.map_err(archive::to_failure)?;
+        let client = open(env, store, last).await?;
         // The search for the first moment reads the least, and refuses a journal without a write.
         let start = Past::of_journal(env, &client, Moment::Offset(Offset::ZERO)).await;
         if !matches!(start, Err(MomentError::NothingWritten)) {
@@ -75,10 +109,14 @@ pub(super) async fn refuse_incomplete(
         .map_err(failure)?
     {
         None => Ok(()),
-        Some(why) => Err(Failure::failed(format!(
-            "nothing was changed, because this archived deployment {why}:\n{}\nYour data may be in one of these ({remedy}):\n{}",
-            describe_all(&choice.chosen),
-            describe_all(&choice.ignored)
-        ))),
+        Some(why) => Err(refusal(choice, &why, remedy)),
     }
+}
+
+fn refusal(choice: &Choice, why: &str, remedy: &str) -> Failure {
+    Failure::failed(format!(
+        "nothing was changed, because this archived deployment {why}:\n{}\nYour data may be in one of these ({remedy}):\n{}",
+        describe_all(&choice.chosen),
+        describe_all(&choice.ignored)
+    ))
 }

@@ -31,7 +31,7 @@ mod settings;
 mod topology;
 
 pub use error::GiveError;
-pub use options::{Existing, Options, Recipient, SettingCommand};
+pub use options::{Existing, MARKER_KEY, Options, Recipient, SettingCommand};
 pub use outcome::{Given, Outcome};
 pub use past::Past;
 pub use session::LiveRestore;

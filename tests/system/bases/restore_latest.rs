@@ -172,7 +172,11 @@ async fn a_replacement_that_never_got_the_data_is_not_restored() {
     std::fs::remove_file(&file).unwrap();
 
     for (commands, why) in [
-        ("SET k 1|UNLINK k last", "holds no keys"),
+        ("SET last 1", "no restore has filled it"),
+        (
+            "SET redoubt:restoring x|UNLINK redoubt:restoring last",
+            "holds no keys",
+        ),
         ("MSET redoubt:restoring x last 1", "not finished"),
     ] {
         lose(commands).await;

@@ -79,8 +79,9 @@ impl Summary {
         };
         command.extend(dbs.iter().map(|db| format!(" --only-db {db}")));
         Some(format!(
-            "# to go back to just before transaction {}: {command} --replace --into redis://HOST:PORT",
-            line.txid
+            "# to go back to just before transaction {}: {command} --replace {}",
+            line.txid,
+            crate::setup::target_flags(&origin.journal)
         ))
     }
 }

@@ -7,7 +7,7 @@ use redoubt_types::{Db, Setting};
 use std::collections::BTreeSet;
 
 /// The marker key, which names the dataset that is being restored.
-pub(super) const MARKER_KEY: &[u8] = b"redoubt:restoring";
+pub const MARKER_KEY: &[u8] = b"redoubt:restoring";
 /// The database of the marker key, and of the commands that have no key.
 pub(super) const FIRST_DB: Db = Db::new(0);
 

@@ -4,7 +4,7 @@ use crate::args::{Journal, MemberCommand};
 use crate::bootstrap::even_voters_warning;
 use crate::connect::{REQUEST_TIMEOUT, client, plain_client};
 use crate::duration;
-use crate::failure::Failure;
+use crate::failure::{Failure, cause_of};
 use crate::output::{self, Output};
 use redoubt_client::{
     Client, ClientError, Follows, Member, MemberChange, MemberStanding, NodeIdentity, NodeStatus, Reason,
@@ -18,6 +18,9 @@ use std::time::Duration;
 
 /// The interval at which the leader is asked for the next step.
 const STEP_INTERVAL: Duration = Duration::from_millis(300);
+
+const USE_ADMIN: &str = "use the administrator's certificate. After `redoubt setup DIR`, that is `--config DIR/admin/redoubt.toml` on the \
+                         administrator's machine";
 
 /// Runs the subcommand.
 ///
@@ -35,7 +38,7 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
     match command {
         MemberCommand::List { output, .. } => list(&client, journal.cluster, output).await?,
         MemberCommand::Add { new, timeout, .. } => {
-            let member = join(env, journal, &new).await?;
+            let member = join(env, journal, &new, None).await?;
             let shown = shown(&member);
             let change = MemberChange::Add(member);
             let request = async || client.change_member(&change, REQUEST_TIMEOUT).await;
@@ -71,7 +74,7 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
         MemberCommand::Replace {
             old, new, timeout, ..
         } => {
-            let member = join(env, journal, &new).await?;
+            let member = join(env, journal, &new, Some(&old)).await?;
             let request = async || client.replace_member(&old, &member, REQUEST_TIMEOUT).await;
             drive_change(env, request, timeout, &format!("{old} has not been replaced")).await?;
             output::line(&format!("{} is a member, and replaces {old}", shown(&member)));
@@ -92,8 +95,8 @@ fn as_member(identity: NodeIdentity) -> Member {
     }
 }
 
-/// Prepares the node at `new` to be added. A node that is already a member stays one.
-async fn join(env: &Env, journal: Journal, new: &str) -> Result<Member, Failure> {
+/// Prepares the node at `new` to be added. A node that is already a member stays one. `old` is the member that it will replace.
+async fn join(env: &Env, journal: Journal, new: &str, old: Option<&str>) -> Result<Member, Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing was changed: {e}"));
     let client = client(env, journal);
     let described = client.describe(REQUEST_TIMEOUT).await;
@@ -102,22 +105,74 @@ async fn join(env: &Env, journal: Journal, new: &str) -> Result<Member, Failure>
         return Err(unavailable(&"the journal has no replication id yet"));
     };
     let node = plain_client(env, &[new.to_owned()]);
-    let identity = node.identify(new).await.map_err(|e| unavailable(&e))?;
+    let identity = node
+        .identify(new)
+        .await
+        .map_err(|e| unavailable(&format!("no journal node answers at {new}: {}", cause_of(&e))))?;
     if let Some(cluster) = identity.cluster.filter(|cluster| *cluster != described.cluster) {
         return Err(Failure::failed(format!(
             "{new} belongs to another cluster, {cluster}: to add it here, start it on an empty directory"
         )));
     }
+    if let Some(old) = old {
+        refuse_likely_mistake(env, &client, old, &identity).await?;
+    }
     // The node syncs several files before it answers, which takes longer than one request on a busy disk. A repeated request is harmless.
     let until = env.now().plus(REQUEST_TIMEOUT);
     let joined = loop {
         match node.join(new, described.cluster, first, identity.node).await {
+            // This error has no code for a missing role. Only an administrator may read the audit, and that refusal has one.
+            Err(ClientError::Unavailable(_)) if client.audit().read().await.is_forbidden => {
+                return Err(Failure::failed(format!(
+                    "nothing was changed, because this certificate lacks the role admin: {USE_ADMIN}"
+                )));
+            }
             Err(ClientError::Unavailable(_)) if env.now() < until => env.sleep(STEP_INTERVAL).await,
             joined => break joined,
         }
     };
     joined.map_err(|e| Failure::failed(format!("{new} can't join the cluster: {e}")))?;
     Ok(as_member(identity))
+}
+
+/// Refuses to replace a working member while another voter is missing. The user has probably mixed up their names.
+async fn refuse_likely_mistake(
+    env: &Env,
+    client: &Client,
+    old: &str,
+    new: &NodeIdentity,
+) -> Result<(), Failure> {
+    let mut voters = member_states(client, None).await;
+    voters.retain(|standing| standing.votes);
+    // The command repeats a change that is complete, or that the leader refuses.
+    if voters.iter().any(|voter| voter.member.node == new.node) {
+        return Ok(());
+    }
+    let answers = async |member: &Member| {
+        let node = plain_client(env, slice::from_ref(&member.address));
+        let identity = node.identify(&member.address).await;
+        identity.is_ok_and(|identity| identity.node == member.node)
+    };
+    let is_old = |voter: &MemberStanding| voter.member.name == old || voter.member.node.to_string() == old;
+    let (named, mut others): (Vec<_>, Vec<_>) = voters.into_iter().partition(is_old);
+    let Some(named) = named.first().filter(|named| named.follows() != Follows::Missing) else {
+        return Ok(());
+    };
+    // The leader takes seconds to miss a node, so a namesake of the new node is a suspect too, and the first one.
+    let is_namesake =
+        |voter: &MemberStanding| voter.member.name == new.name || voter.member.address == new.address;
+    others.retain(|other| is_namesake(other) || other.follows() == Follows::Missing);
+    others.sort_by_key(|other| !is_namesake(other));
+    for other in others {
+        if !answers(&other.member).await && answers(&named.member).await {
+            let (missing, address) = (other.member.name, &new.address);
+            return Err(Failure::failed(format!(
+                "nothing was changed, because {old} works and {missing} is missing. You probably mean `redoubt member replace {missing} \
+                 {address}`. To replace {old}, first start, replace or remove {missing}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Repeats the request until the leader has completed the change. The error message starts with `error_prefix`.
@@ -134,7 +189,16 @@ async fn drive_change(
             Ok(Replacing::Done) => return Ok(()),
             Ok(Replacing::GoesOn(progress)) => progress,
             Err(WriterError::Refused {
-                reason: Reason::Invalid | Reason::WrongCluster | Reason::Forbidden,
+                reason: Reason::Forbidden,
+                message,
+                ..
+            }) => {
+                return Err(Failure::failed(format!(
+                    "{error_prefix}: {message}\nTo change members, {USE_ADMIN}"
+                )));
+            }
+            Err(WriterError::Refused {
+                reason: Reason::Invalid | Reason::WrongCluster,
                 message,
                 ..
             }) => return Err(Failure::failed(format!("{error_prefix}: {message}"))),

@@ -15,7 +15,7 @@ use named::NamedJournal;
 use redoubt_env::Env;
 use redoubt_journal::recover::{Survivor, SurvivorError, furthest};
 use redoubt_journal::storage::{OpenError, Salvage};
-use redoubt_types::ClusterId;
+use redoubt_types::{ClusterId, JournalName};
 use serde::Serialize;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -215,7 +215,7 @@ fn print_next_steps(name: &str, cluster: ClusterId, address: &str) {
         "   Don't restart a redis-server: it may hold the lost writes. Its replay or proxy then saves it in its --aside-dir, and logs the \
          file's name.",
         "3. Once a cell serves, look for such a file. Under systemd: journalctl --unit 'redoubt-*' | grep 'restore --saved'",
-        "   Bring its writes back: redoubt restore --saved FILE --into redis://PROXY:PORT",
+        &format!("   Bring its writes back: redoubt restore --saved FILE {}", crate::setup::target_flags(&JournalName::default())),
         "4. Add new nodes: redoubt member add HOST:PORT",
     ];
     steps.into_iter().for_each(output::line);
@@ -399,6 +399,7 @@ fn describe_loss(survivor: &Survivor) -> String {
     };
     let since = survivor.captured.map_or("that".to_owned(), timestamp::format);
     format!(
-        "The writes that the lost nodes acknowledged after {since} are lost. It is unknown how many there were{rate}"
+        "The journal lacks the writes that the lost nodes acknowledged after {since}. A server may still hold them. It is unknown how many \
+         there were{rate}"
     )
 }

@@ -66,7 +66,7 @@ pub(crate) enum MemberCommand {
     ///
     /// The new node must already be running, with a new directory. It may reuse the old node's name and address, but it has a new node id.
     /// It copies the journal while the others serve, and only then becomes a voter. Make sure that the old node does not run, because it is
-    /// no longer a member.
+    /// no longer a member. A working member can be replaced too, unless another one is missing.
     Replace {
         #[command(flatten)]
         journal: Journal,

@@ -17,8 +17,9 @@ pub(super) fn installed_path(name: &str) -> String {
 
 /// Returns whether `new` replaces any `installed` file. The error is a sentence for the user.
 pub(super) fn check(installed: &Texts, new: &Texts, may_replace: bool) -> Result<bool, String> {
-    let other_deployment = "Use the folder of the deployment that runs here. To give this host to another deployment, run `systemctl stop \
-                            'redoubt-*'`, and move away /etc/redoubt/tls, /etc/redoubt/secrets and the folders in /var/lib/redoubt";
+    let other_deployment = "Use the folder of the deployment that runs here. If that is lost, see docs/run/disasters.md. To give this host \
+                            to another deployment WITHOUT ITS DATA, run `systemctl stop 'redoubt-*'`, and move away /etc/redoubt/tls, \
+                            /etc/redoubt/secrets and the folders in /var/lib/redoubt, which hold the data";
     if let Some((old, new)) = installed.get(CA).zip(new.get(CA)) {
         let (old, new, path) = (old.trim(), new.trim(), installed_path(CA));
         let first_certificate = old.split_inclusive("-----END CERTIFICATE-----").next();

@@ -6,7 +6,7 @@ use super::folder::{BOOTSTRAP, CERTIFICATES, Folder, Manifest};
 use super::host::listed;
 use super::machine::{self, Machine, systemctl};
 use super::membership::Membership;
-use super::plan::{self, NODE_PORT, TARGET, Texts, Unit};
+use super::plan::{self, CA, NODE_PORT, TARGET, Texts, Unit};
 use super::steps;
 use super::wait::Watch;
 use crate::args::Journal;
@@ -38,6 +38,11 @@ pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Dura
     let is_update = changes::check(&installed, &folder.files, may_replace).map_err(Failure::failed)?;
     machine.check_programs(&folder).await?;
     machine.check_ports(&folder, &installed).await?;
+    let watch = Watch::new(env, &folder, timeout)?;
+    // An installed host may be the first to replace expired certificates.
+    if !installed.contains_key(CA) {
+        watch.refuse_strangers("nothing was changed").await?;
+    }
     // Only a replay uses the archive.
     if folder.units().contains(&Unit::Replay) {
         if let Some(store) = &folder.store {
@@ -47,7 +52,6 @@ pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Dura
             machine.prepare_archive(directory).await?;
         }
     }
-    let watch = Watch::new(env, &folder, timeout)?;
     let before = if is_update {
         Some(watch.level().await)
     } else {
@@ -111,6 +115,7 @@ async fn join(
 ) -> Result<String, Failure> {
     let Manifest { host, choices, .. } = &folder.manifest;
     let (membership, causes) = watch.membership().await?;
+    let is_new = membership == Membership::NeedsBootstrap;
     match membership {
         Membership::NeedsBootstrap => {
             folder.check_certificate(env, BOOTSTRAP, Role::Admin).await?;
@@ -120,6 +125,9 @@ async fn join(
             before = None;
         }
         Membership::Awaits(silent) => {
+            watch
+                .refuse_strangers("this host is installed, but can't join")
+                .await?;
             return Ok(format!(
                 "This host waits for {}:{causes}\nInstall the other folders. The last host forms the cluster. If all are installed, let \
                  the hosts reach each other's port {NODE_PORT}, and repeat this command.",
@@ -138,8 +146,8 @@ async fn join(
         Membership::Member { .. } | Membership::Unknown => {}
         Membership::Divided => {
             return Err(Failure::failed(
-                "this host is installed, but the hosts' nodes belong to several clusters. `redoubt status` names the odd nodes. Stop \
-                 them, move their /var/lib/redoubt/journal away, and repeat this command there",
+                "this host is installed, but the hosts' nodes belong to several clusters. Run `redoubt health`. If lost hosts have \
+                 returned after a recovery, it names their nodes, and docs/run/disasters.md has the recipe",
             ));
         }
     }
@@ -159,10 +167,30 @@ async fn join(
         level => format!("{level}, because there is no password"),
     };
     let archived = choices.archive.as_ref().map_or("", |_| " The archive works.");
+    let restore = match &choices.archive {
+        Some(url) if is_new && holds_earlier_cluster(env, folder, url, watch).await => {
+            steps::restore_advice(choices, url)
+        }
+        _ => String::new(),
+    };
     Ok(format!(
-        "The verdict is {reason}.{archived}\n{}",
+        "The verdict is {reason}.{archived}\n{restore}{}",
         steps::usage(choices, host)
     ))
+}
+
+/// Whether the archive is known to hold the data of another cluster. A host without a cell may be unable to read it.
+async fn holds_earlier_cluster(env: &Env, folder: &Folder, url: &str, watch: &Watch<'_>) -> bool {
+    let archive = folder.store.clone().or_else(|| Archive::at(url).ok());
+    let Some((archive, own)) = archive.zip(watch.cluster().await) else {
+        return false;
+    };
+    let Ok(Ok(found)) = env.timeout(STORE_DEADLINE, archive.overview()).await else {
+        return false;
+    };
+    found
+        .iter()
+        .any(|it| it.last.journal.is_default() && it.last.cluster != own)
 }
 
 fn how_to_join(manifest: &Manifest, old: Option<&str>, has_majority: bool) -> String {

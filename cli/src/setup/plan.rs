@@ -31,7 +31,7 @@ pub(super) const TLS: ClientPorts = ClientPorts {
     reads: 6381,
     sentinel: 26380,
 };
-const PLAIN: ClientPorts = ClientPorts {
+pub(super) const PLAIN: ClientPorts = ClientPorts {
     clients: 7000,
     reads: 7001,
     sentinel: 27000,

@@ -13,7 +13,7 @@ use crate::failure::{Failure, cause_of};
 use crate::health::Survey;
 use redoubt_client::{Client, Follows, NodeStatus};
 use redoubt_env::Env;
-use redoubt_types::{BootTime, JournalName};
+use redoubt_types::{BootTime, ClusterId, JournalName, Unavailable};
 use redoubt_verdict::{Facts, Kind, Level, archived_end};
 use std::time::Duration;
 
@@ -75,6 +75,32 @@ impl<'a> Watch<'a> {
         };
         self.repeat("this host's node does not know its cluster", ask)
             .await
+    }
+
+    /// Fails if a node runs, but shares no authority with this folder. Waiting would not help. `outcome` begins the message.
+    pub(super) async fn refuse_strangers(&self, outcome: &str) -> Result<(), Failure> {
+        // The first request also waits for the look-ups of the hosts' names.
+        self.responses().await;
+        let survey = self.nodes.survey(&JournalName::default()).await;
+        let line = |(at, status): &NodeResponse| {
+            let error = status.as_ref().err()?;
+            (survey.unavailable.get(at) == Some(&Unavailable::Tls))
+                .then(|| format!("\n  {at}: {}", cause_of(error)))
+        };
+        let causes = String::from_iter(survey.responses.iter().filter_map(line));
+        if causes.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "{outcome}: nodes already run on other hosts, and TLS with them fails:{causes}\nUnless their certificates have expired, they \
+             belong to another deployment, with another authority. Install a folder from that deployment's directory. If it is lost, see \
+             docs/run/disasters.md"
+        )))
+    }
+
+    /// Returns the cluster of the leader.
+    pub(super) async fn cluster(&self) -> Option<ClusterId> {
+        leader(&self.responses().await)?.identity.cluster
     }
 
     /// Returns the present level of the verdict.

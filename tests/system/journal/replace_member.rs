@@ -1,7 +1,8 @@
 //! Tests that one command replaces a node that has lost its disk, and that clients are served during the replacement.
 
 use redoubt_tests::{
-    DevCluster, Options, TokenWriters, connect, ensure, eventually, succeeded, words_of, write_all_types,
+    DevCluster, NodeSet, Options, Program, TokenWriters, assert_contains, certificate, connect, ensure,
+    eventually, free_address, redoubt, succeeded, wait_for_log, words_of, write_all_types,
 };
 use std::time::Duration;
 
@@ -74,4 +75,62 @@ async fn h06_a_wiped_node_rejoins_under_a_new_id_after_catching_up() {
     cluster.up().await;
     cluster.assert_nothing_lost(&outcome).await;
     cluster.down().await;
+}
+
+#[tokio::test]
+async fn a_working_member_is_not_replaced_while_another_is_missing() {
+    let mut nodes = NodeSet::start("").await;
+    nodes.kill(2).await;
+    std::fs::remove_dir_all(nodes.data_dir(2)).unwrap();
+    nodes.start_node(2);
+    let (endpoints, wiped, client) = (nodes.endpoints(), nodes.address(2), nodes.client("default"));
+    eventually("the empty node", SOON, || client.identify(wiped)).await;
+    let member = async |line: String| redoubt(&words_of(&format!("{line} --endpoints {endpoints}"))).await;
+
+    let (code, _, err) = member(format!("member replace {} {wiped}", NodeSet::name(1))).await;
+    let meant = format!("member replace {} {wiped}", NodeSet::name(2));
+    assert!(code == 1 && err.contains(&meant), "{err}");
+    assert_eq!(client.identify(wiped).await.unwrap().cluster, None);
+    succeeded(member(meant).await);
+
+    let nowhere = free_address();
+    let (code, _, err) = member(format!("member add {nowhere}")).await;
+    assert!(
+        code == 3 && err.contains(&format!("answers at {nowhere}")),
+        "{err}"
+    );
+}
+
+#[tokio::test]
+async fn a_writer_is_told_to_use_the_administrators_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let (certs, address) = (dir.path().join("certs"), free_address());
+    let line = format!("certs {} --node 127.0.0.1 --cell 127.0.0.1", certs.display());
+    succeeded(redoubt(&words_of(&line)).await);
+    let line = format!(
+        "--name n --listen {address} --dir {}",
+        dir.path().join("data").display()
+    );
+    let variables = certificate(&certs, "node-127.0.0.1").variables();
+    let node = Program::start_with_env(
+        &variables,
+        "redoubt-journal",
+        &words_of(&line),
+        &dir.path().join("log"),
+    );
+    wait_for_log("listening", SOON, || node.log()).await;
+    let run = async |holder: &str, command: &str| {
+        let tls = certificate(&certs, holder).arguments().join(" ".as_ref());
+        redoubt(&words_of(&format!(
+            "{command} --endpoints {address} {}",
+            tls.display()
+        )))
+        .await
+    };
+    succeeded(run("admin", "bootstrap").await);
+    for command in [format!("member add {address}"), "member remove n".to_owned()] {
+        let (code, _, err) = run("cell-127.0.0.1", &command).await;
+        assert_eq!(code, 1, "{err}");
+        assert_contains(&err, &["role admin", "--config DIR/admin/redoubt.toml"]);
+    }
 }

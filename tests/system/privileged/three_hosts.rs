@@ -72,6 +72,20 @@ async fn no_fault_and_no_routine_change_loses_a_write() {
 
 #[tokio::test]
 #[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn lost_hosts_that_return_after_a_recovery_lose_no_write() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
+    recipes::two_lost_hosts_return(&mut deployment).await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn the_data_outlives_the_administrators_folder() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
+    recipes::the_folder_is_lost(&mut deployment).await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
 async fn five_hosts_survive_the_loss_of_two() {
     let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
     deployment.add_two_hosts().await;

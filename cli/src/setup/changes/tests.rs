@@ -85,6 +85,7 @@ fn no_flag_overwrites_an_authority_a_password_or_a_revocation() {
     ] {
         let error = check(&installed, &files, true).unwrap_err();
         assert!(error.contains(cause), "{error}");
+        assert_eq!(error.contains("move away"), error.contains("WITHOUT ITS DATA"));
     }
     assert_eq!(check(&files, &revoking, true), Ok(true));
 }

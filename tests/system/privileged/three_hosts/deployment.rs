@@ -9,10 +9,11 @@ use redoubt_tests::{assert_contains, ensure, eventually};
 
 const INSTALL: &str = "Three hosts";
 const CONNECT: &str = "Connecting applications";
+const ADMINISTER: &str = "Logging in as the administrator";
 const PASSWORD: &str = "Changing the applications' password";
 const RENEW: &str = "Renewing the certificates";
 const ADD: &str = "Adding hosts";
-pub(super) const HEADINGS: [&str; 5] = [INSTALL, CONNECT, PASSWORD, RENEW, ADD];
+pub(super) const HEADINGS: [&str; 6] = [INSTALL, CONNECT, ADMINISTER, PASSWORD, RENEW, ADD];
 
 /// The flags of the page's first command.
 pub(super) const ARCHIVE_FLAGS: &str = "--archive s3://backups/redis --archive-env keys.env";
@@ -43,10 +44,9 @@ impl Deployment {
         assert_eq!((plan.count_commands(), install.count_commands()), (1, 3));
         println!("{}", site.run_block(&plan.replace_example(ARCHIVE_FLAGS, flags)));
         // The page prescribes no order. The recipes use the alphabetical one.
-        println!(
-            "{}",
-            site.run_block_on(&install, &["c.example", "a.example", "b.example"])
-        );
+        let printed = site.run_block_on(&install, &["c.example", "a.example", "b.example"]);
+        println!("{printed}");
+        assert!(!printed.contains("redoubt restore"), "{printed}");
         // The last command has waited for the verdict, so the test does not.
         for name in HOSTS {
             site.host(name)
@@ -187,6 +187,11 @@ impl Deployment {
         let [add, remove] = blocks(PASSWORD);
         let admin = self.site.admin();
         let old = admin.run("cat prod/clients/password");
+        let [log_in] = blocks(ADMINISTER);
+        assert_eq!(self.site.run_block(&log_in), "default");
+        let with_wrong_login = add.replace_example("admin/password", "admin/metrics-token");
+        assert_contains(&self.site.run_block(&with_wrong_login), &["NOAUTH"]);
+        assert_eq!(admin.run("cat prod/clients/password"), old);
         assert_eq!(self.site.run_block(&add), "OK");
         self.wait_for_writes(&self.cells).await;
         self.writer.set_options(admin, APP_LOGIN);
@@ -197,6 +202,20 @@ impl Deployment {
         assert!(!refused.contains("WRONGPASS"), "{refused}");
         self.assert_refused(&old);
         old
+    }
+
+    /// Loses the folder `prod`, and makes another.
+    pub(super) fn make_another_folder(&self) {
+        let [_keys, plan, _install] = blocks(INSTALL);
+        self.site.admin().run("rm -r prod");
+        self.site.run_block(&plan);
+    }
+
+    /// Makes the password in `prod/clients` the only one, and gives it to the writer.
+    pub(super) fn reset_the_password(&self) {
+        let [_add, remove] = blocks(PASSWORD);
+        assert_eq!(self.site.run_block(&remove), "OK");
+        self.writer.set_options(self.site.admin(), APP_LOGIN);
     }
 
     pub(super) fn assert_refused(&self, password: &str) {
@@ -253,16 +272,20 @@ impl Deployment {
         self.assert_whole().await;
     }
 
+    pub(super) fn install_changed_folders(&self, hosts: &[&str]) {
+        let [_sign, update] = blocks(RENEW);
+        self.site.run_block_on(&update, hosts);
+    }
+
     pub(super) async fn add_two_hosts(&mut self) {
         let [plan, add] = blocks(ADD);
         let [_keys, _plan, install] = blocks(INSTALL);
-        let [_sign, update] = blocks(RENEW);
         let new = ["d.example", "e.example"];
         self.site.power_on(&new);
         self.site.run_block(&plan);
         self.site.run_block_on(&install, &new);
         self.site.run_block(&add);
-        self.site.run_block_on(&update, &HOSTS);
+        self.install_changed_folders(&HOSTS);
         self.cells.extend(new);
         self.assert_whole().await;
     }

@@ -1,7 +1,7 @@
 //! Causes each disaster of docs/run/disasters.md, follows its recipe, and checks that no acknowledged write is lost.
 
 use super::deployment::Deployment;
-use super::site::HOSTS;
+use super::site::{HOSTS, Site};
 use crate::privileged::packages::page::{Block, Page};
 use redoubt_tests::assert_contains;
 
@@ -9,8 +9,9 @@ const KEY: &str = "A key was overwritten";
 const FLUSH: &str = "The data was flushed";
 const ONE_HOST: &str = "One host is lost";
 const TWO_HOSTS: &str = "Two hosts are lost";
+const RETURN: &str = "A lost host returns";
 const ALL_HOSTS: &str = "All hosts are lost";
-pub(super) const HEADINGS: [&str; 5] = [KEY, FLUSH, ONE_HOST, TWO_HOSTS, ALL_HOSTS];
+pub(super) const HEADINGS: [&str; 6] = [KEY, FLUSH, ONE_HOST, TWO_HOSTS, RETURN, ALL_HOSTS];
 
 pub(super) fn page() -> Page {
     Page::read("../run/disasters.md")
@@ -85,6 +86,9 @@ pub(super) async fn one_host_is_lost(deployment: &mut Deployment, successor: &'s
     deployment.site.run_block(&plan);
     println!("{}", deployment.site.run_block_on(&install, &[successor]));
     deployment.site.run_block(&replace);
+    if successor != "c.example" {
+        deployment.install_changed_folders(&["a.example", "b.example"]);
+    }
     deployment.cells = deployment.site.running();
     deployment.assert_whole().await;
 }
@@ -97,24 +101,9 @@ pub(super) enum Survivor {
 }
 
 pub(super) async fn two_hosts_are_lost(deployment: &mut Deployment, survivor: Survivor) {
-    let [recover, find, restore, plan, install, add] = page().take(TWO_HOSTS);
-    lose_two_hosts_that_were_ahead(deployment, survivor).await;
-
-    let (site, writer) = (&deployment.site, &deployment.writer);
-    println!("{}", site.run_block(&recover));
-    site.wait_for_output("health", "a cell that serves", |health| {
-        health["level"] == "degraded"
-    })
-    .await;
-    deployment.wait_for_writes(&["a.example"]).await;
-    let lost = writer.lost(site.admin(), &deployment.any_cell());
-    assert!(!lost.is_empty(), "the recovered journal should lack writes");
-
-    let logged = site.run_block(&find);
-    let file = logged.rsplit("restore --saved ").next().unwrap();
-    let file = file.split_whitespace().next().unwrap();
-    println!("{}", site.run_block(&restore.replace_example("FILE", file)));
-    deployment.assert_nothing_lost();
+    let [_recover, _find, _restore, plan, install, add] = page().take(TWO_HOSTS);
+    lose_two_hosts_that_were_ahead(deployment, survivor, Site::lose).await;
+    recover_the_survivor(deployment, survivor).await;
 
     deployment.site.power_on(&["b.example", "c.example"]);
     for block in [&plan, &install, &add] {
@@ -123,8 +112,61 @@ pub(super) async fn two_hosts_are_lost(deployment: &mut Deployment, survivor: Su
     deployment.assert_whole().await;
 }
 
+/// The two hosts keep their disks, and so return as a majority of the old cluster.
+pub(super) async fn two_lost_hosts_return(deployment: &mut Deployment) {
+    let [_recover, _find, _restore, _plan, _install, add] = page().take(TWO_HOSTS);
+    let [set_aside] = page().take(RETURN);
+    let returning = ["b.example", "c.example"];
+    lose_two_hosts_that_were_ahead(deployment, Survivor::Serves, Site::kill).await;
+    recover_the_survivor(deployment, Survivor::Serves).await;
+
+    deployment.site.power_on(&returning);
+    deployment.wait_for_writes(&HOSTS).await;
+    let site = &deployment.site;
+    let (is_well, printed) = site.host("b.example").try_run("redoubt health");
+    println!("{printed}");
+    assert!(!is_well);
+    assert_contains(&printed, &returning);
+    let (is_installed, printed) = site
+        .host("b.example")
+        .try_run("redoubt setup --install b.example");
+    assert!(!is_installed && !printed.contains("/var/lib"), "{printed}");
+    assert_contains(&printed, &["several clusters", "`redoubt health`"]);
+
+    site.run_block_on(&set_aside, &returning);
+    site.run_block(&add);
+    deployment.assert_whole().await;
+}
+
+async fn recover_the_survivor(deployment: &Deployment, survivor: Survivor) {
+    let [recover, find, restore, _plan, _install, _add] = page().take(TWO_HOSTS);
+    let (site, writer) = (&deployment.site, &deployment.writer);
+    println!("{}", site.run_block(&recover));
+    site.wait_for_output("health", "a cell that serves", |health| {
+        health["level"] == "degraded"
+    })
+    .await;
+    deployment.wait_for_writes(&["a.example"]).await;
+    if survivor == Survivor::Serves {
+        // The master goes on, and its proxy journals the missing writes again from the replication backlog.
+        return deployment.assert_nothing_lost();
+    }
+    let lost = writer.lost(site.admin(), &deployment.any_cell());
+    assert!(!lost.is_empty(), "the recovered journal should lack writes");
+
+    let logged = site.run_block(&find);
+    let file = logged.rsplit("restore --saved ").next().unwrap();
+    let file = file.split_whitespace().next().unwrap();
+    println!("{}", site.run_block(&restore.replace_example("FILE", file)));
+    deployment.assert_nothing_lost();
+}
+
 /// Leaves only `a.example`, with acknowledged writes in its server that its node lacks.
-async fn lose_two_hosts_that_were_ahead(deployment: &mut Deployment, survivor: Survivor) {
+async fn lose_two_hosts_that_were_ahead(
+    deployment: &mut Deployment,
+    survivor: Survivor,
+    lose: fn(&mut Site, &[&str]),
+) {
     let serves = deployment.site.serving_host().await == "a.example";
     match survivor {
         Survivor::Serves if !serves => deployment.hand_over_to("a.example").await,
@@ -137,7 +179,7 @@ async fn lose_two_hosts_that_were_ahead(deployment: &mut Deployment, survivor: S
         .run("systemctl stop redoubt-journal");
     deployment.wait_for_writes(&HOSTS).await;
     if survivor == Survivor::Serves {
-        deployment.site.lose(&["b.example", "c.example"]);
+        lose(&mut deployment.site, &["b.example", "c.example"]);
         return;
     }
     // A standby's server gets a write only after it was acknowledged. The page allows the loss of such writes, so leave none on the way.
@@ -152,12 +194,42 @@ async fn lose_two_hosts_that_were_ahead(deployment: &mut Deployment, survivor: S
     site.host("a.example")
         .wait_for_output(&count, &recent.len().to_string())
         .await;
-    site.lose(&["b.example", "c.example"]);
+    lose(site, &["b.example", "c.example"]);
     writer.resume(site.admin());
 }
 
 pub(super) async fn all_hosts_are_lost(deployment: &mut Deployment) {
-    let [plan, install, restore] = page().take(ALL_HOSTS);
+    archive_everything(deployment).await;
+    restore_on_clean_hosts(deployment);
+    assert_everything_is_back(deployment).await;
+}
+
+pub(super) async fn the_folder_is_lost(deployment: &mut Deployment) {
+    deployment.change_the_password().await;
+    archive_everything(deployment).await;
+    deployment.make_another_folder();
+
+    // Neither a running host nor a replacement takes the new folder.
+    deployment.site.lose(&["c.example"]);
+    deployment.site.power_on(&["c.example"]);
+    let replacement = deployment.site.host("c.example");
+    replacement.run("apt install -y ./redoubt_*.deb redis-server");
+    for name in ["a.example", "c.example"] {
+        let line = format!("scp -r admin.example:prod/{name} . && redoubt setup --install {name}");
+        let (is_installed, printed) = deployment.site.host(name).try_run(&line);
+        assert!(!is_installed, "{printed}");
+        assert_contains(&printed, &["another authority", "disasters.md"]);
+    }
+    replacement.run("test ! -e /etc/redoubt/tls/ca.pem");
+
+    restore_on_clean_hosts(deployment);
+    deployment.assert_refused(&deployment.site.admin().run("cat prod/clients/password"));
+    deployment.reset_the_password();
+    assert_everything_is_back(deployment).await;
+}
+
+/// Changes a user and a parameter, pauses the writer, and waits for the archive.
+async fn archive_everything(deployment: &Deployment) {
     for change in [
         "acl setuser reports on '>secret' '~*' +@read",
         "config set maxmemory 1gb",
@@ -167,16 +239,25 @@ pub(super) async fn all_hosts_are_lost(deployment: &mut Deployment) {
     deployment.writer.pause(deployment.site.admin());
     deployment.wait_until_archived().await;
     wait_until_settings_are_archived(deployment).await;
-    deployment.site.lose(&HOSTS);
+}
 
+fn restore_on_clean_hosts(deployment: &mut Deployment) {
+    let [plan, install, restore] = page().take(ALL_HOSTS);
+    deployment.site.lose(&HOSTS);
     deployment.site.power_on(&HOSTS);
     deployment.site.run_block(&plan);
-    deployment.site.run_block(&install);
+    let installed = deployment.site.run_block(&install);
+    // The last host prints the page's command.
+    let words = restore.text.lines().skip(1).flat_map(str::split_whitespace);
+    let command = Vec::from_iter(words.filter(|word| *word != "\\")).join(" ");
+    assert_contains(&installed, &["is EMPTY", &deployment.site.localize(&command)]);
     assert_eq!(deployment.administer("dbsize"), "0");
     let printed = deployment.site.run_block(&restore);
     println!("{printed}");
     assert_contains(&printed, &["the state is from", " ago"]);
+}
 
+async fn assert_everything_is_back(deployment: &Deployment) {
     deployment.writer.resume(deployment.site.admin());
     deployment.assert_whole().await;
     assert_eq!(deployment.administer("auth reports secret"), "OK");

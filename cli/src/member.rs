@@ -135,7 +135,7 @@ async fn join(env: &Env, journal: Journal, new: &str, old: Option<&str>) -> Resu
     Ok(as_member(identity))
 }
 
-/// Refuses to replace a working member while another voter is missing. The user has probably mixed up their names.
+/// Refuses to replace a working member with the namesake of a missing one. The user has probably mixed up their names.
 async fn refuse_likely_mistake(
     env: &Env,
     client: &Client,
@@ -158,17 +158,13 @@ async fn refuse_likely_mistake(
     let Some(named) = named.first().filter(|named| named.follows() != Follows::Missing) else {
         return Ok(());
     };
-    // The leader takes seconds to miss a node, so a namesake of the new node is a suspect too, and the first one.
-    let is_namesake =
-        |voter: &MemberStanding| voter.member.name == new.name || voter.member.address == new.address;
-    others.retain(|other| is_namesake(other) || other.follows() == Follows::Missing);
-    others.sort_by_key(|other| !is_namesake(other));
+    others.retain(|other| other.member.name == new.name || other.member.address == new.address);
     for other in others {
         if !answers(&other.member).await && answers(&named.member).await {
             let (missing, address) = (other.member.name, &new.address);
             return Err(Failure::failed(format!(
                 "nothing was changed, because {old} works and {missing} is missing. You probably mean `redoubt member replace {missing} \
-                 {address}`. To replace {old}, first start, replace or remove {missing}"
+                 {address}`. To replace {old}, give the new node another name and address than those of {missing}"
             )));
         }
     }

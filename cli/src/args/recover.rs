@@ -10,7 +10,7 @@ pub(crate) struct Recover {
     /// The data directory of a surviving node, followed by those of any other survivors to compare it with. No node may be running on them.
     #[arg(value_name = "DIRECTORY", required = true)]
     pub(crate) dirs: Vec<PathBuf>,
-    /// Make the first directory's node a new cluster of one node. Writes that the lost nodes acknowledged without this node are lost.
+    /// Make the first directory's node a new cluster of one node. It lacks the writes that the lost nodes acknowledged without it.
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
     /// The address that this node will listen on [default: where it listened before].

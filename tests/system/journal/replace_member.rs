@@ -78,7 +78,7 @@ async fn h06_a_wiped_node_rejoins_under_a_new_id_after_catching_up() {
 }
 
 #[tokio::test]
-async fn a_working_member_is_not_replaced_while_another_is_missing() {
+async fn a_working_member_is_not_replaced_by_the_namesake_of_a_missing_one() {
     let mut nodes = NodeSet::start("").await;
     nodes.kill(2).await;
     std::fs::remove_dir_all(nodes.data_dir(2)).unwrap();

@@ -34,7 +34,10 @@ pub(crate) async fn run(env: &Env, args: Adopt) -> Result<(), Failure> {
         bytes_per_second_max: args.bytes_per_second,
     };
     let sentinels = notice_sentinels(env, &adoption.upstream).await?;
-    until_served(env, &client, &adoption, Scope::Server).await?;
+    let scope = sentinels
+        .as_ref()
+        .map_or(Scope::Server, |_| Scope::MasterOfSentinels);
+    until_served(env, &client, &adoption, scope).await?;
     let Some(sentinels) = sentinels else {
         output::note(
             "  Now point all clients at the proxy, and configure the server to start as a replica of its replay: see \
@@ -75,6 +78,7 @@ async fn notice_sentinels(env: &Env, upstream: &Upstream) -> Result<Option<Senti
 #[derive(Clone, Copy)]
 pub(crate) enum Scope {
     Server,
+    MasterOfSentinels,
     Cluster,
 }
 
@@ -86,7 +90,7 @@ pub(crate) async fn until_served(
     scope: Scope,
 ) -> Result<(), Failure> {
     let prefix = match scope {
-        Scope::Server => String::new(),
+        Scope::Server | Scope::MasterOfSentinels => String::new(),
         Scope::Cluster => format!("{}: ", client.journal()),
     };
     let address = adoption.upstream.address();
@@ -113,6 +117,19 @@ pub(crate) async fn until_served(
 }
 
 fn explain(error: &AdoptError, journal: &JournalName, scope: Scope) -> Failure {
+    let failure = failure_of(error, journal, scope);
+    match (scope, error) {
+        (
+            Scope::MasterOfSentinels,
+            AdoptError::Server(_) | AdoptError::Snapshot(_) | AdoptError::Cut | AdoptError::Lost(_),
+        ) => failure.with_message(format!(
+            "{failure}\nIf the Sentinels have replaced their master, follow \"If the old master dies\" in docs/guides/sentinel.md"
+        )),
+        _ => failure,
+    }
+}
+
+fn failure_of(error: &AdoptError, journal: &JournalName, scope: Scope) -> Failure {
     let why = match error {
         AdoptError::Journal(e @ ClientError::Refused { .. }) => {
             return Failure::from_client_error("nothing was adopted", e);
@@ -126,7 +143,9 @@ fn explain(error: &AdoptError, journal: &JournalName, scope: Scope) -> Failure {
         _ => return Failure::failed(error.to_string()),
     };
     let reset = match scope {
-        Scope::Server => format!("`redoubt journal delete {journal}`, create the journal again,"),
+        Scope::Server | Scope::MasterOfSentinels => {
+            format!("`redoubt journal delete {journal}`, create the journal again,")
+        }
         Scope::Cluster => "`redoubt shards delete`".to_owned(),
     };
     Failure::failed(format!(
@@ -142,6 +161,7 @@ mod tests {
     fn only_the_default_journal_is_advised_a_new_bootstrap() {
         for (journal, scope, advice) in [
             ("default", Scope::Server, "bootstrap the journal anew"),
+            ("default", Scope::MasterOfSentinels, "docs/guides/sentinel.md"),
             ("orders", Scope::Server, "`redoubt journal delete orders`"),
             ("orders-1", Scope::Cluster, "`redoubt shards delete`"),
         ] {

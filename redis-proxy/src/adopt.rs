@@ -170,8 +170,10 @@ async fn adopt_unboxed(
         adopter.copy_dataset(&mut server, &grant).await?
     };
     let adopted = match adopter.hand_over(follower, grant, keeper, chain).await {
-        // This error advises deleting the journal. But a proxy may have acknowledged writes before the server was lost.
-        Err(lost @ AdoptError::Lost(_)) => adopter.serving_proxy().await?.ok_or(lost)?,
+        // These errors may lead the user to delete the journal. But a proxy may have acknowledged writes before the server was lost.
+        Err(lost @ (AdoptError::Lost(_) | AdoptError::Server(_))) => {
+            adopter.serving_proxy().await?.ok_or(lost)?
+        }
         result => result?,
     };
     adopter.fresh_file_path("stream")?;

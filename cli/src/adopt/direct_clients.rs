@@ -85,7 +85,7 @@ fn sockets_of_proxies(env: &Env) -> BTreeSet<Socket> {
         let bytes = read_small(files, path, bytes_max).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     };
-    let mut sockets = BTreeSet::new();
+    let (mut open, mut networks) = (BTreeSet::new(), BTreeMap::new());
     for pid in files.list(Path::new("/proc")).unwrap_or_default() {
         let process = Path::new("/proc").join(pid);
         if read(&process.join("comm"), 64).trim() != "redoubt-proxy" {
@@ -93,7 +93,14 @@ fn sockets_of_proxies(env: &Env) -> BTreeSet<Socket> {
         }
         let descriptors = files.list(&process.join("fd")).unwrap_or_default();
         let target = |name: String| std::fs::read_link(process.join("fd").join(name)).ok();
-        let open = BTreeSet::from_iter(descriptors.into_iter().filter_map(target));
+        open.extend(descriptors.into_iter().filter_map(target));
+        // The kernel is slow to list sockets, so read the tables only once for each network namespace.
+        if let Ok(network) = std::fs::read_link(process.join("ns/net")) {
+            networks.insert(network, process);
+        }
+    }
+    let mut sockets = BTreeSet::new();
+    for process in networks.values() {
         for table in ["net/tcp", "net/tcp6"] {
             let table = read(&process.join(table), TABLE_BYTES_MAX);
             for (socket, inode) in table.lines().filter_map(parse_socket) {

@@ -8,6 +8,7 @@ use super::spool::Spool;
 use crate::append::renewal::LeaseKeeper;
 use crate::capture::buffer::{Bounds, DoubleBuffer};
 use crate::capture::link::{AttachError, Link, Target};
+use crate::upstream::Control;
 use bytes::BytesMut;
 use redoubt_client::{AppendError, Appender};
 use redoubt_env::Env;
@@ -20,6 +21,10 @@ use std::time::Duration;
 const READ_BYTES: usize = 64 * 1024;
 /// The time between two ACKs. The server closes a link on which it receives nothing.
 const ACK_EVERY: Duration = Duration::from_secs(1);
+/// After this long without a byte, the follower checks that the server's host is alive. By default, an idle master pings every 10 s.
+const PROBE_AFTER: Duration = Duration::from_secs(15);
+/// How long a living host may take to accept a connection.
+const PROBE_DEADLINE: Duration = Duration::from_secs(10);
 /// The number of attempts to attach before the stream counts as lost.
 const ATTACHES_MAX: u32 = 10;
 /// The pause between two attempts.
@@ -41,6 +46,8 @@ pub(super) struct Follower {
     /// The offset for the next ACK. It is zero until the journal has committed an append.
     acked: Offset,
     ack_due: BootTime,
+    /// The last sign of life from the server's host.
+    heard_at: BootTime,
 }
 
 /// The result of waiting for the server.
@@ -69,6 +76,7 @@ impl Follower {
             buffer: DoubleBuffer::new(target.from, db, bounds),
             acked: Offset::ZERO,
             ack_due: env.now(),
+            heard_at: env.now(),
             target,
         })
     }
@@ -106,6 +114,7 @@ impl Follower {
             read = self.link.read(&mut self.input) => match read {
                 Ok(n) if n > 0 => {
                     self.sent = self.sent.advance(n as u64);
+                    self.heard_at = self.env.now();
                     self.spool.push(&self.input).map_err(AdoptError::Spool)?;
                     Ok(StreamEvent::Bytes)
                 }
@@ -122,12 +131,29 @@ impl Follower {
                 self.ack_due = self.env.now().plus(ACK_EVERY);
                 // Ignore an error here, because the next read detects a broken link. The ACK covers only committed bytes (H12).
                 let _cut = self.link.ack(self.acked).await;
+                self.probe_if_silent().await?;
             }
             StreamEvent::Cut => {
                 self.target.from = self.sent;
                 self.link = attach_with_retries(&self.env, &self.target).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Fails if the server's host has vanished. TCP would take about 15 minutes to notice that, because unacknowledged ACKs suspend its
+    /// keepalive. The probe only connects, so a server that is merely idle or runs a long script passes.
+    async fn probe_if_silent(&mut self) -> Result<(), AdoptError> {
+        if self.env.now().since(self.heard_at) < PROBE_AFTER {
+            return Ok(());
+        }
+        let upstream = &self.target.upstream;
+        if let Err(error) = Control::connect(&self.env, upstream, PROBE_DEADLINE).await {
+            return Err(AdoptError::Server(format!(
+                "{upstream} has fallen silent, and can't be reached: {error}. If it answers again, repeat the command"
+            )));
+        }
+        self.heard_at = self.env.now();
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! A reader who follows docs/guides/sentinel.md moves from Sentinel and back, while redis-py and ioredis keep writing.
 //!
-//! Each run boots five machines, and takes about a minute. Each prints the longest pause of both libraries.
+//! Each run boots up to five machines, installs the package on four, and takes about a minute. Each prints the longest pause of both libraries.
 
 mod application;
 mod old_deployment;
@@ -9,7 +9,7 @@ use super::site::{HOSTS, Naming, Site};
 use crate::privileged::packages::SOON;
 use crate::privileged::packages::page::{Block, Page};
 use application::Application;
-use old_deployment::{MASTER, OLD_HOSTS};
+use old_deployment::MASTER;
 use redoubt_tests::{assert_contains, ensure, eventually};
 
 const SET_UP: &str = "1. Set up";
@@ -26,6 +26,7 @@ const WAY_BACK: &str = "The way back";
 enum Death {
     Never,
     SetUp,
+    UploadBegun,
     Adopted,
     FailoversStopped,
     OneApplicationMoved,
@@ -37,6 +38,8 @@ struct Move {
     applications: [Application; 2],
     site: Site,
     death: Death,
+    /// The first one runs the master at the start.
+    old_hosts: [&'static str; 3],
     /// The host of the master that the Sentinels name.
     master: &'static str,
 }
@@ -51,19 +54,22 @@ fn blocks<const N: usize>(heading: &str) -> [Block; N] {
 
 impl Move {
     /// Follows the guide up to the end of the handover.
-    async fn until_handed_over(death: Death) -> Move {
+    async fn until_handed_over(master: &'static str, death: Death) -> Move {
         let mut site = Site::boot(Naming::Ipv4).await;
-        old_deployment::start(&mut site).await;
+        let old_hosts = old_deployment::start(&mut site, master).await;
         let libraries = [("redis-py", "move_redis_py.py"), ("ioredis", "move_ioredis.cjs")];
         let mut run = Move {
             applications: libraries.map(|(library, file)| Application::start(library, file, site.admin())),
             site,
             death,
-            master: MASTER,
+            old_hosts,
+            master,
         };
         run.use_old_sentinels().await;
         run.set_up("");
-        if !run.reach(Death::SetUp) {
+        if death == Death::UploadBegun {
+            run.lose_the_master_during_the_adoption().await;
+        } else if !run.reach(Death::SetUp) {
             run.adopt();
             run.reach(Death::Adopted);
         }
@@ -92,7 +98,7 @@ impl Move {
     /// Kills the old master if `step` is this run's step for that.
     fn reach(&mut self, step: Death) -> bool {
         if step == self.death {
-            self.site.kill(&[MASTER]);
+            self.site.kill(&[self.master]);
         }
         step == self.death
     }
@@ -101,9 +107,13 @@ impl Move {
         self.site.running().contains(&self.master)
     }
 
+    fn has_first_master(&self) -> bool {
+        self.master == self.old_hosts[0]
+    }
+
     fn on_old_hosts(&self, block: &Block) {
         let mut hosts = self.site.running();
-        hosts.retain(|name| OLD_HOSTS.contains(name));
+        hosts.retain(|name| self.old_hosts.contains(name));
         self.site.run_block_on(block, &hosts);
     }
 
@@ -117,7 +127,7 @@ impl Move {
     }
 
     async fn use_old_sentinels(&mut self) {
-        let sentinels = self.list_of(OLD_HOSTS, 26379);
+        let sentinels = self.list_of(self.old_hosts, 26379);
         for application in &mut self.applications {
             application.use_sentinels(&sentinels).await;
         }
@@ -133,13 +143,35 @@ impl Move {
         let [plan, install] = blocks(SET_UP);
         self.site.run_block(&self.with_master(&plan));
         let install = install.with_text(format!("{} {install_flags}", install.text));
-        println!("{}", self.site.run_block_on(&install, &HOSTS));
+        let (site, install) = (&self.site, &install);
+        std::thread::scope(|scope| {
+            for host in HOSTS {
+                scope.spawn(move || site.run_block_on(install, &[host]));
+            }
+        });
     }
 
     fn adopt(&self) {
         let [adopt] = blocks(ADOPT);
         let printed = self.site.run_block(&self.with_master(&adopt));
         assert_contains(&printed, &["-p 26379 sentinel set orders quorum 99"]);
+    }
+
+    async fn lose_the_master_during_the_adoption(&mut self) {
+        let [adopt] = blocks(ADOPT);
+        let (host, line) = (adopt.place(), self.site.localize(&adopt.text));
+        let script = format!("{line} --bytes-per-second 4000; echo $? > code");
+        self.site.host(host).write("/root/adopt.sh", &script);
+        self.site
+            .host(host)
+            .run("setsid --fork sh adopt.sh > printed 2>&1");
+        let uploads = "grep -c 'uploading the base to node 1' printed";
+        self.site.host(host).wait_for_output(uploads, "1").await;
+        self.reach(Death::UploadBegun);
+        self.site.host(host).wait_for_output("cat code", "3").await;
+        let printed = self.site.host(host).run("cat printed");
+        println!("{printed}");
+        assert_contains(&printed, &["10.0.0.4:6379 has fallen silent", BEGIN_AGAIN]);
     }
 
     async fn begin_again(&mut self) {
@@ -163,7 +195,7 @@ impl Move {
         self.applications[1].use_sentinels(&sentinels).await;
         if self.is_master_alive() {
             // The check can't vouch for a Sentinel that has died with its host.
-            let expects_success = self.master == MASTER;
+            let expects_success = self.has_first_master();
             eventually("the check finds no direct client", SOON, || async {
                 let (is_safe, printed) = self.check();
                 ensure(
@@ -204,7 +236,7 @@ impl Move {
             application.assert_kept(&old_deployment::ask(&self.site, host, port, &command), all);
         }
         // A stock replica gets no change of its master's users and parameters.
-        old_deployment::assert_settings(&self.site, host, port, self.master == MASTER);
+        old_deployment::assert_settings(&self.site, host, port, self.has_first_master());
     }
 
     fn print_pauses(&self, course: &str) {
@@ -220,7 +252,7 @@ impl Move {
 
 #[tokio::test]
 async fn applications_move_from_sentinel_and_back_without_losing_a_write() {
-    let mut run = Move::until_handed_over(Death::Never).await;
+    let mut run = Move::until_handed_over(MASTER, Death::Never).await;
     run.assert_kept(HOSTS[1], 7000);
     run.print_pauses("to the handover");
 
@@ -253,21 +285,22 @@ fn every_command_of_the_guide_has_a_test() {
 }
 
 macro_rules! moves_to_the_end {
-    ($($test:ident: $death:ident,)*) => {$(
+    ($($test:ident: $master:expr, $death:ident;)*) => {$(
         #[tokio::test]
         #[ignore = "takes a minute: `make from-sentinel` runs it"]
         async fn $test() {
-            Move::until_handed_over(Death::$death).await.finish().await;
+            Move::until_handed_over($master, Death::$death).await.finish().await;
         }
     )*};
 }
 
 moves_to_the_end! {
-    the_old_master_lives_to_the_end: Never,
-    the_old_master_dies_after_the_setup: SetUp,
-    the_old_master_dies_after_the_adoption: Adopted,
-    the_old_master_dies_once_failovers_are_stopped: FailoversStopped,
-    the_old_master_dies_when_one_application_has_moved: OneApplicationMoved,
-    the_old_master_dies_once_the_sentinels_are_stopped: SentinelsStopped,
-    the_old_master_dies_after_the_handover: HandedOver,
+    the_old_hosts_are_also_the_new_hosts: HOSTS[0], Never;
+    the_old_master_dies_after_the_setup: MASTER, SetUp;
+    the_old_master_dies_during_the_adoption: MASTER, UploadBegun;
+    the_old_master_dies_after_the_adoption: MASTER, Adopted;
+    the_old_master_dies_once_failovers_are_stopped: MASTER, FailoversStopped;
+    the_old_master_dies_when_one_application_has_moved: MASTER, OneApplicationMoved;
+    the_old_master_dies_once_the_sentinels_are_stopped: MASTER, SentinelsStopped;
+    the_old_master_dies_after_the_handover: MASTER, HandedOver;
 }

@@ -47,6 +47,7 @@ async fn wait_for_check(managed: &Managed, code: i32, text: &str) {
     .await;
 }
 
+/// This test is slow because each of its eight checks waits for the Sentinels' announcements.
 #[tokio::test]
 async fn adopt_names_the_sentinels_and_its_check_leads_to_the_handover() {
     let managed = Managed::start("").await;
@@ -141,6 +142,7 @@ async fn a_demoted_master_that_is_promoted_again_loses_its_own_writes() {
     assert_serves_all(&managed, "a", writers).await;
 }
 
+/// This test is slow because a Sentinel waits 3 s for the dead master, and the standby waits for the lease.
 #[tokio::test]
 async fn sentinels_that_promote_the_proxy_change_nothing() {
     let mut managed = Managed::start("").await;

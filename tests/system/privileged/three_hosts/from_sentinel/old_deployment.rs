@@ -1,11 +1,12 @@
-//! Runs the distribution's servers as a master and two replicas, with three Sentinels. Two of their hosts will also run Redoubt.
+//! Runs the distribution's servers as a master and two replicas, with three Sentinels. The replicas' hosts will also run Redoubt.
 
 use crate::privileged::packages::SOON;
 use crate::privileged::three_hosts::site::Site;
 use redoubt_tests::{assert_contains, eventually};
 
+/// The master's host in the guide.
 pub(super) const MASTER: &str = "d.example";
-pub(super) const OLD_HOSTS: [&str; 3] = [MASTER, "b.example", "c.example"];
+const REPLICAS: [&str; 2] = ["b.example", "c.example"];
 pub(super) const MASTER_NAME: &str = "orders";
 pub(super) const APP_USER: &str = "shop";
 pub(super) const APP_PASSWORD: &str = "shop-secret";
@@ -18,16 +19,20 @@ ExecStart=/usr/bin/redis-server /etc/redis/sentinel.conf --sentinel
 WantedBy=multi-user.target
 ";
 
-pub(super) async fn start(site: &mut Site) {
-    site.power_on(&[MASTER]);
+/// Returns the old hosts. The first one runs the master.
+pub(super) async fn start(site: &mut Site, master_host: &'static str) -> [&'static str; 3] {
+    if !site.running().contains(&master_host) {
+        site.power_on(&[master_host]);
+    }
+    let hosts = [master_host, REPLICAS[0], REPLICAS[1]];
     site.admin().write("/root/old-password", &format!("{PASSWORD}\n"));
-    let master = site.localize(MASTER);
-    for name in OLD_HOSTS {
+    let master = site.localize(master_host);
+    for name in hosts {
         let mut config = format!(
             "bind 0.0.0.0\nrequirepass {PASSWORD}\nmasterauth {PASSWORD}\nrepl-diskless-sync-delay 0\nmin-replicas-to-write 1\n\
              replica-priority 50\nsave 900 1\nmaxmemory 200mb\nuser {APP_USER} on >{APP_PASSWORD} ~* &* +@all -@admin\n"
         );
-        if name != MASTER {
+        if name != master_host {
             config += &format!("replicaof {master} 6379\n");
         }
         site.host(name).write("/root/more.conf", &config);
@@ -37,28 +42,34 @@ pub(super) async fn start(site: &mut Site) {
     // No file has this user or this parameter.
     ask(
         site,
-        MASTER,
+        master_host,
         6379,
         "acl setuser report on '>report-secret' '~*' +@read",
     );
-    ask(site, MASTER, 6379, "config set maxmemory-policy volatile-lru");
+    ask(
+        site,
+        master_host,
+        6379,
+        "config set maxmemory-policy volatile-lru",
+    );
     let online = format!("REDISCLI_AUTH={PASSWORD} redis-cli info replication | grep -c state=online");
-    site.host(MASTER).wait_for_output(&online, "2").await;
+    site.host(master_host).wait_for_output(&online, "2").await;
     let config = format!(
         "protected-mode no\nsentinel monitor {MASTER_NAME} {master} 6379 2\nsentinel auth-pass {MASTER_NAME} {PASSWORD}\n\
          sentinel down-after-milliseconds {MASTER_NAME} 3000\nsentinel failover-timeout {MASTER_NAME} 5000\n"
     );
-    for host in OLD_HOSTS.map(|name| site.host(name)) {
+    for host in hosts.map(|name| site.host(name)) {
         host.write("/etc/redis/sentinel.conf", &config);
         host.write("/etc/systemd/system/redis-sentinel.service", SENTINEL_UNIT);
         host.run("systemctl enable --now redis-sentinel");
     }
-    for name in OLD_HOSTS {
+    for name in hosts {
         let known = "redis-cli -p 26379 info sentinel | grep -o 'slaves=.,sentinels=.'";
         site.host(name)
             .wait_for_output(known, "slaves=2,sentinels=3")
             .await;
     }
+    hosts
 }
 
 /// Sends a command to a server or proxy as the user `default`.
@@ -69,18 +80,17 @@ pub(super) fn ask(site: &Site, host: &str, port: u16, command: &str) -> String {
     ))
 }
 
-/// Waits until the Sentinels have replaced [`MASTER`], and returns the new master's host.
+/// Waits until the Sentinels have replaced their master, and returns the new master's host.
 pub(super) async fn wait_for_new_master(site: &Site) -> &'static str {
     let line = format!("redis-cli -p 26379 sentinel get-master-addr-by-name {MASTER_NAME}");
-    let [_, survivors @ ..] = OLD_HOSTS;
     eventually("the Sentinels fail over", SOON, || async {
-        let named = survivors.map(|name| site.host(name).run(&line));
+        let named = REPLICAS.map(|name| site.host(name).run(&line));
         let is_named = |name: &&str| {
             named
                 .iter()
                 .all(|reply| *reply == format!("{}\n6379", site.localize(name)))
         };
-        survivors.into_iter().find(is_named).ok_or(named.join(", "))
+        REPLICAS.into_iter().find(is_named).ok_or(named.join(", "))
     })
     .await
 }

@@ -1,10 +1,14 @@
 //! Connects a command to the journal nodes.
 
+mod recovered;
+
 use crate::args::Journal;
 use redoubt_client::{Client, ClientConfig, ClientError, NodeStatus};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::time::Duration;
+
+pub(crate) use recovered::{leave_out_old_nodes, list_without_old_nodes};
 
 /// The time limit for one request to the nodes, including the search for the leader.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

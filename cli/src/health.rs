@@ -57,7 +57,8 @@ impl Survey {
         args: &Health,
         declared: &mut DeclaredReader,
     ) -> Survey {
-        let (list, closed) = nodes.journals_with_codes(Duration::ZERO).await.ok().unzip();
+        let (current, list) = crate::connect::list_without_old_nodes(nodes).await;
+        let (list, closed) = list.ok().unzip();
         let closed = &closed.unwrap_or_default();
         let named = list.as_ref().zip(args.journal.as_ref());
         let unknown_name = named.and_then(|(list, name)| journal_name::check(list, name).err());
@@ -67,12 +68,13 @@ impl Survey {
             name => vec![name.clone().unwrap_or_default()],
         };
         let declared = declared.read(listed).await;
-        let datasets = &redoubt_dataset::survey(env, nodes, listed).await;
+        let datasets = &redoubt_dataset::survey(env, &current, listed).await;
         let pace = &SurveyPace::new(env);
         let judge = |name: JournalName| async move {
             let mut survey = pace.run(nodes.survey(&name)).await;
-            status::exclude_foreign_nodes(&mut survey.responses, None);
+            let (recovery, _) = status::choose_cluster(&mut survey, None);
             let mut facts = Facts::of(&name, &survey, listed);
+            facts.recovery = recovery.as_ref();
             facts.closed = closed;
             facts.datasets = datasets;
             facts.standbys_min = args.standbys;
@@ -90,7 +92,8 @@ impl Survey {
                 view,
                 virtual_ips: declared.virtual_ips(name.as_str()),
                 backup_age_ms: None,
-                archived_end: archived_end(&facts),
+                // The age might be read from the old cluster.
+                archived_end: archived_end(&facts).filter(|_| recovery.is_none()),
             }
         };
         let journals: Vec<_> = stream::iter(names)

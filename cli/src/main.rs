@@ -93,7 +93,8 @@ fn report(failure: &Failure) -> ExitCode {
     failure.exit_code()
 }
 
-async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failure> {
+async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Failure> {
+    connect::leave_out_old_nodes(env, &mut command).await;
     match command {
         Command::Setup(args) => setup::run(env, args).await,
         Command::Status { journal, output } => status::run(env, journal, output).await,

@@ -4,7 +4,7 @@ mod table;
 mod view;
 
 use crate::args::Journal;
-use crate::connect::NodeResponse;
+use crate::connect::{NodeResponse, list_without_old_nodes};
 use crate::declared::DeclaredReader;
 use crate::election::{ElectionWait, awaits_cells, lacks_confirmation, lacks_leader};
 use crate::failure::{self, Failure};
@@ -19,7 +19,7 @@ use redoubt_types::{ClusterId, Unavailable};
 use redoubt_verdict::{Facts, Verdict};
 use std::time::Duration;
 
-pub(crate) use view::{View, exclude_foreign_nodes};
+pub(crate) use view::{View, choose_cluster};
 
 /// The warning that follows each suggestion to bootstrap, because a node that has lost its data looks like a new node.
 const WIPED_NODE_WARNING: &str = "Do not bootstrap a member that has lost its data: that makes a second cluster. List the other nodes in \
@@ -34,13 +34,18 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     let (wanted, name) = (journal.cluster, journal.journal.clone());
     let client = crate::connect::client(env, journal);
     let wait = ElectionWait::new(env);
-    let (mut survey, list, existence_check) = loop {
+    let (mut survey, (client, list), existence_check) = loop {
         let results = tokio::join!(
             client.survey(&name),
-            client.journals_with_codes(Duration::ZERO),
+            async {
+                match wanted {
+                    Some(_) => (client.clone(), client.journals_with_codes(Duration::ZERO).await),
+                    None => list_without_old_nodes(&client).await,
+                }
+            },
             refuse_unknown(&client)
         );
-        let (survey, list, _) = &results;
+        let (survey, (_, list), _) = &results;
         let is_electing = lacks_confirmation(&survey.responses)
             || awaits_cells(survey, redoubt_verdict::STANDBYS_MIN)
             || list.iter().flat_map(|(list, _)| &list.journals).any(lacks_leader);
@@ -61,10 +66,11 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
             "this certificate may not read the journal `default`, only named journals: choose one with --journal",
         ));
     }
-    let foreign_nodes = exclude_foreign_nodes(&mut survey.responses, wanted);
+    let (recovery, foreign_nodes) = choose_cluster(&mut survey, wanted);
     let listed = list.as_ref().map_or(&[][..], |list| &list.journals);
     let datasets = redoubt_dataset::survey(env, &client, listed).await;
     let mut facts = Facts::of(&name, &survey, listed);
+    facts.recovery = recovery.as_ref();
     facts.closed = &closed;
     facts.datasets = &datasets;
     DeclaredReader::new(env, &client)

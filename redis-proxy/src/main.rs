@@ -1,9 +1,11 @@
 //! The program `redoubt-proxy`. It reads the arguments, sets up logs and signals, and calls [`redoubt_proxy::run_with`].
 
+use redoubt_client::RecoveryWatch;
 use redoubt_config::{Service, StopSignals};
 use redoubt_env::{Env, raise_open_files};
 use redoubt_proxy::config::{Arguments, Config};
 use std::process::ExitCode;
+use tokio::sync::oneshot;
 
 fn main() -> ExitCode {
     redoubt_config::record_commit!();
@@ -35,18 +37,35 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(arguments: Arguments, service: Service) -> Result<(), Box<dyn std::error::Error>> {
+async fn run(mut arguments: Arguments, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let env = Env::real();
     let (reloads, _reloading) = service.reload_at_hangup(&env)?;
     let tls = &arguments.config.cluster_tls;
     let env = tls.reloadable_towards_nodes(&env, &reloads);
     let env =
         env.map_err(|error| format!("can't set up TLS for connections to the journal nodes: {error}"))?;
-    let proxy = redoubt_proxy::run_with(arguments, env.clone(), Box::pin(wait_for_stop_signal()), reloads);
+    let (config, mut watch) = (&mut arguments.config, None);
+    if config.cluster.is_none() {
+        let begun = RecoveryWatch::begin(&env, &config.endpoints, &config.journal).await;
+        config.cluster = watch.insert(begun).cluster();
+    }
+    let (fail, mut failure) = oneshot::channel();
+    let stop = async move {
+        tokio::select! {
+            biased;
+            () = wait_for_stop_signal() => {}
+            Some(recovery) = async { Some(watch.as_ref()?.wait_for_successor().await) } => {
+                tracing::warn!("{recovery}: the proxy shuts down");
+                let _ = fail.send("the proxy has stopped: start it again, and it joins the recovered cluster");
+            }
+        }
+    };
+    let proxy = redoubt_proxy::run_with(arguments, env.clone(), Box::pin(stop), reloads);
     // Every commit wakes this future. Waking a task is free, but waking the future of `block_on` costs a system call.
     // The panic hook has reported a panic already. Pass it on for its exit code.
     let ended = env.spawn(proxy).await;
-    Ok(ended.unwrap_or_else(|| std::panic::resume_unwind(Box::new(())))?)
+    ended.unwrap_or_else(|| std::panic::resume_unwind(Box::new(())))?;
+    failure.try_recv().map_or(Ok(()), |why| Err(why.into()))
 }
 
 /// Lowers the client limits to fit the limit of open files.

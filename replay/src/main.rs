@@ -7,7 +7,7 @@ use flags::archive::ArchiveFlags;
 use flags::client_mode::ClientModeFlags;
 use flags::compact::CompactionFlags;
 use flags::tls::TlsFlags;
-use redoubt_client::{parse_listed_address, refuse_url};
+use redoubt_client::{RecoveryWatch, parse_listed_address, refuse_url};
 use redoubt_config::{Program, Service, StopSignals};
 use redoubt_env::{Env, ServiceState, raise_open_files};
 use redoubt_metrics::MetricsPort;
@@ -156,9 +156,21 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
         fold: flags.compaction.config(&env, client_files)?,
     };
     let env = flags.archiving.source(&mut config, env).await?;
+    let mut watch = None;
+    // A target of client mode holds a position in one cluster, so it can't follow a recovery.
+    if config.cluster.is_none() && target.is_none() && !flags.archiving.is_source() {
+        let begun = RecoveryWatch::begin(&env, &config.endpoints, &config.journal).await;
+        config.cluster = watch.insert(begun).cluster();
+    }
     let _archiving = flags.archiving.start(&config, &env)?;
-    match target {
-        Some(target) => flags.into.run(target, config, env).await,
-        None => Ok(start(config, env, options).await?),
+    if let Some(target) = target {
+        return flags.into.run(target, config, env).await;
+    }
+    tokio::select! {
+        biased;
+        Some(recovery) = async { Some(watch.as_ref()?.wait_for_successor().await) } => {
+            Err(format!("{recovery}: start the replay again, and it joins the recovered cluster").into())
+        }
+        ended = start(config, env, options) => Ok(ended?),
     }
 }

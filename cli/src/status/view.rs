@@ -10,7 +10,7 @@ use crate::journal::list::Summary;
 use crate::member::follows_word;
 use crate::shards::list::DatasetView;
 use redoubt_client::{
-    Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, ReplicaReport, Survey,
+    Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, Recovery, ReplicaReport, Survey,
     VitalsByNode, Writer,
 };
 use redoubt_types::{ClusterId, Offset, WallTime};
@@ -21,12 +21,21 @@ use std::time::Duration;
 /// The value of [`NodeView::follows`] for a node that the leader does not list.
 const NO_MEMBER: &str = "no member";
 
+/// Like [`exclude_foreign_nodes`], but a recovered cluster wins over the old one, however many nodes that has. Also returns that recovery.
+pub(crate) fn choose_cluster(
+    survey: &mut Survey,
+    wanted: Option<ClusterId>,
+) -> (Option<Recovery>, Option<String>) {
+    let recovery = Recovery::in_survey(survey);
+    let recovered = recovery.as_ref().map(|recovery| recovery.cluster);
+    let foreign_nodes = exclude_foreign_nodes(&mut survey.responses, wanted.or(recovered));
+    let sentence = recovery.as_ref().map(Recovery::to_string).or(foreign_nodes);
+    (recovery, sentence)
+}
+
 /// Replaces each response that comes from another cluster with an error. The expected cluster is `wanted`. If `wanted` is `None`, it is the
 /// cluster with the most responses. If any response was replaced, returns a sentence for the user.
-pub(crate) fn exclude_foreign_nodes(
-    responses: &mut [NodeResponse],
-    wanted: Option<ClusterId>,
-) -> Option<String> {
+fn exclude_foreign_nodes(responses: &mut [NodeResponse], wanted: Option<ClusterId>) -> Option<String> {
     let cluster_of = |status: &NodeStatus| status.identity.cluster;
     let statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
     let nodes_of = |cluster: &ClusterId| {

@@ -13,7 +13,7 @@ use crate::declared::{Declared, DeclaredReader};
 use crate::duration::ms;
 use crate::health::Survey;
 use crate::shards::list::DatasetView;
-use crate::status::{View, exclude_foreign_nodes};
+use crate::status::{View, choose_cluster};
 use futures_util::FutureExt;
 use hyper::StatusCode;
 use redoubt_client::{Client, ClosedCopies, ListedJournal};
@@ -23,7 +23,6 @@ use redoubt_types::JournalName;
 use redoubt_verdict::{DatasetFacts, Facts, Level, Verdict, survey_pause};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The status of a failed request, and a sentence for the user.
 pub(super) type Refusal = (StatusCode, String);
@@ -127,9 +126,10 @@ impl Api {
             )
         };
         let (mut survey, asked_at) = self.statuses.latest(journal, poll).await?;
-        exclude_foreign_nodes(&mut survey.responses, None);
+        let (recovery, _) = choose_cluster(&mut survey, None);
         let (listed, closed, declared, datasets) = &*known;
         let mut facts = Facts::of(journal, &survey, listed);
+        facts.recovery = recovery.as_ref();
         facts.closed = closed;
         facts.datasets = datasets;
         facts.standbys_min = self.args.standbys;
@@ -179,12 +179,12 @@ async fn poll_survey(env: Env, nodes: Client, args: Health, results: Results<Arc
 async fn poll_list(env: Env, nodes: Client, results: Results<Arc<Listing>>) {
     let mut reader = DeclaredReader::new(&env, &nodes);
     loop {
-        let listed = nodes.journals_with_codes(Duration::ZERO).await;
+        let (current, listed) = crate::connect::list_without_old_nodes(&nodes).await;
         let listed = listed.map(|(list, closed)| (list.journals, closed));
         let (journals, closed) = listed.unwrap_or_default();
         let pause = survey_pause(journals.len());
         let declared = reader.read(&journals).await.clone();
-        let datasets = redoubt_dataset::survey(&env, &nodes, &journals).await;
+        let datasets = redoubt_dataset::survey(&env, &current, &journals).await;
         results.send_replace(Some((journals, closed, declared, datasets).into()));
         env.sleep(pause).await;
     }

@@ -14,6 +14,7 @@ mod bootstrap;
 mod catalog;
 mod cells;
 mod member;
+mod recovery;
 mod replays;
 mod settings;
 mod shards;
@@ -55,6 +56,7 @@ pub use error::{AppendError, ClientError, TailError, WriterError};
 pub use member::{MemberChange, Replacing};
 pub use printable::{printable, printable_lines};
 pub use reason::Reason;
+pub use recovery::{Recovery, RecoveryWatch, was_recovered_from};
 pub use redoubt_proto::settings::{
     FILE_BYTES_MAX as SETTINGS_FILE_BYTES_MAX, from_file as settings_from_file, to_file as settings_to_file,
 };

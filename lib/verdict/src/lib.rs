@@ -14,7 +14,7 @@ pub use data::archived_end;
 pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
 
-use redoubt_client::{ClientError, ClosedCopies, ListedJournal, NodeStatus, Survey, VitalsByNode};
+use redoubt_client::{ClientError, ClosedCopies, ListedJournal, NodeStatus, Recovery, Survey, VitalsByNode};
 use redoubt_types::warning::{RENEW_CERTIFICATE, Topic, split_remedy};
 use redoubt_types::{JournalName, Unavailable, Vitals};
 use serde::Serialize;
@@ -118,6 +118,8 @@ pub enum Kind {
     ReplayDown,
     /// A task of a program keeps failing.
     TaskFails,
+    /// Nodes still run the cluster from before a recovery.
+    OldCluster,
 }
 
 impl Kind {
@@ -141,6 +143,7 @@ impl Kind {
                 | Kind::Disk
                 | Kind::DiskFilling
                 | Kind::NodeCertificate
+                | Kind::OldCluster
         )
     }
 }
@@ -226,6 +229,8 @@ pub struct Facts<'a> {
     pub unavailable: &'a BTreeMap<String, Unavailable>,
     /// The sharded datasets on the nodes. Only the journal's own dataset counts.
     pub datasets: &'a [DatasetFacts],
+    /// The recovery whose old cluster still runs. The caller replaces the old nodes' `responses` with errors.
+    pub recovery: Option<&'a Recovery>,
 }
 
 impl<'a> Facts<'a> {
@@ -248,6 +253,7 @@ impl<'a> Facts<'a> {
             needs_archive: false,
             vitals: &NO_VITALS,
             datasets: &[],
+            recovery: None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Checks the quorum, the members, their disks and their certificates.
 
 use crate::{Facts, Kind, Problem};
-use redoubt_client::{ClientError, Description, Follows, Member, MemberStanding, NodeStatus};
+use redoubt_client::{ClientError, Description, Follows, Member, MemberStanding, NodeStatus, Recovery};
 use redoubt_types::warning::{rough_duration, split_remedy};
 use redoubt_types::{Unavailable, Vitals};
 
@@ -9,11 +9,27 @@ use redoubt_types::{Unavailable, Vitals};
 const VOTERS_MIN: usize = 3;
 /// The command that starts a node for `redoubt member`.
 const NEW_NODE: &str = "`redoubt-journal --name NAME --dir EMPTY-DIRECTORY --listen HOST:PORT`";
+const RECIPES: &str = "For hosts of `redoubt setup`, see docs/run/disasters.md.";
 
 /// Returns the leader and its description of the journal, if a quorum confirms that description.
 pub(crate) fn confirmed_leader<'a>(facts: &Facts<'a>) -> Option<(&'a NodeStatus, &'a Description)> {
     let mut leaders = facts.statuses().filter(|status| status.role == "leader");
     leaders.find_map(|leader| Some((leader, leader.description.as_ref().filter(|d| d.confirmed)?)))
+}
+
+pub(crate) fn old_cluster(recovery: &Recovery) -> Problem {
+    let nodes = recovery.old_nodes.join(", ");
+    Problem::new(
+        Kind::OldCluster,
+        format!(
+            "The old cluster from before the recovery still runs at {nodes}. A cell that reaches no recovered node may write there."
+        ),
+        format!(
+            "Stop redoubt-journal at {nodes}, and move each `--dir` away. Keep those directories, which may hold lost writes. \
+             Start each node on an empty directory, and run `redoubt member add HOST:PORT` for it. \
+             Then restart the proxy and replay of each cell that `redoubt status` does not show."
+        ),
+    )
 }
 
 pub(crate) fn why_no_quorum(facts: &Facts<'_>) -> Problem {
@@ -77,7 +93,7 @@ pub(crate) fn why_no_quorum(facts: &Facts<'_>) -> Problem {
         (
             format!("No leader has a quorum. There is no answer from {failed}."),
             format!(
-                "Start redoubt-journal at {failed}. If most nodes have lost their disks, follow `redoubt recover --help`."
+                "Start redoubt-journal at {failed}. If most nodes have lost their disks, follow `redoubt recover --help`. {RECIPES}"
             ),
         )
     };
@@ -248,7 +264,7 @@ fn member_problem(
         (Follows::Missing, None) => (
             Kind::MemberMissing,
             format!("at {address} does not answer the leader"),
-            format!("Start redoubt-journal at {address}. If its disk is gone, {replace}."),
+            format!("Start redoubt-journal at {address}. If its disk is gone, {replace}. {RECIPES}"),
         ),
     };
     Some(Problem::new(

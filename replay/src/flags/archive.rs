@@ -47,6 +47,11 @@ fn duration(text: &str) -> Result<DurationArg, String> {
 }
 
 impl ArchiveFlags {
+    /// Whether the replay reads an archive instead of the nodes.
+    pub(crate) fn is_source(&self) -> bool {
+        self.from_archive.is_some()
+    }
+
     /// Returns the environment for reading the journal. With `--from-archive`, it also changes the endpoints in `config` to refer to the
     /// archive. The archive then acts as a single journal node, which is reachable only through the returned environment.
     pub(crate) async fn source(&self, config: &mut Config, env: Env) -> Result<Env, ArchiveError> {

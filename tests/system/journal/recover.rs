@@ -3,6 +3,7 @@
 //! cluster.
 
 mod lost_writes;
+mod old_cluster;
 
 use crate::journal::membership::{Nodes, SOON, Writer, assert_holds, client_of};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason};

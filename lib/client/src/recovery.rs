@@ -1,0 +1,267 @@
+//! Tells a recovered cluster from the old one, when the lost nodes have returned (H26).
+//!
+//! Both clusters may then have a quorum, so a quorum can't decide between them. But a recovered cluster's id marks the replid that was
+//! last at the recovery, and every node tells its id and its lineage without a quorum.
+
+use crate::client::{Client, ClientConfig};
+use crate::convert;
+use crate::status::Survey;
+use crate::types::Description;
+use futures_util::future::join_all;
+use redoubt_env::Env;
+use redoubt_proto::v1::{self, describe_response::Outcome};
+use redoubt_types::{ClusterId, JournalName, Lineage};
+use std::fmt;
+use std::time::Duration;
+
+/// How long a silent node delays a look at all nodes.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// A host starts its node and its cell together, so a new program looks more often while an answer is missing.
+const EARLY_LOOK_EVERY: Duration = Duration::from_millis(200);
+const EARLY_FOR: Duration = Duration::from_secs(30);
+
+/// Whether the cluster `new` was recovered from the cluster `old`, directly or through other recoveries. Each comes with its lineage.
+/// The result is `false` in both directions if two recoveries happened under the same replid, or if the clusters can't be compared.
+pub fn was_recovered_from(new: (ClusterId, &Lineage), old: (ClusterId, &Lineage)) -> bool {
+    let step_of = |cluster, lineage: &Lineage| {
+        let replid = lineage.recovered_in(cluster)?;
+        lineage.steps().position(|step| step.replid == replid)
+    };
+    // A node that has just started may not have applied the step that its own id marks.
+    let is_recovered = |cluster| step_of(cluster, new.1).or(step_of(cluster, old.1)).is_some();
+    if new.1.steps().next() != old.1.steps().next() {
+        return false;
+    }
+    match (step_of(new.0, old.1), step_of(old.0, old.1)) {
+        (Some(new_step), Some(old_step)) => new_step > old_step,
+        // All other clusters of the same origin come from the one that was never recovered.
+        _ => is_recovered(new.0) && !is_recovered(old.0),
+    }
+}
+
+/// A recovered cluster, beside which nodes from before the recovery run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Recovery {
+    /// The recovered cluster.
+    pub cluster: ClusterId,
+    /// The endpoints of the nodes that run a cluster from before the recovery.
+    pub old_nodes: Vec<String>,
+}
+
+impl Recovery {
+    /// Finds the recovery in the answers of a survey. Returns `None` unless exactly one cluster is the newest.
+    pub fn in_survey(survey: &Survey) -> Option<Recovery> {
+        let answers = survey.responses.iter().filter_map(|(endpoint, status)| {
+            let found = status.as_ref().ok()?.description.as_ref()?;
+            Some((endpoint.as_str(), (found.cluster, &found.lineage)))
+        });
+        Recovery::among(&Vec::from_iter(answers))
+    }
+
+    fn among(nodes: &[(&str, (ClusterId, &Lineage))]) -> Option<Recovery> {
+        // The nodes of one cluster may know different parts of its lineage, so one node's proof counts for its whole cluster.
+        let mut pairs = Vec::new();
+        for (_, new) in nodes {
+            let older = nodes
+                .iter()
+                .filter(|(_, old)| old.0 != new.0 && was_recovered_from(*new, *old));
+            pairs.extend(older.map(|(_, old)| (new.0, old.0)));
+        }
+        let is_old = |cluster: &ClusterId| pairs.iter().any(|(_, old)| old == cluster);
+        let mut newest = pairs.iter().map(|(new, _)| *new).filter(|new| !is_old(new));
+        let cluster = newest.next()?;
+        let old_nodes = nodes.iter().filter(|(_, (cluster, _))| is_old(cluster));
+        let old_nodes = old_nodes.map(|(endpoint, _)| (*endpoint).to_owned()).collect();
+        newest
+            .all(|other| other == cluster)
+            .then_some(Recovery { cluster, old_nodes })
+    }
+
+    fn in_answers(answers: &[(&str, Description)]) -> Option<Recovery> {
+        let nodes = answers
+            .iter()
+            .map(|(at, found)| (*at, (found.cluster, &found.lineage)));
+        Recovery::among(&Vec::from_iter(nodes))
+    }
+}
+
+impl fmt::Display for Recovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (cluster, nodes) = (self.cluster, self.old_nodes.join(", "));
+        write!(
+            f,
+            "the journal was recovered as cluster {cluster}, but the old cluster still runs at {nodes}"
+        )
+    }
+}
+
+impl Client {
+    /// Asks all endpoints whether `journal` was recovered while its old cluster still runs. A silent node delays this by a second.
+    pub async fn find_recovery(&self, journal: &JournalName) -> Option<Recovery> {
+        Recovery::in_answers(&self.describe_all(journal).await)
+    }
+
+    /// Returns a new client that lacks the old nodes of `recovery`, and is not bound to a cluster yet.
+    pub fn without_old_nodes(&self, recovery: &Recovery) -> Client {
+        let nodes = &self.inner.nodes;
+        let endpoints = (0..nodes.len()).map(|node| nodes.endpoint(node).to_owned());
+        let config = ClientConfig {
+            endpoints: endpoints.filter(|at| !recovery.old_nodes.contains(at)).collect(),
+            journal: self.inner.name.clone(),
+            cluster: None,
+        };
+        Client::with_user_agent(self.inner.env.clone(), config, nodes.user_agent)
+    }
+
+    /// Returns each endpoint that describes `journal`, whatever its cluster. This does not bind the client.
+    async fn describe_all(&self, journal: &JournalName) -> Vec<(&str, Description)> {
+        let nodes = &self.inner.nodes;
+        let ask = |node| async move {
+            let request = v1::DescribeRequest {
+                cluster_id: String::new(),
+                journal: journal.as_str().to_owned(),
+                confirm: false,
+            };
+            let mut service = nodes.journal(node).ok()?;
+            let response = nodes.call(ANSWER_DEADLINE, service.describe(request)).await;
+            match response.ok()?.outcome? {
+                Outcome::Description(found) => {
+                    Some((nodes.endpoint(node), convert::description(&found).ok()?))
+                }
+                Outcome::Refused(_) => None,
+            }
+        };
+        join_all((0..nodes.len()).map(ask))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}
+
+/// Keeps a program that has no `cluster` setting out of the old cluster.
+#[derive(Debug)]
+pub struct RecoveryWatch {
+    client: Client,
+    cluster: Option<ClusterId>,
+}
+
+impl RecoveryWatch {
+    /// Looks at all endpoints once. A silent node delays this by a second.
+    pub async fn begin(env: &Env, endpoints: &[String], journal: &JournalName) -> RecoveryWatch {
+        let config = ClientConfig {
+            endpoints: endpoints.to_vec(),
+            journal: journal.clone(),
+            cluster: None,
+        };
+        let client = Client::new(env.clone(), config);
+        let answers = client.describe_all(journal).await;
+        let recovery = Recovery::in_answers(&answers);
+        if let Some(recovery) = &recovery {
+            tracing::warn!(
+                "{recovery}: this program uses the recovered cluster, and `redoubt health` has the remedy"
+            );
+        }
+        // The old nodes may return later.
+        let alone = answers.first().map(|(_, found)| found).filter(|first| {
+            first.lineage.recovered_in(first.cluster).is_some()
+                && answers.iter().all(|(_, found)| found.cluster == first.cluster)
+        });
+        let cluster = recovery.map(|it| it.cluster).or(alone.map(|it| it.cluster));
+        RecoveryWatch { client, cluster }
+    }
+
+    /// Returns the recovered cluster that the program must use, if there is one.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.cluster
+    }
+
+    /// Waits until the endpoints show a recovery whose cluster is not [`RecoveryWatch::cluster`]. The program may be bound to the old
+    /// cluster then, so it must start again.
+    pub async fn wait_for_successor(&self) -> Recovery {
+        let env = &self.client.inner.env;
+        let (began, mut lacks_answer) = (env.now(), true);
+        loop {
+            let is_early = lacks_answer && env.now().since(began) < EARLY_FOR;
+            env.sleep(if is_early { EARLY_LOOK_EVERY } else { LOOK_EVERY })
+                .await;
+            let answers = self.client.describe_all(self.client.journal()).await;
+            lacks_answer = answers.len() < self.client.nodes();
+            if let Some(recovery) =
+                Recovery::in_answers(&answers).filter(|it| Some(it.cluster) != self.cluster)
+            {
+                return recovery;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use redoubt_types::{Epoch, LineageStep, Offset, ReplId};
+
+    fn lineage(replids: &[u8]) -> Lineage {
+        let step = |n: &u8| LineageStep {
+            replid: ReplId::from_random([*n; 20]),
+            from: Offset::ZERO,
+            epoch: Epoch::new((*n).into()),
+        };
+        Lineage::from_steps(&Vec::from_iter(replids.iter().map(step))).unwrap()
+    }
+
+    /// Returns the id of a cluster that was recovered under the replid `mark`. No lineage has the replid 99.
+    fn id(random: u8, mark: u8) -> ClusterId {
+        ClusterId::new([random; 16]).recovered_from(&lineage(&[mark]))
+    }
+
+    #[test]
+    fn h26_the_later_recovery_is_the_successor() {
+        for (new_mark, new, old_mark, old, expected, case) in [
+            (2, &[1, 2, 5][..], 99, &[1, 2, 3][..], true, "both went on"),
+            (2, &[1, 2], 99, &[1], true, "only the survivor had the last step"),
+            (2, &[1], 99, &[1, 2], true, "the recovered node has just started"),
+            (3, &[1, 2, 3], 2, &[1, 2, 3, 4], true, "two recoveries in a row"),
+            (3, &[1, 2], 2, &[1, 2, 3], true, "the second has just started"),
+            (
+                2,
+                &[1, 2, 3],
+                2,
+                &[1, 2],
+                false,
+                "two recoveries under one replid",
+            ),
+            (
+                3,
+                &[1, 2, 3],
+                2,
+                &[1, 2, 4],
+                false,
+                "two survivors of one cluster",
+            ),
+            (2, &[1, 2], 99, &[7, 2], false, "another origin"),
+            (99, &[1, 2], 99, &[1], false, "no recovery"),
+        ] {
+            let (new, old) = ((id(1, new_mark), &lineage(new)), (id(2, old_mark), &lineage(old)));
+            assert_eq!(was_recovered_from(new, old), expected, "{case}");
+            assert!(!was_recovered_from(old, new), "{case}");
+        }
+    }
+
+    #[test]
+    fn h26_only_a_single_newest_cluster_is_chosen() {
+        let (shared, other) = (&lineage(&[1, 2, 3]), &lineage(&[7]));
+        let (original, foreign) = (("o", (id(1, 99), shared)), ("f", (id(2, 99), other)));
+        let (first, second) = (("a", (id(3, 2), shared)), ("b", (id(4, 3), shared)));
+        let found = Recovery::among(&[original, first, foreign, second]).unwrap();
+        assert_eq!(found.cluster, id(4, 3));
+        assert_eq!(found.old_nodes, ["o", "a"]);
+        assert_eq!(
+            Recovery::among(&[original, first, ("t", (id(5, 2), shared))]),
+            None
+        );
+        assert_eq!(Recovery::among(&[first, first, foreign]), None);
+    }
+}

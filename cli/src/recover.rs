@@ -215,7 +215,10 @@ fn print_next_steps(name: &str, cluster: ClusterId, address: &str) {
         "   Don't restart a redis-server: it may hold the lost writes. Its replay or proxy then saves it in its --aside-dir, and logs the \
          file's name.",
         "3. Once a cell serves, look for such a file. Under systemd: journalctl --unit 'redoubt-*' | grep 'restore --saved'",
-        &format!("   Bring its writes back: redoubt restore --saved FILE {}", crate::setup::target_flags(&JournalName::default())),
+        &format!(
+            "   Bring its writes back: redoubt restore --saved FILE {}",
+            crate::setup::target_flags(&JournalName::default())
+        ),
         "4. Add new nodes: redoubt member add HOST:PORT",
     ];
     steps.into_iter().for_each(output::line);

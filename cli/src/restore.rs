@@ -33,7 +33,9 @@ pub(crate) async fn run(env: &Env, args: Restore) -> Result<(), Failure> {
     }
     if args.source.archive.is_none() && args.to.to_time.is_some_and(|time| time > env.wall()) {
         let now = timestamp::format(env.wall());
-        output::note(&format!("warning: --to-time is in the future, so it selects the newest state. It is now {now}"));
+        output::note(&format!(
+            "warning: --to-time is in the future, so it selects the newest state. It is now {now}"
+        ));
     }
     let file = args.rdb.clone().unwrap_or_default();
     let server = match args.into.clone() {

@@ -32,8 +32,13 @@ pub(crate) fn target_flags(journal: &JournalName) -> String {
     if !journal.is_default() || !is_installed(&plan::drop_in(plan::Unit::Server.name())) {
         return "--into redis://HOST:PORT".to_owned();
     }
-    let password = is_installed(plan::PASSWORD).then(|| format!(" --password-file {}", changes::installed_path(plan::PASSWORD)));
-    format!("--into redis://127.0.0.1:{}{}", plan::PLAIN.clients, password.unwrap_or_default())
+    let password = is_installed(plan::PASSWORD)
+        .then(|| format!(" --password-file {}", changes::installed_path(plan::PASSWORD)));
+    format!(
+        "--into redis://127.0.0.1:{}{}",
+        plan::PLAIN.clients,
+        password.unwrap_or_default()
+    )
 }
 
 /// Writes a deployment's directory, or installs one host's folder.

@@ -35,8 +35,15 @@ pub(super) async fn choose(
         all.retain(|found| !choice.chosen.contains(found));
         choice = choose::among(&all, wish);
     }
-    if choice.follows_another && matches!(wish, Wish::Latest(_)) && !was_filled(env, store, &choice.chosen).await? {
-        return Err(refusal(&choice, "began empty, and no restore has filled it", remedy));
+    if choice.follows_another
+        && matches!(wish, Wish::Latest(_))
+        && !was_filled(env, store, &choice.chosen).await?
+    {
+        return Err(refusal(
+            &choice,
+            "began empty, and no restore has filled it",
+            remedy,
+        ));
     }
     if !choice.chosen.is_empty() && !choice.ignored.is_empty() {
         output::note(&format!(
@@ -54,7 +61,9 @@ async fn open(env: &Env, store: &Archive, last: &Span) -> Result<Client, Failure
         journal: last.journal.clone(),
         cluster: Some(last.cluster),
     };
-    archive::client_in(env, store, journal).await.map_err(archive::to_failure)
+    archive::client_in(env, store, journal)
+        .await
+        .map_err(archive::to_failure)
 }
 
 /// Whether a deployment got data from elsewhere: by a recovery, as its first base, or by a restore early in its stream. A deployment that
@@ -72,7 +81,11 @@ async fn was_filled(env: &Env, store: &Archive, archives: &[Overview]) -> Result
             match event {
                 TailEvent::End => break,
                 TailEvent::Entry(entry) if entry.start.get() > EARLY_BYTES => break,
-                TailEvent::Entry(entry) if entry.bytes.windows(MARKER_KEY.len()).any(|it| it == MARKER_KEY) => return Ok(true),
+                TailEvent::Entry(entry)
+                    if entry.bytes.windows(MARKER_KEY.len()).any(|it| it == MARKER_KEY) =>
+                {
+                    return Ok(true);
+                }
                 _ => {}
             }
         }

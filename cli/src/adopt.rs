@@ -62,7 +62,12 @@ async fn notice_sentinels(env: &Env, upstream: &Upstream) -> Result<Option<Senti
     if !server::is_master(&info) {
         return Ok(None);
     }
-    let found = Sentinels::find(env, upstream).await.unwrap_or_default();
+    let found = Sentinels::find(env, upstream).await.unwrap_or_else(|error| {
+        output::note(&format!(
+            "warning: can't tell whether Sentinels manage this server: {error}. If they do, follow docs/guides/sentinel.md"
+        ));
+        None
+    });
     if let Some(sentinels) = &found {
         let replicas = server::replicas(&info).join(", ");
         output::note(&format!(

@@ -45,15 +45,20 @@ async fn run(mut arguments: Arguments, service: Service) -> Result<(), Box<dyn s
     let env =
         env.map_err(|error| format!("can't set up TLS for connections to the journal nodes: {error}"))?;
     let (config, mut watch) = (&mut arguments.config, None);
+    let mut stop_signal = Box::pin(wait_for_stop_signal());
     if config.cluster.is_none() {
-        let begun = RecoveryWatch::begin(&env, &config.endpoints, &config.journal).await;
+        let begun = tokio::select! {
+            biased;
+            () = &mut stop_signal => return Ok(()),
+            begun = RecoveryWatch::begin(&env, &config.endpoints, &config.journal) => begun,
+        };
         config.cluster = watch.insert(begun).cluster();
     }
     let (fail, mut failure) = oneshot::channel();
     let stop = async move {
         tokio::select! {
             biased;
-            () = wait_for_stop_signal() => {}
+            () = stop_signal => {}
             Some(recovery) = async { Some(watch.as_ref()?.wait_for_successor().await) } => {
                 tracing::warn!("{recovery}: the proxy shuts down");
                 let _ = fail.send("the proxy has stopped: start it again, and it joins the recovered cluster");

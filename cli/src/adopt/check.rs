@@ -13,7 +13,7 @@ use redoubt_resp::info::parse_server;
 use redoubt_types::{Offset, RunId};
 use std::io;
 
-/// What the journal has to do with the old server.
+/// The journal's relation to the old server.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Stage {
     NoDataset,

@@ -110,7 +110,7 @@ fn judge(master: &Value, heard: usize) -> Failover {
     let text = |name: &str| master.field(name).and_then(Value::as_str);
     let number = |name: &str| text(name)?.parse::<usize>().ok();
     let (Some(quorum), Some(others)) = (number("quorum"), number("num-other-sentinels")) else {
-        return Failover::Unknown("a Sentinel has not told its quorum".to_owned());
+        return Failover::Unknown("a Sentinel's reply lacks its quorum".to_owned());
     };
     let is_failing_over = text("flags").is_some_and(|flags| flags.contains("failover_in_progress"));
     if is_failing_over || quorum <= heard.max(others + 1) {

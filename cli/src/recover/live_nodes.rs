@@ -85,7 +85,14 @@ pub(super) async fn refuse_if_member_answers(
 
 async fn probe(env: &Env, envs: &[Env], id: NodeId, address: &str, at: &str) -> Found {
     let conn = match env.timeout(CONNECT_TIMEOUT, env.net().connect(address)).await {
-        Err(_) => return Found::Lost,
+        // With TLS, `connect` includes the handshake, which a frozen process leaves unanswered.
+        Err(_) => match env
+            .timeout(CONNECT_TIMEOUT, Env::real().net().connect(address))
+            .await
+        {
+            Ok(Ok(conn)) => conn,
+            _ => return Found::Lost,
+        },
         Ok(Err(e)) if means_no_listener(e.kind()) => return Found::Lost,
         Ok(Err(e)) => return Found::Unknown(format!("can't check that node {at} is down: {e}")),
         Ok(Ok(conn)) => conn,

@@ -122,7 +122,7 @@ pub(super) async fn refuse_incomplete(
         .map_err(failure)?
     {
         None => Ok(()),
-        Some(why) => Err(refusal(choice, &why, remedy)),
+        Some(why) => Err(refusal(choice, why, remedy)),
     }
 }
 

@@ -155,7 +155,9 @@ async fn join(
         let level = watch.until_as_well_as(before, started).await?;
         return Ok(format!("The new files are in use, and the verdict is {level}."));
     }
-    if let Some((old, first)) = choices.adopt.as_ref().zip(choices.hosts.first()) {
+    if let Some((old, first)) = choices.adopt.as_ref().zip(choices.hosts.first())
+        && !watch.has_been_served().await
+    {
         let command = steps::adopt_command(choices, old);
         return Ok(format!(
             "The cells wait for the old master's data. Run this on {first}:\n    {command}"

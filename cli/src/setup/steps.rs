@@ -41,6 +41,11 @@ pub(super) fn after_writing(
     }
     let steps = match last {
         None => first_steps(dir, choices),
+        Some(last) if !last.hosts.iter().any(|host| choices.hosts.contains(host)) => {
+            text += "No host stays, so these hosts form a new, EMPTY cluster. To fill it from the archive, see docs/run/disasters.md. To \
+                     move a running cluster, run this command again with its hosts, and then replace one host at a time.\n";
+            first_steps(dir, choices)
+        }
         Some(last) => later_steps(dir, last, choices, changed),
     };
     let numbered = steps

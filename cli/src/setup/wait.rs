@@ -17,6 +17,7 @@ use redoubt_types::{BootTime, ClusterId, JournalName, Unavailable};
 use redoubt_verdict::{Facts, Kind, Level, archived_end};
 use std::time::Duration;
 
+const TAKEOVER_MAX: Duration = Duration::from_secs(4);
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// Watches the deployment from one host.
@@ -103,11 +104,23 @@ impl<'a> Watch<'a> {
         leader(&self.responses().await)?.identity.cluster
     }
 
-    /// Returns the present level of the verdict.
+    /// Whether a cell has ever served the journal.
+    pub(super) async fn has_been_served(&self) -> bool {
+        let journal = self.nodes.describe(connect::REQUEST_TIMEOUT).await;
+        journal.is_ok_and(|journal| journal.writer.session.is_some())
+    }
+
+    /// Returns the best level of the verdict within a few seconds. One look could fall into an election or a takeover.
     pub(super) async fn level(&self) -> Level {
         // The first request also waits for the look-ups of the hosts' names.
         self.responses().await;
-        self.survey().await.level
+        let until = self.env.now().plus(TAKEOVER_MAX);
+        let mut best = self.survey().await.level;
+        while best != Level::Well && self.env.now() < until {
+            self.env.sleep(POLL_EVERY).await;
+            best = best.min(self.survey().await.level);
+        }
+        best
     }
 
     /// Waits until the deployment has no problem, and its archive has an object. Returns the verdict's level.

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// How long a silent node delays a look at all nodes.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
+/// This outlasts a dead first name server.
+const LOOK_UP_DEADLINE: Duration = Duration::from_secs(6);
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// A host starts its node and its cell together, so a new program looks more often while an answer is missing.
 const EARLY_LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -100,7 +102,7 @@ impl fmt::Display for Recovery {
 impl Client {
     /// Asks all endpoints whether `journal` was recovered while its old cluster still runs. A silent node delays this by a second.
     pub async fn find_recovery(&self, journal: &JournalName) -> Option<Recovery> {
-        Recovery::in_answers(&self.describe_all(journal).await)
+        Recovery::in_answers(&self.first_descriptions(journal).await)
     }
 
     /// Returns a new client that lacks the old nodes of `recovery`, and is not bound to a cluster yet.
@@ -113,6 +115,20 @@ impl Client {
             cluster: None,
         };
         Client::with_user_agent(self.inner.env.clone(), config, nodes.user_agent)
+    }
+
+    /// Works like [`Client::describe_all`], but outlasts slow look-ups of all nodes' names. They would delay any other request too.
+    async fn first_descriptions(&self, journal: &JournalName) -> Vec<(&str, Description)> {
+        let (answers, env) = (self.describe_all(journal).await, &self.inner.env);
+        if answers.is_empty()
+            && env
+                .timeout(LOOK_UP_DEADLINE, env.net().finish_look_ups())
+                .await
+                .unwrap_or(false)
+        {
+            return self.describe_all(journal).await;
+        }
+        answers
     }
 
     /// Returns each endpoint that describes `journal`, whatever its cluster. This does not bind the client.
@@ -157,7 +173,7 @@ impl RecoveryWatch {
             cluster: None,
         };
         let client = Client::new(env.clone(), config);
-        let answers = client.describe_all(journal).await;
+        let answers = client.first_descriptions(journal).await;
         let recovery = Recovery::in_answers(&answers);
         if let Some(recovery) = &recovery {
             tracing::warn!(

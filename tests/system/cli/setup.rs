@@ -198,6 +198,12 @@ fn hosts_are_replaced_added_and_removed_with_the_printed_commands() {
     );
     assert_ne!(desk.read("prod/c/tls/node/cert.pem"), revoked);
     assert_contains(&desk.setup("prod a b c"), &["member remove d", "member remove e"]);
+
+    let printed = desk.setup("prod x y z");
+    assert!(
+        printed.contains("EMPTY cluster") && !printed.contains("member re"),
+        "{printed}"
+    );
 }
 
 #[test]

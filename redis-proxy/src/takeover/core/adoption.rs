@@ -13,7 +13,7 @@ use std::time::Duration;
 /// How often a waiting cell asks the journal. The adopted server has no standby for up to this long after its proxy has begun to serve.
 const DESCRIBE_EVERY: Duration = Duration::from_millis(500);
 
-/// What the cell has last learned about the adoption that it awaits.
+/// The last known state of the adoption that the cell awaits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AwaitedAdoption {
     /// The cell reads the journal's state before it asks for an epoch.

@@ -8,7 +8,7 @@ use redoubt_types::WallTime;
 /// The bytes at the end of a `DUMP`: the RDB version and a checksum.
 const FOOTER_BYTES: usize = 10;
 
-/// What happens to a key or function library. If several masters differ about a library, the greatest verdict counts.
+/// The effect of a restore on a key or function library. If several masters differ about a library, the greatest verdict counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     Expired,

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
 use redoubt_journal::recover::Survivor;
-use redoubt_types::NodeId;
+use redoubt_types::{ClusterId, NodeId};
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -37,14 +37,19 @@ pub(super) async fn refuse_if_member_answers(
     env: &Env,
     copies: &[&Survivor],
 ) -> Result<Vec<String>, Failure> {
-    let mut members: Vec<(NodeId, &str, String)> = Vec::new();
-    for (id, peer, _) in copies.iter().flat_map(|copy| &copy.members) {
+    let mut members: Vec<((NodeId, ClusterId), &str, String)> = Vec::new();
+    let listed = copies.iter().flat_map(|copy| {
+        copy.members
+            .iter()
+            .map(|(id, peer, _)| ((*id, copy.cluster), peer))
+    });
+    for (id, peer) in listed {
         if members
             .iter()
             .all(|(_, address, _)| *address != peer.address.as_str())
         {
             members.push((
-                *id,
+                id,
                 peer.address.as_str(),
                 format!("{} at {}", peer.name, peer.address),
             ));
@@ -83,7 +88,13 @@ pub(super) async fn refuse_if_member_answers(
     Ok(unknown)
 }
 
-async fn probe(env: &Env, envs: &[Env], id: NodeId, address: &str, at: &str) -> Found {
+async fn probe(
+    env: &Env,
+    envs: &[Env],
+    (id, cluster): (NodeId, ClusterId),
+    address: &str,
+    at: &str,
+) -> Found {
     let conn = match env.timeout(CONNECT_TIMEOUT, env.net().connect(address)).await {
         // With TLS, `connect` includes the handshake, which a frozen process leaves unanswered.
         Err(_) => match env
@@ -102,6 +113,11 @@ async fn probe(env: &Env, envs: &[Env], id: NodeId, address: &str, at: &str) -> 
     for env in envs {
         let node = crate::connect::plain_client(env, &[address.to_owned()]);
         match node.identify(address).await {
+            Ok(found) if found.node == id && found.cluster.is_some_and(|other| other != cluster) => {
+                return Found::Unknown(format!(
+                    "node {at} has been recovered already, and runs another cluster"
+                ));
+            }
             Ok(found) if found.node == id => return Found::Member,
             other => is_other_node |= other.is_ok(),
         }

@@ -27,7 +27,7 @@ pub(crate) fn old_cluster(recovery: &Recovery) -> Problem {
         format!(
             "Stop redoubt-journal at {nodes}, and move each `--dir` away. Keep those directories, which may hold lost writes. \
              Start each node on an empty directory, and run `redoubt member add HOST:PORT` for it. \
-             Then restart the proxy and replay of each cell that `redoubt status` does not show."
+             Then restart the proxy and replay of each cell that `redoubt status` does not show. {RECIPES}"
         ),
     )
 }

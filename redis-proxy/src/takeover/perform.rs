@@ -251,7 +251,7 @@ impl Performer {
                 bytes,
                 "the former master has writes that the journal lacks, so its dataset is saved at this path before it \
                  becomes a replica. Clients got no reply to those writes, unless a recovery from lost nodes dropped them. If data is \
-                 missing, run `redoubt restore --saved {} --into redis://PROXY:PORT`. Then delete the file",
+                 missing, run `redoubt restore --saved {} --into …` as docs/run/disasters.md shows. Then delete the file",
                 std::path::absolute(&path).as_ref().unwrap_or(&path).display()
             ),
             Err(NotSaved {

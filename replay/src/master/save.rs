@@ -234,7 +234,7 @@ impl Download<'_> {
                 tracing::warn!(
                     address,
                     "the replica's dataset is saved. To bring back the lost writes, run `redoubt restore --saved {path} --into \
-                     redis://PROXY:PORT`, and then delete the file"
+                     …` as docs/run/disasters.md shows, and then delete the file"
                 );
             }
             Err(failure) => {

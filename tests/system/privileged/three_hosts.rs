@@ -79,6 +79,13 @@ async fn lost_hosts_that_return_after_a_recovery_lose_no_write() {
 
 #[tokio::test]
 #[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn the_archive_and_a_returned_host_have_the_writes_that_the_survivor_missed() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
+    recipes::the_survivor_was_down_first(&mut deployment).await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
 async fn the_data_outlives_the_administrators_folder() {
     let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
     recipes::the_folder_is_lost(&mut deployment).await;

@@ -6,11 +6,11 @@
 //! ```
 //!
 //! If the lineage has the file's replid, the fork is where that replid ends. Otherwise the file is from a master that the recovered node
-//! never heard of, or from another cluster. Only the user knows which, and so must name the fork. The first master
+//! never heard of, or from another cluster. The journal does not record the offset of a recovery, so the user must name the fork. The first master
 //! after a recovery begins a new replid, so only the start of a replid can be the fork. A later offset would be dangerous: the writes
 //! between the real fork and that offset would look like changes that the saved server has undone.
 
-use redoubt_types::{ClusterId, Lineage, Offset, ReplId};
+use redoubt_types::{Lineage, Offset, ReplId};
 use std::collections::BTreeSet;
 
 /// The most offsets that a message offers.
@@ -21,7 +21,7 @@ const OFFERS_MAX: usize = 5;
 /// # Errors
 /// When there is no fork, or it is unknown. The text continues a sentence that begins with the file's name.
 pub(super) fn find(
-    (lineage, cluster, tail): (&Lineage, ClusterId, Offset),
+    (lineage, tail): (&Lineage, Offset),
     (replid, at): (ReplId, Offset),
     named: Option<Offset>,
 ) -> Result<Offset, String> {
@@ -35,23 +35,12 @@ pub(super) fn find(
         (Some(end), _) => end,
         (None, Some(named)) if starts.contains(&named) => named,
         (None, _) => {
-            let recovered = lineage
-                .recovered_in(cluster)
-                .and_then(|replid| lineage.end_of(&replid, tail));
-            let flag = match recovered {
-                Some(end) => format!("--to-offset {end}, where the recovered log ended"),
-                None => {
-                    let offers = starts.range(..at).rev().take(OFFERS_MAX);
-                    format!(
-                        "--to-offset with the offset at which `redoubt recover` said that the log ends. It must be an offset at which a \
-                         master began: [{}], newest first",
-                        Vec::from_iter(offers.map(Offset::to_string)).join(", ")
-                    )
-                }
-            };
+            let offers = starts.range(..at).rev().take(OFFERS_MAX);
+            let offers = Vec::from_iter(offers.map(Offset::to_string)).join(", ");
             return Err(format!(
                 "has the replication id {replid}, which the journal has never had, so it may be from another cluster or journal. If it is \
-                 this journal's server from before a recovery, add {flag}"
+                 this journal's server from before a recovery, pass --to-offset with the offset at which `redoubt recover` said that the \
+                 log ends. It must be an offset at which a master began: [{offers}], newest first"
             ));
         }
     };
@@ -73,18 +62,15 @@ mod tests {
         ReplId::from_random([number; 20])
     }
 
-    fn lineage(steps: u8) -> Lineage {
+    /// Replid 1 ends at offset 100, replid 2 at 200, and replid 3 at the tail, 300.
+    fn fork(replid: u8, at: u64, named: Option<u64>) -> Result<u64, String> {
         let step = |number: u8| LineageStep {
             replid: id(number),
             from: Offset::new(u64::from(number - 1) * 100),
             epoch: Epoch::new(u64::from(number)),
         };
-        Lineage::from_steps(&Vec::from_iter((1..=steps).map(step))).unwrap()
-    }
-
-    /// Replid 1 ends at offset 100, replid 2 at 200, and replid 3 at the tail, 300.
-    fn fork(replid: u8, at: u64, named: Option<u64>) -> Result<u64, String> {
-        let journal = (&lineage(3), ClusterId::new([0; 16]), Offset::new(300));
+        let lineage = Lineage::from_steps(&[step(1), step(2), step(3)]).unwrap();
+        let journal = (&lineage, Offset::new(300));
         find(journal, (id(replid), Offset::new(at)), named.map(Offset::new)).map(Offset::get)
     }
 
@@ -97,17 +83,6 @@ mod tests {
         for (replid, at) in [(1, 100), (2, 50), (3, 300)] {
             assert!(fork(replid, at, None).unwrap_err().contains("no lost write"));
         }
-    }
-
-    #[test]
-    fn a_recovered_journal_names_the_offset_for_an_unknown_replid() {
-        let cluster = ClusterId::new([0; 16]).recovered_from(&lineage(2));
-        let refusal = find(
-            (&lineage(3), cluster, Offset::new(300)),
-            (id(9), Offset::new(250)),
-            None,
-        );
-        assert!(refusal.unwrap_err().contains("add --to-offset 200,"));
     }
 
     #[test]

@@ -121,7 +121,7 @@ impl LiveRestore {
         let described = journal.describe(REBUILD_CONFIRM_DEADLINE).await;
         let described = described.map_err(MomentError::from)?;
         let (lineage, tail) = (&described.lineage, described.position.tail);
-        let fork = fork::find((lineage, described.cluster, tail), (replid, at), named);
+        let fork = fork::find((lineage, tail), (replid, at), named);
         let fork = fork.map_err(|why| self.router.unfit(format!("{} {why}", path.display())))?;
         Ok((fork, lineage.end_of(&replid, tail).is_some()))
     }

@@ -10,8 +10,9 @@ const FLUSH: &str = "The data was flushed";
 const ONE_HOST: &str = "One host is lost";
 const TWO_HOSTS: &str = "Two hosts are lost";
 const RETURN: &str = "A lost host returns";
+const MISSING: &str = "Writes are still missing";
 const ALL_HOSTS: &str = "All hosts are lost";
-pub(super) const HEADINGS: [&str; 6] = [KEY, FLUSH, ONE_HOST, TWO_HOSTS, RETURN, ALL_HOSTS];
+pub(super) const HEADINGS: [&str; 7] = [KEY, FLUSH, ONE_HOST, TWO_HOSTS, RETURN, MISSING, ALL_HOSTS];
 
 pub(super) fn page() -> Page {
     Page::read("../run/disasters.md")
@@ -135,6 +136,64 @@ pub(super) async fn two_lost_hosts_return(deployment: &mut Deployment) {
 
     site.run_block_on(&set_aside, &returning);
     site.run_block(&add);
+    deployment.assert_whole().await;
+}
+
+/// The survivor served, and was off while the others went on. The archive has most of their writes, and their journals have all.
+pub(super) async fn the_survivor_was_down_first(deployment: &mut Deployment) {
+    let [recover, _find, _restore, _plan, _install, add] = page().take(TWO_HOSTS);
+    let ([set_aside], [from_archive, from_journal]) = (page().take(RETURN), page().take(MISSING));
+    let others = ["b.example", "c.example"];
+    deployment.hand_over_to("a.example").await;
+    deployment.site.kill(&["a.example"]);
+    deployment.wait_for_writes(&others).await;
+    let archived = deployment.writer.acknowledged(deployment.site.admin());
+    deployment.wait_until_archived().await;
+    deployment
+        .site
+        .host("b.example")
+        .run("systemctl stop redoubt-replay");
+    deployment
+        .site
+        .host("c.example")
+        .run("systemctl stop redoubt-replay");
+    deployment.wait_for_writes(&others).await;
+    deployment.site.kill(&others);
+
+    deployment.site.power_on(&["a.example"]);
+    let printed = deployment.site.run_block(&recover);
+    let word_after = |text: &str| {
+        printed
+            .split_once(text)
+            .unwrap()
+            .1
+            .split([',', '\n'])
+            .next()
+            .unwrap()
+    };
+    let (cluster, offset) = (word_after("), cluster "), word_after("ends at offset "));
+    deployment.wait_for_writes(&["a.example"]).await;
+    let lost = |deployment: &Deployment| deployment.writer.lost(deployment.site.admin(), "a.example");
+    assert!(lost(deployment).iter().any(|key| archived.contains(key)));
+    let from_archive = from_archive
+        .replace_example("OLD-ID", cluster)
+        .replace_example("OFFSET", offset);
+    println!("{}", deployment.site.run_block(&from_archive));
+    let left = lost(deployment);
+    assert!(
+        !left.is_empty() && left.iter().all(|key| !archived.contains(key)),
+        "{left:?}"
+    );
+
+    deployment.site.power_on(&others);
+    deployment.site.run_block_on(&set_aside, &others);
+    deployment.site.run_block(&add);
+    println!(
+        "{}",
+        deployment
+            .site
+            .run_block(&from_journal.replace_example("OFFSET", offset))
+    );
     deployment.assert_whole().await;
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The interval at which the leader is asked for the next step.
 const STEP_INTERVAL: Duration = Duration::from_millis(300);
 
-const USE_ADMIN: &str = "use the administrator's certificate. After `redoubt setup DIR`, that is `--config DIR/admin/redoubt.toml` on the \
+pub(crate) const USE_ADMIN: &str = "use the administrator's certificate. After `redoubt setup DIR`, that is `--config DIR/admin/redoubt.toml` on the \
                          administrator's machine";
 
 /// Runs the subcommand.

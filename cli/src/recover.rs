@@ -13,6 +13,7 @@ use crate::verify::{progress_bar, set_progress};
 use live_nodes::refuse_if_member_answers;
 use named::NamedJournal;
 use redoubt_env::Env;
+use redoubt_env::net::{host_of, is_loopback};
 use redoubt_journal::recover::{Survivor, SurvivorError, furthest};
 use redoubt_journal::storage::{OpenError, Salvage};
 use redoubt_types::{ClusterId, JournalName};
@@ -200,14 +201,23 @@ async fn force_new_cluster(
             survivor.name
         ));
     } else if args.output == Output::Table {
+        // No other host can reach such a node, so it serves only to read a copy.
+        let is_local = |address: &str| is_loopback(host_of(address));
+        if is_local(address) && survivor.address().is_some_and(|old| !is_local(old)) {
+            output::line(&format!(
+                "To read this journal, start a node on it at {address}, and run `redoubt export` there."
+            ));
+            return Ok(());
+        }
         print_losses(view, survivor);
-        print_next_steps(&survivor.name, new_cluster, address);
+        print_next_steps(survivor, new_cluster, address);
     }
     Ok(())
 }
 
-fn print_next_steps(name: &str, cluster: ClusterId, address: &str) {
-    let steps: [&str; 7] = [
+fn print_next_steps(survivor: &Survivor, cluster: ClusterId, address: &str) {
+    let name = &survivor.name;
+    let steps: [&str; 8] = [
         &format!("{name} is now the only node of cluster {cluster}. Next:"),
         &format!("1. Start it as usual, at {address}. Under systemd: systemctl start redoubt-journal"),
         "2. Restart every replay and proxy, with the new id if they have the setting `cluster`. Under systemd: systemctl restart \
@@ -219,7 +229,12 @@ fn print_next_steps(name: &str, cluster: ClusterId, address: &str) {
             "   Bring its writes back: redoubt restore --saved FILE {}",
             crate::setup::target_flags(&JournalName::default())
         ),
-        "4. Add new nodes: redoubt member add HOST:PORT",
+        &format!(
+            "4. If this node was down before the others, their archive has more writes and settings. docs/run/disasters.md brings them back: \
+             OLD-ID is {}, and OFFSET is {}",
+            survivor.cluster, survivor.position.tail
+        ),
+        "5. Add new nodes: redoubt member add HOST:PORT",
     ];
     steps.into_iter().for_each(output::line);
 }

@@ -3,9 +3,10 @@
 use crate::args::{Journal, SettingKind, SettingsCommand, Source};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
+use crate::member::USE_ADMIN;
 use crate::output::{self, Output};
 use crate::small_files;
-use redoubt_client::{Client, WriterError, printable, settings_from_file, settings_to_file};
+use redoubt_client::{Client, Reason, WriterError, printable, settings_from_file, settings_to_file};
 use redoubt_env::Env;
 use redoubt_types::{Setting, SettingName, Settings};
 use serde_json::json;
@@ -101,6 +102,11 @@ async fn change(env: &Env, journal: Journal, mut edit: impl FnMut(&mut Settings)
 
 fn failure(error: WriterError) -> Failure {
     match error {
+        WriterError::Refused {
+            reason: Reason::Forbidden,
+            message,
+            ..
+        } => Failure::failed(format!("{message}: {USE_ADMIN}")),
         WriterError::Refused { message, .. } => Failure::failed(message),
         error => Failure::unavailable(error.to_string()),
     }

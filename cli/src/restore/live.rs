@@ -4,6 +4,7 @@ use super::choose::{Own, Wish};
 use super::scratch::{config, failure, moment_failure};
 use super::{dataset, notes, source};
 use crate::args::{DatasetSource, Journal, Restore};
+use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
 use redoubt_client::Client;
@@ -113,7 +114,9 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
         output::line(&format!(
             "{verb} the settings (users: {users}, parameters: {parameters})"
         ));
-    } else if args.merge.only_key.is_empty() {
+    } else if args.merge.only_key.is_empty()
+        && !(args.source.archive.is_none() && serves(&mut live, &journals).await)
+    {
         let remedy = "if the target lacks them, run the command with --with-settings. Once it holds keys, add --keep, which \
                       restores only missing users";
         notes::note_left_out_settings(&journals, remedy).await;
@@ -128,6 +131,18 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
         }
     }
     Ok(outcome)
+}
+
+/// Whether the target is known to serve `journals` itself, and so has their users and parameters.
+async fn serves(live: &mut LiveRestore, journals: &[Client]) -> bool {
+    let replids = live.replids().await.unwrap_or_default();
+    for journal in journals {
+        let described = journal.describe(REQUEST_TIMEOUT).await;
+        if !described.is_ok_and(|it| replids.contains(&it.lineage.last().replid)) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Reads the files that the flags name, and tries the target.

@@ -63,6 +63,17 @@ fn is_sample(config: &str) -> bool {
     effective_lines(config).all(|line| line.starts_with('[') || line.starts_with("cluster-"))
 }
 
+/// The applications' password changes by `ACL SETUSER`, and the journal's copy of that user then overrides this line of the server's file.
+fn is_app_user(line: &str) -> bool {
+    line.starts_with(&format!("user \"{APP_USER}\" "))
+}
+
+/// Whether a running host needs the `new` text of a file.
+pub(super) fn is_outdated(old: &str, new: &str) -> bool {
+    let matters = |line: &&str| !is_app_user(line);
+    old.lines().filter(matters).ne(new.lines().filter(matters))
+}
+
 fn effective_lines(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.lines().map(str::trim);
     lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -87,9 +98,7 @@ pub(super) fn settings(unit: Unit, files: &Texts) -> Vec<&str> {
         Unit::Server => ("", &[], SERVER_CONFIG),
     };
     let mut found = Vec::from_iter(lines(&drop_in(unit.name())));
-    // The applications' password changes by `ACL SETUSER`, and the journal's copy of that user then overrides the file.
-    let app_user = format!("user \"{APP_USER}\" ");
-    found.extend(lines(other_file).filter(|line| !line.starts_with(&app_user)));
+    found.extend(lines(other_file).filter(|line| !is_app_user(line)));
     // The shared keys come before the first table. The server does not read this file.
     let mut applies = unit != Unit::Server;
     for line in lines(CONFIG) {

@@ -3,6 +3,7 @@
 //!
 //! Only the first run makes the authority and the passwords. A later run fails if one is missing, because the hosts would refuse a new one.
 
+use super::changes::is_outdated;
 use super::choices::Choices;
 use super::folder::{BOOTSTRAP, CERTIFICATES, MANIFEST, Manifest};
 use super::host::Host;
@@ -80,10 +81,10 @@ pub(super) fn write(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure>
                 own.extend(sign(env, &authority, folder, role, Some(host))?);
             }
         }
-        if own
-            .iter()
-            .any(|(name, text)| dir.read(&format!("{host}/{name}")).as_ref() != Some(text))
-        {
+        if own.iter().any(|(name, text)| {
+            dir.read(&format!("{host}/{name}"))
+                .is_none_or(|old| is_outdated(&old, text))
+        }) {
             changed.push(host.clone());
         }
         let manifest = Manifest {

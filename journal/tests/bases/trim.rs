@@ -3,6 +3,7 @@
 use super::*;
 use crate::cluster;
 use redoubt_journal::base::Retention;
+use redoubt_proto::v1;
 
 /// A retention that keeps no history for restores.
 const NO_RETENTION: Retention = Retention {
@@ -12,9 +13,28 @@ const NO_RETENTION: Retention = Retention {
 /// More than half of an editlog, so that each entry of this size needs its own editlog.
 const LARGE_BYTES: usize = 700 * 1024;
 
+/// Appends an entry as a writer must: a large entry can outlast an election timeout on a busy disk, and then another node leads.
+async fn append_at_leader(trio: &Trio, leader: &mut usize, request: v1::AppendRequest) {
+    let appending = async {
+        loop {
+            let node = &trio.nodes[*leader];
+            if tokio::net::TcpStream::connect(&node.address).await.is_ok() {
+                match outcome(&send(node, vec![request.clone()]).await[0]) {
+                    Ok(_) => return,
+                    Err(v1::Reason::NotReady | v1::Reason::NotLeader) => {}
+                    Err(reason) => panic!("the entry is refused: {reason:?}"),
+                }
+            }
+            *leader = (*leader + 1) % trio.nodes.len();
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, appending).await.expect("a leader");
+}
+
 /// Appends `count` large transactions after `stream`. Returns the leader.
 async fn write_large(trio: &mut Trio, stream: &mut Vec<u8>, count: usize) -> usize {
-    let (leader, grant) = trio.acquire(7).await;
+    let (mut leader, grant) = trio.acquire(7).await;
     for _ in 0..count {
         let value = vec![b'x'; LARGE_BYTES];
         let mut payload = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${LARGE_BYTES}\r\n").into_bytes();
@@ -22,8 +42,7 @@ async fn write_large(trio: &mut Trio, stream: &mut Vec<u8>, count: usize) -> usi
         payload.extend_from_slice(b"\r\n");
         let chain = Chain::EMPTY.extend(stream);
         let request = append(grant.epoch, REPLID, stream.len() as u64, chain, &payload);
-        let responses = send(&trio.nodes[leader], vec![request]).await;
-        assert!(responses.iter().all(|a| outcome(a).is_ok()), "{responses:?}");
+        append_at_leader(trio, &mut leader, request).await;
         stream.extend_from_slice(&payload);
     }
     leader
@@ -151,7 +170,7 @@ async fn nodes_trim_below_a_base_and_keep_the_rest_across_restarts() {
 #[tokio::test]
 async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() {
     let mut trio = Trio::start_with(NO_RETENTION).await;
-    let (leader, grant) = trio.acquire(7).await;
+    let (mut leader, grant) = trio.acquire(7).await;
     let value = "x".repeat(3 * LARGE_BYTES);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()).into_bytes();
     // The first and last fragments of a transaction are small, and fit into the current editlog file. Only the large fragments between them
@@ -165,8 +184,7 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
         stream.extend_from_slice(fragment);
     }
     for request in requests {
-        let responses = send(&trio.nodes[leader], vec![request]).await;
-        assert!(responses.iter().all(|a| outcome(a).is_ok()), "{responses:?}");
+        append_at_leader(&trio, &mut leader, request).await;
     }
     let (client, bytes) = (client(&trio), rdb(1));
     let base = base_at_end(&stream[..3 * set.len()], 3, &bytes);

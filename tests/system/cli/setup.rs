@@ -152,6 +152,8 @@ fn a_later_run_keeps_the_choices_the_authority_and_the_passwords() {
     let certificates = Vec::from_iter(first.keys().filter(is_certificate).cloned());
     assert_eq!(desk.changed_since(&first), certificates);
 
+    desk.write("prod/clients/password", "rotated\n");
+    assert_contains(&desk.setup("prod"), &["No setting has changed"]);
     desk.assert_refused("prod --password-file password", "another password");
     desk.assert_refused("prod --no-password", "can't remove it");
     desk.assert_refused("prod --adopt old:6379", "choose another directory");

@@ -171,7 +171,7 @@ pub(super) async fn the_survivor_was_down_first(deployment: &mut Deployment) {
             .next()
             .unwrap()
     };
-    let (cluster, offset) = (word_after("), cluster "), word_after("ends at offset "));
+    let (cluster, offset) = (word_after("OLD-ID is "), word_after("OFFSET is "));
     deployment.wait_for_writes(&["a.example"]).await;
     let lost = |deployment: &Deployment| deployment.writer.lost(deployment.site.admin(), "a.example");
     assert!(lost(deployment).iter().any(|key| archived.contains(key)));

@@ -179,7 +179,7 @@ impl LiveRestore {
                 });
             }
             self.merge_batch(&batch).await?;
-            progress(format!("{} changed keys are left", changes.written.len()));
+            progress(format!("{} keys remain to be compared", changes.written.len()));
             // Let the caller cancel.
             tokio::task::yield_now().await;
         }

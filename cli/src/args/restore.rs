@@ -13,6 +13,10 @@ use std::path::PathBuf;
 
 /// The flags of `redoubt restore`.
 #[derive(Debug, clap::Args)]
+#[command(
+    override_usage = "redoubt restore [OPTIONS] <--to-offset <OFFSET>|--to-txid <TXID>|--to-time <TIME>|--latest>\n       \
+                            redoubt restore [OPTIONS] --saved <FILE> --into <URL>"
+)]
 #[command(group(
     ArgGroup::new("what").required(true).multiple(true).args(["to_offset", "to_txid", "to_time", "latest", "saved"])
 ))]

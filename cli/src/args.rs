@@ -20,7 +20,7 @@ mod ui;
 pub(crate) use adopt::*;
 pub(crate) use archive::*;
 pub(crate) use certs::Certs;
-pub(crate) use common::{Endpoints, Journal, Running, Scratch, Source};
+pub(crate) use common::{Journal, Running, Scratch, Source};
 pub(crate) use dev::{DevCommand, Up};
 pub(crate) use health::Health;
 pub(crate) use journal::{Deletion, JournalCommand, Limits};

@@ -5,6 +5,7 @@
 
 use super::server::{self, REPLY_TIMEOUT, join_address, value_of};
 use crate::args::Running;
+use crate::quote::shell_word;
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_proxy::upstream::Upstream;
@@ -50,18 +51,6 @@ pub(super) enum Failover {
 pub(super) fn sentinel_id(name: &str) -> Option<&str> {
     let (id, kind) = name.strip_prefix("sentinel-")?.split_once('-')?;
     (id.len() == ID_CHARS && matches!(kind, "cmd" | "pubsub")).then_some(id)
-}
-
-/// Quotes a word for a shell, if it needs that.
-fn quoted(word: &str) -> String {
-    match !word.is_empty()
-        && word
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
-    {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }
 
 impl Hello {
@@ -187,8 +176,13 @@ impl Sentinels {
             format!("\n    redis-cli -h {host} -p {port} sentinel set {name} quorum {UNREACHABLE_QUORUM}")
         };
         let known = self.announced.values();
-        let known =
-            known.map(|hello| command(&quoted(&hello.host), &hello.port, &quoted(&hello.master_name)));
+        let known = known.map(|hello| {
+            command(
+                &shell_word(&hello.host),
+                &hello.port,
+                &shell_word(&hello.master_name),
+            )
+        });
         let others =
             (!self.has_heard_all()).then(|| command("SENTINEL-HOST", "SENTINEL-PORT", "MASTER-NAME"));
         BTreeSet::from_iter(known).into_iter().chain(others).collect()

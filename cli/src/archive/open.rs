@@ -8,7 +8,7 @@ use redoubt_archive::{Archive, ArchiveError, ENDPOINT, Overview, serve};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::files::{Mode, read_small};
-use redoubt_types::ClusterId;
+use redoubt_types::{ClusterId, JournalName};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Once;
@@ -89,7 +89,7 @@ pub(crate) fn read_variables(env: &Env, file: &Path) -> Result<Vec<(String, Stri
 /// Returns a client that reads the journal from the archive at `url`.
 pub(crate) async fn client(env: &Env, url: &str, journal: Journal) -> Result<Client, Failure> {
     let (archive, cluster) = (at(env, url)?, journal.cluster);
-    match client_in(env, &archive, journal).await {
+    match client_in(env, &archive, cluster, journal.journal).await {
         Ok(client) => Ok(client),
         Err(error) => Err(with_choices(&archive, cluster, error).await),
     }
@@ -99,11 +99,19 @@ pub(crate) async fn client(env: &Env, url: &str, journal: Journal) -> Result<Cli
 pub(crate) async fn client_in(
     env: &Env,
     archive: &Archive,
-    journal: Journal,
+    cluster: Option<ClusterId>,
+    journal: JournalName,
 ) -> Result<Client, ArchiveError> {
-    let served = serve(env, archive.find(journal.cluster, &journal.journal).await?).await?;
+    let served = serve(env, archive.find(cluster, &journal).await?).await?;
     let endpoints = vec![ENDPOINT.to_owned()].into();
-    Ok(crate::connect::client(&served, Journal { endpoints, ..journal }))
+    Ok(crate::connect::client(
+        &served,
+        Journal {
+            endpoints,
+            journal,
+            cluster,
+        },
+    ))
 }
 
 /// Returns a client that reads from the nodes or from an archive.

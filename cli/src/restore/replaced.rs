@@ -3,7 +3,6 @@
 use super::choose::{self, Choice, Wish};
 use super::scratch::failure;
 use crate::archive::{self, describe_all};
-use crate::args::{Endpoints, Journal};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
@@ -56,12 +55,7 @@ pub(super) async fn choose(
 }
 
 async fn open(env: &Env, store: &Archive, last: &Span) -> Result<Client, Failure> {
-    let journal = Journal {
-        endpoints: Endpoints::default(),
-        journal: last.journal.clone(),
-        cluster: Some(last.cluster),
-    };
-    archive::client_in(env, store, journal)
+    archive::client_in(env, store, Some(last.cluster), last.journal.clone())
         .await
         .map_err(archive::to_failure)
 }

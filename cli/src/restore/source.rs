@@ -3,7 +3,7 @@
 use super::choose::{Choice, Wish};
 use super::scratch::moment_failure;
 use super::{notes, replaced};
-use crate::args::{Endpoints, Journal, Source};
+use crate::args::Source;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::{archive, output};
@@ -124,12 +124,7 @@ pub(super) async fn open_archived(
             contents.last.end.at
         ));
     }
-    let journal = Journal {
-        endpoints: Endpoints::default(),
-        journal: journal.clone(),
-        cluster: Some(cluster),
-    };
-    let client = archive::client_in(env, store, journal).await;
+    let client = archive::client_in(env, store, Some(cluster), journal.clone()).await;
     Ok((client.map_err(archive::to_failure)?, contents.last))
 }
 

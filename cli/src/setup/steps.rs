@@ -4,12 +4,13 @@ use super::choices::Choices;
 use super::folder::{BOOTSTRAP, CERTIFICATES};
 use super::host::{Host, listed};
 use super::plan::{CA, CONFIG, ETC, NODE_PORT, PAGE_PORT, PASSWORD, PEER_PORT, PLAIN, TLS, TOKEN};
+use crate::quote::shell_word;
 use std::path::Path;
 
 /// Returns the command that makes `new` a member, in place of `old` if that is given.
 pub(super) fn member_command(admin_config: &str, old: Option<&str>, new: &Host) -> String {
     let change = old.map_or("add".to_owned(), |old| format!("replace {}", shell_word(old)));
-    let (config, address) = (shell_word(admin_config), shell_word(&new.at(NODE_PORT)));
+    let (config, address) = (shell_word(admin_config), shell_word(new.at(NODE_PORT)));
     format!("redoubt --config {config} member {change} {address}")
 }
 
@@ -53,10 +54,6 @@ pub(super) fn after_writing(
         .zip(1..)
         .map(|(step, number): (&String, u32)| format!("\n{number}. {step}\n"));
     (text + &String::from_iter(numbered)).trim_end().to_owned()
-}
-
-fn shell_word(word: &str) -> String {
-    crate::quote::shell_word(word)
 }
 
 fn step(sentence: &str, commands: impl IntoIterator<Item = String>) -> String {
@@ -155,7 +152,7 @@ fn removal_step(dir: &str, host: &Host) -> String {
     let flags = folders.map(|folder| {
         format!(
             " --revoke {}",
-            shell_word(&format!("{dir}/{host}/{folder}/cert.pem"))
+            shell_word(format!("{dir}/{host}/{folder}/cert.pem"))
         )
     });
     let sentence = format!(
@@ -164,7 +161,7 @@ fn removal_step(dir: &str, host: &Host) -> String {
     );
     let revoke = format!(
         "redoubt certs {}{}",
-        shell_word(&format!("{dir}/admin")),
+        shell_word(format!("{dir}/admin")),
         String::from_iter(flags)
     );
     step(&sentence, [revoke, format!("redoubt setup {}", shell_word(dir))])

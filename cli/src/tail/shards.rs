@@ -1,7 +1,7 @@
 //! Lists and opens the shards of a dataset, on the nodes or in an archive.
 
 use crate::archive;
-use crate::args::{Endpoints, Journal, Source};
+use crate::args::{Journal, Source};
 use crate::connect::{self, REQUEST_TIMEOUT};
 use crate::failure::Failure;
 use redoubt_archive::{Archive, ArchiveError};
@@ -66,12 +66,7 @@ impl Shards {
             Place::Nodes(nodes) => return Ok(Some(nodes.of_journal(&journal))),
             Place::Archive(archive) => archive,
         };
-        let journal = Journal {
-            endpoints: Endpoints::default(),
-            journal,
-            cluster: Some(cluster),
-        };
-        match archive::client_in(&self.env, archive, journal).await {
+        match archive::client_in(&self.env, archive, Some(cluster), journal).await {
             Ok(client) => Ok(Some(client)),
             Err(ArchiveError::Nothing(_)) => Ok(None),
             Err(error) => Err(archive::to_failure(error)),

@@ -48,6 +48,7 @@ pub(super) struct Host {
     pub(super) env: Env,
     pub(super) config: NodeConfig,
     pub(super) placement: Placement,
+    pub(super) compacts_by_cost: bool,
     /// The storage options of named journals.
     pub(super) named_storage: Options,
     pub(super) default: Arc<CopyHandle>,
@@ -78,6 +79,7 @@ impl Host {
         config: NodeConfig,
         named_storage: Options,
         placement: Placement,
+        compacts_by_cost: bool,
     ) -> Arc<Host> {
         Arc::new(Host {
             peers: Peers::new(env.clone()),
@@ -95,6 +97,7 @@ impl Host {
             config,
             named_storage,
             placement,
+            compacts_by_cost,
         })
     }
 

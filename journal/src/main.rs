@@ -100,12 +100,14 @@ struct Args {
     /// Write a checkpoint after this many bytes of log, if that comes first.
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(CheckpointEvery::default().bytes))]
     checkpoint_every_bytes: u64,
-    /// Compact once this many bytes have been written since the last base. Also accepted as --fold-at-bytes.
-    #[arg(long, alias = "fold-at-bytes", value_parser = bytes(value_parser!(u64)), default_value = size_shown(CompactionThresholds::default().bytes))]
-    compact_at_bytes: u64,
-    /// Compact once this many editlogs follow the last base, if that comes first. Also accepted as --fold-at-editlogs.
-    #[arg(long, alias = "fold-at-editlogs", default_value_t = CompactionThresholds::default().editlogs)]
-    compact_at_editlogs: u64,
+    /// Compact once this many bytes have been written since the last base. Also accepted as --fold-at-bytes. [default: once the stream
+    /// costs about as much to replay as the base costs to load]
+    #[arg(long, alias = "fold-at-bytes", value_parser = bytes(value_parser!(u64)))]
+    compact_at_bytes: Option<u64>,
+    /// Compact once this many editlogs follow the last base, if that comes first. Also accepted as --fold-at-editlogs. [default: 1024
+    /// with --compact-at-bytes, and otherwise no limit]
+    #[arg(long, alias = "fold-at-editlogs")]
+    compact_at_editlogs: Option<u64>,
     /// How far back a restore can go, in seconds or with a unit. Older bases and their editlogs are kept this long.
     #[arg(long, value_parser = seconds(value_parser!(u64)), default_value = duration_shown(Retention::default().age))]
     retain_seconds: u64,
@@ -215,8 +217,11 @@ async fn run(
             bytes: args.checkpoint_every_bytes.max(1),
         },
         fold_after: CompactionThresholds {
-            bytes: args.compact_at_bytes,
-            editlogs: args.compact_at_editlogs,
+            bytes: args.compact_at_bytes.unwrap_or(u64::MAX),
+            editlogs: args.compact_at_editlogs.unwrap_or(match args.compact_at_bytes {
+                Some(_) => CompactionThresholds::default().editlogs,
+                None => u64::MAX,
+            }),
         },
         retention: Retention {
             age: Duration::from_secs(args.retain_seconds),
@@ -228,6 +233,7 @@ async fn run(
         limits,
     };
     let mut arguments = NodeArguments::new(config);
+    arguments.compacts_by_cost = args.compact_at_bytes.is_none();
     arguments.listen = Some(args.listen);
     arguments.named_editlog_bytes = args.named_editlog_bytes;
     arguments.placement.zone = args.zone;

@@ -65,6 +65,8 @@ pub struct NodeArguments {
     pub placement: Placement,
     /// The address to listen on, if that is not the address in `config` at which others reach the node.
     pub listen: Option<String>,
+    /// Whether a compaction is due when the stream costs more to replay than the base costs to load. The thresholds in `config` apply too.
+    pub compacts_by_cost: bool,
 }
 
 impl NodeArguments {
@@ -75,6 +77,7 @@ impl NodeArguments {
             named_editlog_bytes: None,
             placement: Placement::default(),
             listen: None,
+            compacts_by_cost: false,
         }
     }
 
@@ -118,6 +121,7 @@ async fn run_until(
         config,
         placement,
         listen,
+        compacts_by_cost,
         ..
     } = arguments;
     let listen = listen.unwrap_or_else(|| config.address.clone());
@@ -130,7 +134,7 @@ async fn run_until(
                  its nodes. Set --cluster-ca, --cluster-cert and --cluster-key"
         );
     }
-    let host = Host::new(env.clone(), config.clone(), named, placement);
+    let host = Host::new(env.clone(), config.clone(), named, placement, compacts_by_cost);
     let _metrics = match &config.metrics {
         None => None,
         Some(place) => Some(serve_metrics(&host, place.clone()).await?),
@@ -142,6 +146,7 @@ async fn run_until(
         config,
         named: None,
         disk_needs: host.disk_needs.clone(),
+        compacts_by_cost,
     };
     let stop = async {
         stop.await;

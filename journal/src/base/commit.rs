@@ -1,24 +1,15 @@
-//! Checks a base (an RDB snapshot of the dataset) against this node's log, and commits it as the journal's base. A node *vouches* for a
+//! Checks a base (an RDB snapshot of the dataset) against this node's log. A node *vouches* for a
 //! base if it holds the RDB and its log confirms the base's manifest.
 
-use crate::admission::{AdmissionOutcome, Adopt, Command, NewBase, Seek};
-use crate::base::{BaseStore, CompactionSchedule, Offer};
-use crate::raft::config::{NodeConfig, ProposeError};
-use crate::raft::consensus::Consensus;
+use crate::admission::{Adopt, Command, NewBase, Seek};
+use crate::base::BaseStore;
 use crate::raft::index_pages::Pages;
-use crate::raft::proposal::Proposer;
 use crate::raft::state_machine::StateMachine;
-use crate::raft::types::has_joint_majority;
-use crate::space::budget::DiskSpace;
 use crate::storage::{ReadError, Storage};
-use futures_util::future::join_all;
-use openraft::async_runtime::WatchReceiver;
-use redoubt_env::blocking::lock;
-use redoubt_env::{Env, planted};
+use redoubt_env::planted;
 use redoubt_resp::stream::StreamScanner;
 use redoubt_types::{Base, Chain, Db, Offset};
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// The reason why this node can't vouch for a base.
 #[derive(Debug, thiserror::Error)]
@@ -205,120 +196,5 @@ impl BaseChecker {
             }
         }
         checked
-    }
-}
-
-/// The leader's part in compaction: it chooses the replay that makes the next base, and commits that base.
-pub(crate) struct Compaction {
-    pub(crate) env: Env,
-    pub(crate) config: Arc<NodeConfig>,
-    pub(crate) consensus: Arc<Consensus>,
-    pub(crate) checker: Arc<BaseChecker>,
-    pub(crate) proposer: Arc<Proposer>,
-    pub(crate) space: Arc<DiskSpace>,
-    pub(crate) storage: Storage,
-    pub(crate) schedule: Mutex<CompactionSchedule>,
-}
-
-impl Compaction {
-    /// The leader's schedule of compactions.
-    pub(crate) fn schedule(&self) -> MutexGuard<'_, CompactionSchedule> {
-        let (term, base_at) = {
-            let state = self.consensus.state();
-            (state.applied_term(), state.admission.base().map(Base::at))
-        };
-        let mut schedule = lock(&self.schedule);
-        schedule.observe(term, base_at);
-        schedule
-    }
-
-    /// Makes a base the journal's base, if a majority of the voters vouch for it.
-    ///
-    /// The leader asks the voters before it proposes the entry. After the entry is applied, a node that holds the base may trim its log. A
-    /// lagging node can then no longer get the trimmed entries, and must fetch the base instead. The check ensures that a majority of the
-    /// voters can supply the base. The test `h19_…` fails without this check.
-    ///
-    /// # Errors
-    /// `Ok(Err(_))` says why the base is not vouched for. `Err(_)` has the same meaning as in [`Proposer::propose_if`].
-    pub(crate) async fn commit_base(
-        &self,
-        command: BaseCommand,
-    ) -> Result<Result<AdmissionOutcome, String>, ProposeError> {
-        let (base, adopts) = match &command {
-            BaseCommand::New(new) => (&new.base, false),
-            BaseCommand::Adopt(adopt) => (&adopt.base, true),
-        };
-        let raft = self.consensus.raft()?;
-        let voters = || -> Vec<BTreeSet<u64>> {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.membership_config.membership().get_joint_config().clone()
-        };
-        let (configs, peers) = (voters(), self.consensus.members());
-        let me = self.consensus.identity().node;
-        let others = peers.iter().filter(|(id, _)| *id != me);
-        let requests = others.map(|(id, peer)| async move {
-            let vouched = self
-                .consensus
-                .ask_peer_to_verify_base(*id, &peer.address, base, adopts);
-            (id.get(), vouched.await)
-        });
-        let mut responses: Vec<(u64, Result<(), String>)> = join_all(requests).await;
-        let own_result = match adopts {
-            true => self.checker.vouch_for_first(base),
-            false => self.checker.vouch_for(base).await,
-        };
-        responses.push((me.get(), own_result.map_err(|e| e.to_string())));
-        let vouch = |id: u64| responses.iter().any(|(node_id, a)| *node_id == id && a.is_ok());
-        if !has_joint_majority(&configs, vouch) && !planted::on("h19_base_of_one") {
-            let why: Vec<_> = responses
-                .into_iter()
-                .filter_map(|(id, a)| Some(format!("node {id:016x}: {}", a.err()?)))
-                .collect();
-            let text = format!(
-                "no majority of the nodes holds base {}: {}",
-                base.name,
-                why.join("; ")
-            );
-            return Ok(Err(text));
-        }
-        let if_voters_unchanged = || match voters() == configs {
-            true => Ok(command.into()),
-            false => Err("the cluster's members changed while the base was checked; try again".to_owned()),
-        };
-        self.proposer.propose_if(|_| if_voters_unchanged()).await
-    }
-
-    /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
-    ///
-    /// # Errors
-    /// When this node does not lead.
-    pub(crate) fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
-        self.consensus.leading()?;
-        let (bytes, editlogs) = self.space.since_base();
-        // The log is stored in files called editlogs. The variable `editlogs` is an estimate: the size of the stream after the base,
-        // divided by the size of one file. The estimate leaves out lease renewals, which take space in the files but are not part of the
-        // stream. So also check how many files the storage really has.
-        let would_free_editlogs = editlogs > 0 || self.storage.starts().len() > 2;
-        let due = self.config.fold_after.is_due(bytes, editlogs)
-            || (would_free_editlogs && self.space.should_compact_for_space(bytes));
-        let mut schedule = self.schedule();
-        if bytes == 0 {
-            schedule.cancel_request();
-        }
-        Ok(schedule.hear(offer, due, self.env.now()))
-    }
-
-    /// Requests a compaction now. Returns `false` if there is nothing to compact.
-    ///
-    /// # Errors
-    /// When this node does not lead.
-    pub(crate) fn request_compaction(&self) -> Result<bool, ProposeError> {
-        self.consensus.leading()?;
-        let any = self.space.since_base().0 > 0;
-        if any {
-            self.schedule().want();
-        }
-        Ok(any)
     }
 }

@@ -38,6 +38,14 @@ impl Retention {
         bytes: 0,
     };
 
+    /// Returns the age from which the periods of compactions and of new editlogs follow. An age of zero would leave no time between them.
+    pub(crate) const fn effective_age(&self) -> Duration {
+        match self.age.is_zero() {
+            true => Duration::from_secs(120),
+            false => self.age,
+        }
+    }
+
     /// Decides which part of the journal to keep. The journal runs from `beginning` to `tail`. `bases` lists the bases that the node holds,
     /// oldest first, and ends with the journal's current base.
     ///

@@ -191,6 +191,7 @@ fn copy_config(host: &Host, handle: &CopyHandle, disk: &SharedDisk) -> CopyConfi
             ..host.config.clone()
         },
         disk_needs: host.disk_needs.clone(),
+        compacts_by_cost: host.compacts_by_cost,
         named: Some(NamedJournal {
             name: handle.name.clone(),
             number: handle.number,

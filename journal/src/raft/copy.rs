@@ -22,7 +22,8 @@ use super::state_machine::{JournalState, Progress, StateMachine};
 use super::transport::client::Network;
 use super::types::{EncodedCommand, Peer};
 use crate::admission::{AdmissionOutcome, Command, Genesis, IndexEntry, Refused, Seek};
-use crate::base::commit::{BaseCheckError, BaseChecker, BaseCommand, Compaction, StreamPosition};
+use crate::base::commit::{BaseCheckError, BaseChecker, BaseCommand, StreamPosition};
+use crate::base::compaction::Compaction;
 use crate::base::fetch::BaseFetcher;
 use crate::base::trim::Trimmer;
 use crate::base::{BaseStore, CompactionSchedule, Offer, ReadBaseError};
@@ -84,7 +85,7 @@ pub struct JournalCopy {
     pub(crate) addresses: AddressKeeper,
     space: Arc<DiskSpace>,
     checker: Arc<BaseChecker>,
-    compaction: Compaction,
+    pub(crate) compaction: Compaction,
     fetcher: BaseFetcher,
     trimmer: Trimmer,
     repair: RepairTrigger,

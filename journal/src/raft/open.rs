@@ -26,6 +26,8 @@ pub(crate) struct CopyConfig {
     /// `None` for the journal `default`.
     pub(crate) named: Option<NamedJournal>,
     pub(crate) disk_needs: DiskNeeds,
+    /// Whether a compaction is also due when the stream costs more to replay than the base costs to load.
+    pub(crate) compacts_by_cost: bool,
 }
 
 /// A copy's directory, locked and recovered.
@@ -42,6 +44,7 @@ impl CopyConfig {
             config,
             named: None,
             disk_needs: DiskNeeds::default(),
+            compacts_by_cost: false,
         }
     }
 

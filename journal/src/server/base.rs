@@ -247,7 +247,7 @@ pub(crate) async fn commit(copy: &JournalCopy, r: v1::CommitBaseRequest) -> Resu
 }
 
 /// Handles a replay's offer to compact, and returns whether that replay should compact now.
-pub(crate) fn offer(open: &OpenCopy, r: v1::OfferFoldRequest) -> Result<bool, v1::Refusal> {
+pub(crate) async fn offer(open: &OpenCopy, r: v1::OfferFoldRequest) -> Result<bool, v1::Refusal> {
     let copy = &open.copy;
     check(copy, &r.cluster_id, &r.journal)?;
     let is_short = |text: &str| text.len() <= TEXT_BYTES_MAX;
@@ -286,7 +286,7 @@ pub(crate) fn offer(open: &OpenCopy, r: v1::OfferFoldRequest) -> Result<bool, v1
         folding: compaction_state,
         differing: r.differing,
     };
-    copy.hear_offer(offer).map_err(proposal_refusal)
+    copy.compaction.answer_offer(offer).await.map_err(proposal_refusal)
 }
 
 /// Requests a compaction.

@@ -1,7 +1,8 @@
 //! Builds this node's copy of a journal from the opened data directory, and starts the copy's tasks.
 
 use super::JournalCopy;
-use crate::base::commit::{BaseChecker, Compaction};
+use crate::base::commit::BaseChecker;
+use crate::base::compaction::Compaction;
 use crate::base::fetch::BaseFetcher;
 use crate::base::trim::Trimmer;
 use crate::host::catalog::DEFAULT_NUMBER;
@@ -166,7 +167,9 @@ impl JournalCopy {
                 proposer: proposer.clone(),
                 space: space.clone(),
                 storage: storage.clone(),
+                compacts_by_cost: setup.compacts_by_cost,
                 schedule: Mutex::default(),
+                requests: watch::Sender::default(),
             },
             fetcher: BaseFetcher {
                 env: env.clone(),

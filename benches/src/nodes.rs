@@ -1,11 +1,11 @@
-//! Runs journal nodes as processes, and appends to them.
+//! Runs journal nodes as processes, appends to them, and counts a journal's appends.
 
-use redoubt_client::Client;
+use redoubt_client::{Client, TailEvent};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_tests::{Program, client_config, redoubt};
-use redoubt_types::{Chain, HolderId, JournalName, payload_crc};
+use redoubt_types::{Chain, HolderId, JournalName, Offset, payload_crc};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -15,6 +15,13 @@ use tonic::Streaming;
 /// The longest lease allowed. Every append renews the lease, so no separate renewals disturb the measurement.
 const LEASE: Duration = Duration::from_secs(600);
 const DEADLINE: Duration = Duration::from_secs(60);
+/// The flag of nodes that never compact during a benchmark. A compaction would add to the CPU time of some rounds only.
+pub(crate) const NO_COMPACTIONS: &str = "--compact-at-bytes 1024GiB";
+
+/// Returns [`NO_COMPACTIONS`] as an environment variable.
+pub(crate) fn no_compactions_variable() -> (&'static str, String) {
+    ("REDOUBT_NODE_COMPACT_AT_BYTES", "1024GiB".to_owned())
+}
 
 /// A journal cluster.
 pub(crate) struct Nodes {
@@ -161,6 +168,26 @@ impl Target for Writer {
         match response.and_then(|a| a.outcome) {
             Some(v1::append_response::Outcome::Admitted(_)) => 1,
             other => panic!("an append was answered with {other:?}"),
+        }
+    }
+}
+
+pub(crate) async fn tail(journal: &Client) -> Result<Offset, String> {
+    let described = journal.describe(DEADLINE).await;
+    described.map(|d| d.position.tail).map_err(|e| e.to_string())
+}
+
+/// Reads the journal from `from` to its tail. Returns the number of transactions, and the number of appends that carried them.
+pub(crate) async fn count_appends(journal: &Client, from: Offset) -> Result<(f64, f64), String> {
+    let (mut entries, mut transactions, mut appends) = (journal.tail(from, false), 0.0, 0.0);
+    loop {
+        match entries.next().await.map_err(|e| e.to_string())? {
+            TailEvent::Entry(entry) => {
+                transactions += f64::from(entry.groups);
+                appends += 1.0;
+            }
+            TailEvent::End => return Ok((transactions, appends)),
+            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
         }
     }
 }

@@ -25,6 +25,7 @@ use comfy_table::presets::ASCII_MARKDOWN;
 use goals::Goals;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::num::NonZeroUsize;
+use std::path::Path;
 use std::time::Duration;
 use systems::{GENERATOR, Kind, System};
 
@@ -75,12 +76,16 @@ pub(crate) struct TargetsArgs {
     seconds: Duration,
     #[command(flatten)]
     rows: Rows,
-    /// Leave out the systems that a part's goals do not refer to.
+    /// Leave twemproxy out of the parts `throughput` and `redis-benchmark`.
     #[arg(long)]
     brief: bool,
     /// Also measure the throughput of a proxy that already runs. This OVERWRITES its keys `row:*` and `key:*`. Can be repeated.
     #[arg(long, value_name = "[NAME=]HOST:PORT", value_parser = named_address)]
     proxy: Vec<(String, SocketAddr)>,
+    /// Also measure the throughput of a cluster whose programs are in this directory, such as the last release's. Build them with the same
+    /// profile. Can be repeated.
+    #[arg(long, value_name = "[NAME=]DIR", value_parser = named_build)]
+    other_build: Vec<(String, &'static Path)>,
 }
 
 // The options that select rows. This is no doc comment, because clap would print it as the help of the subcommand.
@@ -177,9 +182,9 @@ pub(crate) async fn run(args: TargetsArgs) -> Result<(), String> {
             Part::Users => users::run(&args, &mut goals).await?,
             Part::Costs => costs::run(&args, &mut goals).await?,
             Part::Throughput => throughput::small(&args, &mut goals).await?,
-            Part::RedisBenchmark => throughput::by_redis_benchmark(&args, &mut goals).await?,
-            Part::Large => throughput::large(&args, &mut goals).await?,
-            Part::Threads => saturation::run(&args, &mut goals).await?,
+            Part::RedisBenchmark => throughput::by_redis_benchmark(&args).await?,
+            Part::Large => throughput::large(&args).await?,
+            Part::Threads => saturation::run(&args).await?,
             Part::OneClient => latency::one_client(&args, &mut goals).await?,
             Part::Clean => latency::clean_reads(&args, &mut goals).await?,
             Part::Steps => steps::run(&args).await?,
@@ -226,4 +231,17 @@ fn named_address(text: &str) -> Result<(String, SocketAddr), String> {
         .min_by_key(SocketAddr::is_ipv6)
         .ok_or("the host has no address")?;
     Ok((name.to_owned(), address))
+}
+
+fn named_build(text: &str) -> Result<(String, &'static Path), String> {
+    let (name, dir) = text.split_once('=').unwrap_or((text, text));
+    let dir = std::path::absolute(dir).map_err(|e| e.to_string())?;
+    for program in ["redoubt", "redoubt-journal", "redoubt-proxy", "redoubt-replay"] {
+        if !dir.join(program).is_file() {
+            return Err(format!("{program} is not in {}", dir.display()));
+        }
+    }
+    // A `Kind` holds this path, and is `Copy`.
+    let dir: &'static Path = Box::leak(dir.into_boxed_path());
+    Ok((name.to_owned(), dir))
 }

@@ -6,8 +6,8 @@ use redoubt_tests::{Cell, NodeSet};
 use std::time::{Duration, Instant};
 
 /// These flags make the editlogs of the journal `default` as small as the editlogs of a named journal. Without the flags, each node would
-/// take 200 MB of disk.
-const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
+/// take 200 MB of disk. The last flag keeps a flooding neighbour's compactions out of the nodes' figures.
+const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB --compact-at-bytes 1024GiB";
 /// The disk space of one journal on three nodes. Each node needs four preallocated editlogs, one more for the load, and metadata.
 const JOURNAL_BYTES: u64 = 3 * (24 << 20);
 /// The rig checks the machine's resources each time it has started this number of node sets or cells.

@@ -39,7 +39,7 @@ pub(super) async fn run(members: u64, goals: &mut Goals) -> Result<(), String> {
     let stock_times = measure(stock.client(), members, migrate).await?;
     drop(stock);
 
-    let dataset = &System::with_shards(2).await.dataset;
+    let dataset = &System::with_shards(2, "").await.dataset;
     let command = format!("shards move data --slots {BATCH} --to data-2 --yes");
     let move_batch = async { print!("{}", succeeded(dataset.admin(&words_of(&command)).await)) };
     let mut target = connect(dataset.cells[1].server_port).await;

@@ -20,7 +20,7 @@ const BATCHES: usize = 32;
 const CLIENTS: u32 = 50;
 
 pub(super) async fn run(args: &ShardsArgs, goals: &mut Goals) -> Result<(), String> {
-    let dataset = &System::with_shards(2).await.dataset;
+    let dataset = &System::with_shards(2, "").await.dataset;
     let (is_done, began) = (Cell::new(false), Instant::now());
     let interval = Duration::from_secs(CLIENTS.into()) / args.rate;
     let load = join_all((0..CLIENTS).map(|number| write(dataset.client(), number, interval, &is_done)));

@@ -4,6 +4,7 @@ use super::goals::Goals;
 use super::lineup::{Lineup, measure};
 use super::{GENERATOR, Kind, Part, System, TargetsArgs, markdown};
 use crate::load::{ClientSet, Load, Run, Timing};
+use crate::nodes::no_compactions_variable;
 use crate::syscalls::Counter;
 use crate::threads::sum;
 use futures_util::future::try_join_all;
@@ -16,7 +17,8 @@ const CPU_US_MAX: f64 = 65.0;
 const PROGRAMS: [&str; 6] = ["journal", "proxy", "master", "replay", GENERATOR, ""];
 
 pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
-    let mut lineup = Lineup::start(args.rounds.get(), &[Kind::Shared], Vec::new()).await;
+    let env = vec![no_compactions_variable()];
+    let mut lineup = Lineup::start(args.rounds.get(), &[Kind::Shared], env).await;
     let mut table = markdown("clients | per SET | nodes | proxy | master | replay | generator | sum");
     for load in args.loads(Part::Costs) {
         let timing = Timing {

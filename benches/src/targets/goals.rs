@@ -1,25 +1,22 @@
-//! Collects the tables that compare figures with their goals.
+//! Collects the table that compares figures with their goals.
 
 use super::markdown;
 use comfy_table::Table;
 
 pub(crate) struct Goals {
-    /// The targets for round trips, logins and the cost of a write.
     pub(crate) main: GoalTable,
-    pub(super) further: GoalTable,
 }
 
 impl Goals {
     pub(crate) fn new() -> Goals {
-        let [main, further] = [(); 2].map(|()| GoalTable(markdown("what | figure | goal | reached")));
-        Goals { main, further }
+        let main = GoalTable(markdown("what | figure | goal | reached"));
+        Goals { main }
     }
 
     pub(crate) fn print(&self) {
-        for (title, GoalTable(table)) in [("Further goals", &self.further), ("Targets", &self.main)] {
-            if !table.is_empty() {
-                println!("{title}:\n\n{table}\n");
-            }
+        let GoalTable(table) = &self.main;
+        if !table.is_empty() {
+            println!("Goals:\n\n{table}\n");
         }
     }
 }
@@ -27,7 +24,7 @@ impl Goals {
 pub(crate) struct GoalTable(Table);
 
 impl GoalTable {
-    pub(super) fn at_least(&mut self, label: &str, figure: f64, goal: f64) {
+    pub(crate) fn at_least(&mut self, label: &str, figure: f64, goal: f64) {
         let reached = figure >= goal;
         self.add(label, &format!("{figure:.2}"), &format!("≥ {goal}"), reached);
     }
@@ -42,7 +39,7 @@ impl GoalTable {
         self.add(label, "not measured", &format!("≤ {goal}"), false);
     }
 
-    pub(super) fn add(&mut self, label: &str, figure: &str, goal: &str, reached: bool) {
+    pub(crate) fn add(&mut self, label: &str, figure: &str, goal: &str, reached: bool) {
         self.0
             .add_row([label, figure, goal, if reached { "yes" } else { "no" }]);
     }

@@ -12,11 +12,6 @@ use redoubt_tests::free_base;
 const SET_MS_MAX: f64 = 0.7;
 /// The goal for a load with 1 % writes: its median GET exceeds that of twemproxy by at most this many ms.
 const GET_EXTRA_MS_MAX: f64 = 0.1;
-/// A further goal for one client: its median SET takes at most this factor times the sum of a bare quorum append and a SET on plain Redis.
-const SET_MULTIPLE_MAX: f64 = 1.3;
-/// The goal for clean GETs: their p99 exceeds the p99 of twemproxy by at most this many µs. A clean GET reads a key that has no uncommitted
-/// write.
-const CLEAN_EXTRA_US_MAX: f64 = 100.0;
 /// The size of one SET of the load generator in the replication stream, without the value.
 pub(super) const SET_OVERHEAD_BYTES: usize = 44;
 
@@ -34,16 +29,13 @@ pub(super) async fn one_client(args: &TargetsArgs, goals: &mut Goals) -> Result<
         let runs = lineup.medians(load, round, |run| ms(&run.sets, 0.5)).await?;
         let append = median(appends, |stats| stats.p50_ms).p50_ms;
         let [plain, redoubt] = [Kind::Stock, Kind::Shared].map(|kind| ms(&runs[&kind].sets, 0.5));
-        let mut table = markdown("bare quorum append | plain SET | their sum | Redoubt's SET");
-        table.add_row([append, plain, append + plain, redoubt].map(|ms| format!("{ms:.3}")));
+        let mut table = markdown("bare quorum append | plain SET | their sum | Redoubt's SET | × the sum");
+        let sum = append + plain;
+        table.add_row([append, plain, sum, redoubt, redoubt / sum].map(|figure| format!("{figure:.3}")));
         println!("One client's median latency, in ms:\n\n{table}\n");
         goals
             .main
             .at_most("one client's median SET, ms", redoubt, SET_MS_MAX);
-        let label = "one client's median SET: × (bare quorum append + plain SET)";
-        goals
-            .further
-            .at_most(label, redoubt / (append + plain), SET_MULTIPLE_MAX);
     }
     Ok(())
 }
@@ -70,15 +62,7 @@ pub(super) async fn clean_reads(args: &TargetsArgs, goals: &mut Goals) -> Result
                 &format!("≤ {GET_EXTRA_MS_MAX}"),
                 reached,
             );
-            continue;
         }
-        let extra_us = (p99(redoubt) - p99(twemproxy)) * 1e3;
-        goals.further.add(
-            &format!("clean GETs, {} clients: p99 beyond twemproxy's, µs", load.clients),
-            &format!("{extra_us:+.0}"),
-            &format!("≤ {CLEAN_EXTRA_US_MAX}"),
-            !redoubt.gets.is_empty() && extra_us <= CLEAN_EXTRA_US_MAX,
-        );
     }
     println!("Latency of GETs (median / p99 in ms):\n\n{table}\n");
     Ok(())

@@ -1,11 +1,15 @@
 //! Runs the systems that one part of the benchmark compares. They take turns round by round, so that a period in which the machine is slow
 //! affects all of them.
+//!
+//! A cluster may compact after its own round has ended. That compaction must not slow another system. So a round waits until no other
+//! system compacts, and is repeated if another system began a compaction meanwhile.
 
 use super::{Kind, System, median};
 use crate::load::{ClientSet, Load, Run, Test, Timing};
+use crate::nodes::tail;
 use futures_util::future::join_all;
-use redoubt_client::Client;
-use redoubt_types::Offset;
+use redoubt_tests::{ensure, eventually};
+use redoubt_types::Base;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ use std::time::Duration;
 const JOURNAL_BYTES_MAX: u64 = 512 << 20;
 /// How long a round waits before it starts, so that the previous system can close its connections.
 const SETTLE: Duration = Duration::from_millis(50);
-const DEADLINE: Duration = Duration::from_secs(60);
+const COMPACTION_MAX: Duration = Duration::from_secs(120);
 
 pub(super) struct Lineup {
     systems: Vec<System>,
@@ -49,18 +53,52 @@ impl Lineup {
         eprintln!("measuring {}", load.name());
         let mut all = BTreeMap::<Kind, Vec<T>>::new();
         for _ in 0..self.rounds {
-            for system in &mut self.systems {
-                if let Some(journal) = system.journal()
+            for index in 0..self.systems.len() {
+                let kind = self.systems[index].kind;
+                if let Some(journal) = self.systems[index].journal()
                     && tail(&journal).await?.get() > JOURNAL_BYTES_MAX
                 {
-                    *system = System::start_in(system.kind, self.env.clone()).await;
+                    self.systems[index] = System::start_in(kind, self.env.clone()).await;
                 }
-                if is_measured(system.kind, load) {
-                    all.entry(system.kind).or_default().push(round(system).await?);
+                if !is_measured(kind, load) {
+                    continue;
                 }
+                let result = loop {
+                    let bases = eventually("the end of a compaction", COMPACTION_MAX, || {
+                        self.other_bases(kind)
+                    })
+                    .await;
+                    let result = round(&mut self.systems[index]).await?;
+                    if self.other_bases(kind).await == Ok(bases) {
+                        break result;
+                    }
+                    eprintln!(
+                        "repeating a round of {}, because another system compacted",
+                        kind.name()
+                    );
+                };
+                all.entry(kind).or_default().push(result);
             }
         }
         Ok(all)
+    }
+
+    /// Returns the base of each system that has a journal, except the system `own`.
+    ///
+    /// # Errors
+    /// When one of these systems is compacting, or has no leader.
+    async fn other_bases(&self, own: Kind) -> Result<Vec<Option<Base>>, String> {
+        let others = self.systems.iter().filter(|system| system.kind != own);
+        let mut bases = Vec::new();
+        for journal in others.filter_map(System::journal) {
+            let mut nodes = journal.status().await.into_iter().flat_map(|(_, status)| status);
+            // Only the leader reports on compaction.
+            let leader = nodes.find_map(|node| node.fold.zip(node.description));
+            let (compaction, description) = leader.ok_or("no node leads")?;
+            ensure(compaction.state != "folding", compaction.message)?;
+            bases.push(description.base);
+        }
+        Ok(bases)
     }
 
     pub(super) fn first(&mut self) -> &mut System {
@@ -98,9 +136,4 @@ pub(super) async fn measure_unchecked(system: &mut System, load: Load, timing: T
     let client_set = ClientSet::connect(target, load.clients).await;
     tokio::time::sleep(SETTLE).await;
     client_set.run(load, target, timing, &system.processes()).await
-}
-
-pub(super) async fn tail(journal: &Client) -> Result<Offset, String> {
-    let described = journal.describe(DEADLINE).await;
-    described.map(|d| d.position.tail).map_err(|e| e.to_string())
 }

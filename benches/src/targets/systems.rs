@@ -7,6 +7,7 @@ use crate::load::{Target, add_user, fill};
 use redoubt_client::Client;
 use redoubt_tests::{DevCluster, Options, Server, ensure, eventually, info_field, stock_server};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 /// Returns how many keys to use for values of `bytes` bytes. The number is small enough that all systems together hold less than 2 GB.
@@ -55,6 +56,9 @@ pub(crate) enum Kind {
     /// A proxy that the user runs at this address.
     #[value(skip)]
     Other(SocketAddr),
+    /// Like `Shared`, with the programs in this directory.
+    #[value(skip)]
+    OtherBuild(&'static Path),
 }
 
 impl Kind {
@@ -71,6 +75,7 @@ impl Kind {
             Kind::Quorum => "redoubt, --reads quorum",
             Kind::Access(_) => "redoubt",
             Kind::Other(_) => "another proxy",
+            Kind::OtherBuild(_) => "another build",
         }
     }
 
@@ -148,7 +153,7 @@ impl System {
                     Handles::Proxied(server, proxy),
                 )
             }
-            Kind::Dedicated | Kind::Shared | Kind::Lease | Kind::Quorum => {
+            Kind::Dedicated | Kind::Shared | Kind::Lease | Kind::Quorum | Kind::OtherBuild(_) => {
                 let arg = match kind {
                     Kind::Dedicated => "--shared-upstream=false",
                     Kind::Lease => "--reads=lease",
@@ -157,6 +162,10 @@ impl System {
                 };
                 let cluster = DevCluster::start(Options {
                     replicas: 0,
+                    programs: match kind {
+                        Kind::OtherBuild(dir) => Some(dir.to_owned()),
+                        _ => None,
+                    },
                     env,
                     args: vec![("proxy", arg.to_owned())],
                     ..Options::default()

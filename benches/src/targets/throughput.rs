@@ -1,56 +1,28 @@
 //! Compares Redoubt's throughput with other systems, and measures its latency and CPU time.
 
 use super::goals::Goals;
-use super::lineup::{Lineup, measure, tail};
+use super::lineup::{Lineup, measure};
 use super::{GENERATOR, Kind, Part, System, TargetsArgs, markdown, table_with_columns};
 use crate::load::{Load, Run, Test, Timing, ms, redis_benchmark};
+use crate::nodes::{count_appends, tail};
 use crate::threads::sum;
 use comfy_table::Table;
-use redoubt_client::TailEvent;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// `redis-benchmark` takes a number of operations, not a time limit. This short round estimates a suitable number.
 const ESTIMATE: Timing = Timing::without_warm_up(Duration::from_millis(250));
-/// The goal for large SETs, as a multiple of twemproxy's throughput.
-const LARGE_GOAL: f64 = 0.7;
-
-/// The goal for SETs from 50 clients, as a multiple of a plain server's throughput.
-const SET_GOAL: f64 = 0.45;
 /// Below this many SETs a second, WAITAOF waits for a timer and not for the disk.
 const STALLED_BELOW: f64 = 50.0;
 
-/// Returns the further goal for small values, as a multiple of a plain server's throughput. The goals for GETs apply only to
-/// `redis-benchmark`.
-fn further_goal(load: Load) -> Option<f64> {
-    let (set, get) = match (load.clients, load.pipeline) {
-        (1, _) => return None,
-        (50, 1) => (None, 1.0),
-        (50, _) => (Some(0.45), 0.65),
-        (_, 1) => (Some(1.0), 1.18),
-        (_, _) => (None, 1.07),
-    };
-    if load.test == Test::Set { set } else { Some(get) }
-}
-
-/// Compares the rates of one load of SETs with their goals.
-fn add_set_goals(goals: &mut Goals, load: Load, multiple: f64, redoubt: f64, waitaof: f64) {
-    let label = format!("{}: × plain Redis", load.name());
-    if (load.clients, load.pipeline) == (50, 1) {
-        goals.main.at_least(&label, multiple, SET_GOAL);
-    } else if let Some(goal) = further_goal(load) {
-        goals.further.at_least(&label, multiple, goal);
-    }
+/// Adds the goal that Redoubt is ahead of WAITAOF under this load.
+fn add_waitaof_goal(goals: &mut Goals, load: Load, redoubt: f64, waitaof: f64) {
     let figure = match waitaof < STALLED_BELOW {
         true => format!("WAITAOF stalls: {waitaof:.0}/s against {redoubt:.0}/s"),
         false => format!("{:.2}", redoubt / waitaof),
     };
-    goals.main.add(
-        &format!("{}: × WAITAOF", load.name()),
-        &figure,
-        "> 1",
-        redoubt > waitaof,
-    );
+    let label = format!("{}: ahead of WAITAOF", load.name());
+    goals.main.add(&label, &figure, "> 1", redoubt > waitaof);
 }
 
 pub(super) async fn small(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
@@ -58,20 +30,16 @@ pub(super) async fn small(args: &TargetsArgs, goals: &mut Goals) -> Result<(), S
     let mut lineup = Lineup::start(args.rounds.get(), &rates.kinds, Vec::new()).await;
     let (mut costs, mut appends) = (costs_table(), appends_table());
     for load in args.loads(Part::Throughput) {
-        let round = async |system: &mut System| count_appends(system, load, args.timing(load)).await;
+        let round = async |system: &mut System| measure_with_appends(system, load, args.timing(load)).await;
         let runs = lineup.medians(load, round, |(run, _)| run.per_second()).await?;
-        let multiple = rates.add(load, &runs, |(run, _)| run.per_second());
+        rates.add(load, &runs, |(run, _)| run.per_second());
         let (run, sets_per_append) = &runs[&Kind::Shared];
         costs.add_row(costs_row(load, run));
         if let Some(sets) = sets_per_append {
             appends.add_row(appends_row(load, run, *sets));
-            add_set_goals(
-                goals,
-                load,
-                multiple,
-                run.per_second(),
-                runs[&Kind::Wait].0.per_second(),
-            );
+        }
+        if let Some((waitaof, _)) = runs.get(&Kind::Wait) {
+            add_waitaof_goal(goals, load, run.per_second(), waitaof.per_second());
         }
     }
     println!("Operations a second (× plain Redis):\n\n{}\n", rates.table);
@@ -82,7 +50,7 @@ pub(super) async fn small(args: &TargetsArgs, goals: &mut Goals) -> Result<(), S
     Ok(())
 }
 
-pub(super) async fn by_redis_benchmark(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
+pub(super) async fn by_redis_benchmark(args: &TargetsArgs) -> Result<(), String> {
     // `redis-benchmark` can't send a WAITAOF after each SET.
     let mut rates = Rates::new(args, Kind::Stock, &[Kind::Twemproxy]);
     let mut lineup = Lineup::start(args.rounds.get(), &rates.kinds, Vec::new()).await;
@@ -100,36 +68,30 @@ pub(super) async fn by_redis_benchmark(args: &TargetsArgs, goals: &mut Goals) ->
             Ok(rate)
         };
         let runs = lineup.medians(load, round, |rate| *rate).await?;
-        let label = format!("{}: × plain Redis, by redis-benchmark", load.name());
-        let multiple = rates.add(load, &runs, |rate| *rate);
-        if let Some(goal) = further_goal(load) {
-            goals.further.at_least(&label, multiple, goal);
-        }
+        rates.add(load, &runs, |rate| *rate);
     }
     let table = rates.table;
     println!("Operations a second by redis-benchmark (× plain Redis):\n\n{table}\n");
     Ok(())
 }
 
-pub(super) async fn large(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
+pub(super) async fn large(args: &TargetsArgs) -> Result<(), String> {
     let mut rates = Rates::new(args, Kind::Twemproxy, &[]);
     let mut lineup = Lineup::start(args.rounds.get(), &rates.kinds, Vec::new()).await;
     let mut costs = costs_table();
     for load in args.loads(Part::Large) {
         let round = async |system: &mut System| measure(system, load, args.timing(load)).await;
         let runs = lineup.medians(load, round, Run::per_second).await?;
-        let multiple = rates.add(load, &runs, Run::per_second);
+        rates.add(load, &runs, Run::per_second);
         costs.add_row(costs_row(load, &runs[&Kind::Shared]));
-        goals
-            .further
-            .at_least(&format!("{}: × twemproxy", load.name()), multiple, LARGE_GOAL);
     }
     println!("Large SETs a second (× twemproxy):\n\n{}\n", rates.table);
     println!("Redoubt's latency and CPU time:\n\n{costs}\n");
     Ok(())
 }
 
-/// A table of throughputs, with a column for each system. The first system is the baseline for the others.
+/// A table of throughputs, with a column for each system. The first system is the baseline for the others. The last columns
+/// compare Redoubt with each other build.
 struct Rates {
     kinds: Vec<Kind>,
     table: Table,
@@ -149,27 +111,35 @@ impl Rates {
                 .map(named),
         );
         columns.extend(args.proxy.iter().map(|(name, at)| (Kind::Other(*at), &**name)));
+        let builds = args.other_build.iter();
+        columns.extend(builds.clone().map(|(name, dir)| (Kind::OtherBuild(dir), &**name)));
         columns.push((Kind::Shared, "Redoubt"));
         let (kinds, names): (_, Vec<_>) = columns.into_iter().unzip();
-        let table = table_with_columns(["load"].into_iter().chain(names));
+        let ratios = Vec::from_iter(builds.map(|(name, _)| format!("Redoubt × {name}")));
+        let header = ["load"].into_iter().chain(names);
+        let table = table_with_columns(header.chain(ratios.iter().map(String::as_str)));
         Rates { kinds, table }
     }
 
-    /// Adds a row. Returns Redoubt's throughput divided by the baseline's.
-    fn add<T>(&mut self, load: Load, runs: &BTreeMap<Kind, T>, rate: impl Fn(&T) -> f64) -> f64 {
+    /// Adds a row.
+    fn add<T>(&mut self, load: Load, runs: &BTreeMap<Kind, T>, rate: impl Fn(&T) -> f64) {
         let baseline = rate(&runs[&self.kinds[0]]);
         let cell = |run| format!("{:.0} ({:.2})", rate(run), rate(run) / baseline);
         let others = self.kinds[1..]
             .iter()
             .map(|kind| runs.get(kind).map(cell).unwrap_or_default());
-        self.table
-            .add_row([load.name(), format!("{baseline:.0}")].into_iter().chain(others));
-        rate(&runs[&Kind::Shared]) / baseline
+        let builds = self
+            .kinds
+            .iter()
+            .filter(|kind| matches!(kind, Kind::OtherBuild(_)));
+        let ratios = builds.map(|kind| format!("{:.2}", rate(&runs[&Kind::Shared]) / rate(&runs[kind])));
+        let first = [load.name(), format!("{baseline:.0}")];
+        self.table.add_row(first.into_iter().chain(others).chain(ratios));
     }
 }
 
 /// Runs one round of the load. If the round writes to a journal, this function then reads the new entries to count the SETs per append.
-async fn count_appends(
+async fn measure_with_appends(
     system: &mut System,
     load: Load,
     timing: Timing,
@@ -181,17 +151,8 @@ async fn count_appends(
     system.target(load.bytes).await;
     let from = tail(&journal).await?;
     let run = measure(system, load, timing).await?;
-    let (mut entries, mut sets, mut appends) = (journal.tail(from, false), 0.0, 0.0);
-    loop {
-        match entries.next().await.map_err(|e| e.to_string())? {
-            TailEvent::Entry(entry) => {
-                sets += f64::from(entry.groups);
-                appends += 1.0;
-            }
-            TailEvent::End => return Ok((run, Some(sets / appends))),
-            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
-        }
-    }
+    let (sets, appends) = count_appends(&journal, from).await?;
+    Ok((run, Some(sets / appends)))
 }
 
 fn costs_table() -> Table {

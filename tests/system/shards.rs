@@ -4,6 +4,7 @@ mod chaos;
 mod clients;
 mod commands;
 mod hazards;
+mod leaders;
 mod life;
 mod limits;
 mod nodes;

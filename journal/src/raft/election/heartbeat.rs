@@ -13,8 +13,11 @@
 //! Shared heartbeats decide only *when* an election happens. No commit, read or lease depends on them, so a wrong heartbeat can cost time
 //! but never data.
 
+use crate::host::catalog::Catalog;
 use crate::raft::consensus::{Consensus, Raft};
-use crate::raft::election::placement::{Probation, preferred_leaders};
+use crate::raft::election::catalog_version::CatalogVersion;
+use crate::raft::election::placement::{Probation, order_by_number, voters_by_name};
+use crate::raft::election::spread::Spread;
 use crate::raft::election::timer::{EarlyAttempt, ElectionTimer, LEADER_SILENCE_MAX};
 use crate::raft::types::{
     LogId, TypeConfig, has_joint_majority, log_id_from_disk, log_id_to_wire, vote_to_wire,
@@ -72,6 +75,7 @@ pub(crate) struct HeartbeatState {
     committed_end: u64,
     election: Option<ElectionTimer>,
     probation: Probation,
+    spread: Spread,
     pub(crate) nearness: super::nearness::Nearness,
     activity: Activity,
     active_at: BootTime,
@@ -211,9 +215,11 @@ impl Heartbeats {
         timer.is_due(term, now, || self.env.random_nonzero())
     }
 
-    /// How many followers should stand for election before this one.
+    /// How many followers should stand for election before this one. A shard's rank also goes by its number alone, so that nodes with
+    /// different catalogs or releases never take the same rank.
     fn rank(&self, metrics: &Metrics) -> u32 {
-        let voters = preferred_leaders(metrics.membership_config.membership(), self.consensus.number);
+        let voters = voters_by_name(metrics.membership_config.membership());
+        let voters = order_by_number(&voters, self.consensus.number);
         let before = voters.iter().take_while(|id| **id != metrics.id);
         before.filter(|id| Some(**id) != metrics.current_leader).count() as u32
     }
@@ -316,6 +322,16 @@ impl Heartbeats {
         let _in_time = self.env.timeout(HEARTBEAT_INTERVAL, woken).await;
     }
 
+    /// Sets the catalog in which this copy finds the other shards of its dataset.
+    pub(crate) fn set_catalog(&self, catalog: Arc<Catalog>) {
+        self.heartbeat_state().spread.set_catalog(catalog);
+    }
+
+    /// Records the version that came with a follower's response to a shared heartbeat.
+    pub(crate) fn record_catalog_version(&self, follower: u64, version: Option<CatalogVersion>) {
+        self.heartbeat_state().spread.record_version(follower, version);
+    }
+
     /// The voter that should lead instead of this copy, if there is one.
     pub(crate) fn better_leader(&self) -> Option<u64> {
         let (now, metrics) = (self.env.now(), self.consensus.raft().ok()?.metrics());
@@ -323,10 +339,11 @@ impl Heartbeats {
         if !self.sends_heartbeats(&metrics) || !is_membership_stable(&metrics) {
             return None;
         }
-        let voters = preferred_leaders(metrics.membership_config.membership(), self.consensus.number);
-        let mut preferred = voters.into_iter().take_while(|id| *id != metrics.id);
-        let mut state = self.heartbeat_state();
-        preferred
+        let voters = voters_by_name(metrics.membership_config.membership());
+        let (mut state, number) = (self.heartbeat_state(), self.consensus.number);
+        let better = state.spread.better_leaders(&voters, number, metrics.id);
+        better
+            .into_iter()
             .find(|id| !state.nearness.excluded.contains(id) && state.probation.take_if_eligible(*id, now))
     }
 

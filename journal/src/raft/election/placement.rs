@@ -14,11 +14,16 @@ const PROBATION: Duration = Duration::from_secs(5);
 /// leadership from moving back and forth between two nodes.
 const LONG_PROBATION: Duration = Duration::from_secs(30);
 
-/// Returns the voters in the order in which they should lead the journal `number`. Journals that have the same first choice differ in their
-/// second choice. So if a node fails, its journals spread over the remaining nodes.
-pub(super) fn preferred_leaders(membership: &Membership, number: u64) -> Vec<u64> {
+pub(super) fn voters_by_name(membership: &Membership) -> Vec<u64> {
     let mut voters: Vec<u64> = membership.voter_ids().collect();
     voters.sort_by_key(|id| membership.get_node(id).map(|peer| &peer.name));
+    voters
+}
+
+/// Returns the voters in the order in which they should lead the journal `number`. Journals that have the same first choice differ in their
+/// second choice. So if a node fails, its journals spread over the remaining nodes. `spread.rs` corrects this order for a dataset's shards.
+pub(super) fn order_by_number(voters_by_name: &[u64], number: u64) -> Vec<u64> {
+    let mut voters = voters_by_name.to_vec();
     let count = voters.len() as u64;
     if count > 1 {
         voters.rotate_left((number % count) as usize);
@@ -95,7 +100,7 @@ mod tests {
         ]);
         let membership = Membership::new(vec![[1, 5, 9].into()], nodes).unwrap();
         let orders: Vec<_> = (0..6)
-            .map(|number| preferred_leaders(&membership, number))
+            .map(|number| order_by_number(&voters_by_name(&membership), number))
             .collect();
         assert_eq!(
             orders,

@@ -61,6 +61,14 @@ pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) const LIST_EVERY: Duration = Duration::from_secs(5);
 /// How often the writer archives new bases and removes expired objects.
 pub(crate) const BASES_EVERY: Duration = Duration::from_secs(10);
+/// The shortest pause between two listings of the journal's bases. A listing makes each node check its bases against its log.
+pub(crate) const BASES_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The time between two archived bases of a journal that compacts more often.
+pub(crate) const BASE_SPACING: Duration = Duration::from_secs(600);
+/// A base is archived sooner if it saves a restore this many bytes of the stream.
+pub(crate) const BASE_SPACING_BYTES: u64 = 1024 * 1024 * 1024;
+/// This many bases are archived without any spacing, so that the result of `redoubt compact` arrives at once.
+pub(crate) const BASE_BURST: u32 = 5;
 /// How often the writer reports the archive's progress.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// An archive is late if it lacks a write after this many upload intervals plus [`LATE_GRACE`]. A writer that loses every race learns of a

@@ -451,6 +451,32 @@ async fn bytes_trimmed_before_archiving_are_reported_as_a_gap() {
 }
 
 #[tokio::test]
+async fn of_many_close_bases_only_the_first_and_the_newest_are_archived() {
+    let (_dir, archive) = empty();
+    let mut offsets = Vec::new();
+    for object in objects(&entries(&seed(100))) {
+        let (base, rdb) = base_at(&object.0.end);
+        put(&archive, object.0.start.at, object).await;
+        archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
+        offsets.push(base.at());
+    }
+    assert!(offsets.len() > 5, "{offsets:?}");
+    let expected = [offsets[0], offsets[offsets.len() - 1]];
+    let env = serve(&Env::real(), archive).await.unwrap();
+    let (dir, copy) = empty();
+    let _writer = start_writer(&env, &dir, "a", 3000);
+    let copied = async || Vec::from_iter(copy.base_names().await.unwrap().0.iter().map(|name| name.at));
+    let done = async {
+        while copied().await.last() != expected.last() {
+            env.sleep(Duration::from_millis(50)).await;
+        }
+    };
+    in_time(done).await;
+    assert_eq!(copied().await, expected);
+    verify_intact(&copy).await;
+}
+
+#[tokio::test]
 async fn the_bases_at_both_ends_of_a_gap_are_listed() {
     let objects = objects(&entries(&seed(100)));
     let (first, mut third) = (objects[0].clone(), objects[2].clone());

@@ -12,6 +12,7 @@ mod bases;
 pub(crate) mod batch;
 mod job;
 mod next;
+mod next_base;
 mod report;
 mod settings;
 mod trouble;

@@ -2,15 +2,16 @@
 
 use super::WriterProgress;
 use super::job::Job;
+use super::next_base::ArchivedBases;
 use super::trouble::Trouble;
-use crate::limits::{BASE_CHUNK_DEADLINE, BASES_EVERY};
-use crate::retention::needed_from;
+use crate::limits::{BASE_CHUNK_DEADLINE, BASES_EVERY, BASES_PAUSE_MIN};
 use crate::span::Span;
 use crate::store::ArchiveError;
 use futures_util::stream;
 use redoubt_client::ClientError;
-use redoubt_types::{Base, BaseName, Offset};
+use redoubt_types::{Base, Offset};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use tokio::sync::watch;
 
 /// Why copying bases or removing objects failed.
@@ -25,31 +26,40 @@ enum BaseArchiverError {
 /// The state of the task that maintains the archive's bases.
 struct BaseArchiver {
     job: Job,
-    archived: BTreeMap<BaseName, Base>,
-    /// Whether the archive's bases have been listed yet.
-    listed: bool,
+    archived: ArchivedBases,
+    /// The start of the archived stream at the first listing. `None` before that listing.
+    beginning: Option<Offset>,
     /// The objects before this offset have been removed.
     removed_to: Offset,
 }
 
-/// Archives each base that the journal's nodes hold. Also removes the objects that are not needed for a restore within the retention period
-/// `keep`. Runs for ever.
+/// Archives the bases that [`ArchivedBases::next_to_copy`] chooses. Also removes the objects that are not needed for a restore within the
+/// retention period `keep`. Runs for ever.
 pub(super) async fn archive_bases(job: Job, mut state: watch::Receiver<WriterProgress>) {
     let mut trouble = Trouble::new(&job);
     let mut archiver = BaseArchiver {
         job: job.clone(),
-        archived: BTreeMap::new(),
-        listed: false,
+        archived: ArchivedBases {
+            bases: BTreeMap::new(),
+            keep: job.config.keep,
+        },
+        beginning: None,
         removed_to: Offset::ZERO,
     };
     loop {
         let last = state.borrow_and_update().last.clone();
         if let Some(last) = last {
             match archiver.update(&last).await {
-                Ok(()) => trouble.succeeded(),
+                Ok(was_due) => {
+                    trouble.succeeded();
+                    if was_due {
+                        continue;
+                    }
+                }
                 Err(BaseArchiverError::Archive(error)) => trouble.store_failed(error),
                 Err(error) => trouble.journal_failed(error.to_string()).await,
             }
+            job.env.sleep(BASES_PAUSE_MIN).await;
         }
         // Check again even if no object was written, because the journal may have a new base.
         let _changed = job.env.timeout(BASES_EVERY, state.changed()).await;
@@ -57,44 +67,60 @@ pub(super) async fn archive_bases(job: Job, mut state: watch::Receiver<WriterPro
 }
 
 impl BaseArchiver {
-    async fn update(&mut self, last: &Span) -> Result<(), BaseArchiverError> {
+    /// Copies at most one base, because the nodes may remove the others meanwhile. Returns whether a base was due.
+    async fn update(&mut self, last: &Span) -> Result<bool, BaseArchiverError> {
+        let beginning = self.beginning().await?;
         let (held, _) = self.job.client.bases().await?;
-        // Skip a base that the archived stream has not reached yet, or that lies in a gap. A restore could not use it.
-        let missing = |base: &&Base| !self.archived.contains_key(&base.name) && last.reaches(base.at());
-        let missing: Vec<_> = held.iter().filter(missing).cloned().collect();
-        if !missing.is_empty() || !self.listed {
+        let now = self.job.env.wall();
+        let mut due = self.archived.next_to_copy(&held, beginning, last, now);
+        if due.is_some() {
+            // Another writer may have copied a base.
             self.list_archived().await?;
+            due = self.archived.next_to_copy(&held, beginning, last, now);
         }
-        let from = self.needed_from();
-        for base in missing {
-            if base.at() >= from && !self.archived.contains_key(&base.name) {
-                self.copy(&base).await?;
-                self.archived.insert(base.name, base);
+        if let Some(base) = due {
+            match self.copy(base).await {
+                Ok(()) => drop(self.archived.bases.insert(base.name, base.clone())),
+                Err(error @ BaseArchiverError::Archive(_)) => return Err(error),
+                Err(error) => {
+                    if self.job.client.bases().await?.0.contains(base) {
+                        return Err(error);
+                    }
+                    tracing::debug!(base = %base.name, "the nodes removed a base during its copy");
+                }
             }
         }
-        let from = self.needed_from();
+        let from = self.archived.needed_from(now);
         if from > self.removed_to {
             self.remove_before(from).await?;
             self.removed_to = from;
         }
-        Ok(())
+        Ok(due.is_some())
     }
 
-    fn needed_from(&self) -> Offset {
-        self.job.config.keep.map_or(Offset::ZERO, |keep| {
-            needed_from(self.archived.values(), keep, self.job.env.wall())
-        })
+    /// Returns the start of the archived stream. The first call also lists the archive's bases.
+    async fn beginning(&mut self) -> Result<Offset, BaseArchiverError> {
+        if let Some(beginning) = self.beginning {
+            return Ok(beginning);
+        }
+        self.list_archived().await?;
+        let beginning = match self.job.archive.spans(None).await?.first() {
+            Some(first) => self.job.archive.span(*first).await?.start.at,
+            None => Offset::ZERO,
+        };
+        self.beginning = Some(beginning);
+        Ok(beginning)
     }
 
     async fn list_archived(&mut self) -> Result<(), BaseArchiverError> {
         let (complete, _) = self.job.archive.base_names().await?;
-        self.archived.retain(|name, _| complete.contains(name));
+        let bases = &mut self.archived.bases;
+        bases.retain(|name, _| complete.contains(name));
         for name in complete {
-            if !self.archived.contains_key(&name) {
-                self.archived.insert(name, self.job.archive.base(&name).await?);
+            if let Entry::Vacant(entry) = bases.entry(name) {
+                entry.insert(self.job.archive.base(&name).await?);
             }
         }
-        self.listed = true;
         Ok(())
     }
 

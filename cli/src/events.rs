@@ -10,6 +10,7 @@ use actions::Actions;
 use redoubt_client::{Client, ClientError, EventKind, JournalEvent};
 use redoubt_env::Env;
 use redoubt_security::{Caller, ClusterTls, Role};
+use redoubt_types::WallTime;
 use serde::Serialize;
 use std::cell::Cell;
 use std::time::Duration;
@@ -20,6 +21,27 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const CONFIRM_EVERY: Duration = Duration::from_secs(3);
 /// The time limit for that question.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(15);
+/// A followed table prints this many new bases within [`BASE_LINES_PERIOD_MS`]. A busy journal gets a base every few seconds.
+const BASE_LINES_MAX: u32 = 10;
+const BASE_LINES_PERIOD_MS: u64 = 3_600_000;
+
+/// Counts the new bases of the current period.
+#[derive(Clone, Copy, Default)]
+struct BaseCount {
+    since: WallTime,
+    count: u32,
+}
+
+impl BaseCount {
+    /// Returns the count after a further base at the time `at`.
+    fn with_base(self, at: WallTime) -> Self {
+        let (since, count) = match at.ms().abs_diff(self.since.ms()) < BASE_LINES_PERIOD_MS {
+            true => (self.since, self.count.saturating_add(1)),
+            false => (at, 1),
+        };
+        BaseCount { since, count }
+    }
+}
 
 /// An event in the form of `--output json`, which prints one object per line.
 #[derive(Serialize)]
@@ -150,10 +172,20 @@ async fn print_events(
     actions: &Actions,
 ) -> Result<(), Failure> {
     let (last, has_received_event) = (Cell::new(0), Cell::new(false));
+    let bases = Cell::new(BaseCount::default());
     let print = |event: JournalEvent| {
         last.set(event.number);
         has_received_event.set(true);
         actions.print_until(event.at);
+        if follow && output == Output::Table && matches!(event.what, EventKind::Base(_)) {
+            bases.set(bases.get().with_base(event.at));
+            if bases.get().count == BASE_LINES_MAX + 1 {
+                output::note("further new bases are left out for up to an hour: --output json prints all");
+            }
+            if bases.get().count > BASE_LINES_MAX {
+                return true;
+            }
+        }
         output::line(&line(output::name_of(client.journal()), &event, output));
         true
     };
@@ -179,5 +211,20 @@ async fn print_events(
             result => result.map_err(failure)?,
         }
         env.sleep(RETRY_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_base_every_three_seconds_prints_ten_lines_an_hour() {
+        let (mut bases, mut lines) = (BaseCount::default(), 0);
+        for at in (0..3 * BASE_LINES_PERIOD_MS).step_by(3000) {
+            bases = bases.with_base(WallTime::from_ms(1_700_000_000_000 + at));
+            lines += u32::from(bases.count <= BASE_LINES_MAX);
+        }
+        assert_eq!(lines, 30);
     }
 }

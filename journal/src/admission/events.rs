@@ -1,12 +1,15 @@
 //! Keeps the last thousand changes of the journal's writers and bases, for display.
 //!
-//! Like all admission state, the events are computed only from the log. So all nodes report the same events, even after a leader change.
+//! Like all admission state, the events are computed only from the log. So all nodes give an event the same number, even after a leader
+//! change. Nodes of earlier releases keep more events of bases, so no node's verdict on an entry may depend on the kept events.
 
 use redoubt_types::{Epoch, Offset, WallTime};
 use std::collections::VecDeque;
 
 /// The maximum number of events that are kept.
 const EVENTS_MAX: usize = 1000;
+/// The maximum number of those events that are new bases. A busy journal gets a base every few seconds, which would displace the failovers.
+const BASE_EVENTS_MAX: usize = 10;
 
 /// The kind and details of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,11 +72,8 @@ impl FromIterator<Event> for Events {
 }
 
 impl Events {
-    /// Adds an event, and drops the oldest if the list is full.
+    /// Adds an event, and drops the oldest if the list is full. A new base drops the event of an old base instead, so the numbers have gaps.
     pub(super) fn push(&mut self, at: WallTime, epoch: Option<Epoch>, offset: Offset, kind: EventKind) {
-        if self.0.len() == EVENTS_MAX {
-            self.0.pop_front();
-        }
         self.0.push_back(Event {
             number: self.last() + 1,
             at,
@@ -81,6 +81,15 @@ impl Events {
             offset,
             what: kind,
         });
+        let is_base = |event: &Event| matches!(event.what, EventKind::Base { .. });
+        let bases = self.0.iter().rev().filter(|event| is_base(event));
+        if let Some(newest_dropped) = bases.map(|event| event.number).nth(BASE_EVENTS_MAX) {
+            self.0
+                .retain(|event| !is_base(event) || event.number > newest_dropped);
+        }
+        if self.0.len() > EVENTS_MAX {
+            self.0.pop_front();
+        }
     }
 
     /// The number of the last event, or 0 before the first.
@@ -108,5 +117,26 @@ mod tests {
         assert_eq!(events.behind(0).count(), EVENTS_MAX);
         assert_eq!(events.behind(0).next().unwrap().number, 6);
         assert_eq!(events.behind(1004).map(|e| e.number).collect::<Vec<_>>(), [1005]);
+    }
+
+    #[test]
+    fn bases_displace_no_other_event_and_keep_their_numbers() {
+        let base = || EventKind::Base { bytes: 1 };
+        let event = |number| Event {
+            number,
+            at: WallTime::default(),
+            epoch: None,
+            offset: Offset::ZERO,
+            what: if number == 1 { EventKind::Adopted } else { base() },
+        };
+        // A node of an earlier release has filled the list.
+        let mut events = Events::from_iter((1..=1000).map(event));
+        for _ in 0..2000 {
+            events.push(WallTime::default(), None, Offset::ZERO, base());
+        }
+        assert_eq!(
+            events,
+            Events::from_iter([1].into_iter().chain(2991..=3000).map(event))
+        );
     }
 }

@@ -1,18 +1,25 @@
 //! `redoubt compact`: makes a new base now.
+//!
+//! A compaction may already be running, and its base may lack recent writes. So the command waits for a base that covers the journal's tail
+//! at the time of the request.
+
+mod progress;
 
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
-use redoubt_client::{Client, Reason, WriterError};
+use progress::{Progress, Step};
+use redoubt_client::{Client, CompactionStatus, Description, Reason, WriterError};
 use redoubt_env::Env;
-use redoubt_types::BaseName;
-use redoubt_types::limits::COMPACTION_OFFER_EVERY;
+use redoubt_types::Base;
 use std::time::Duration;
 
 /// The interval at which the compaction's progress is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a new leader may take to hear of the running compaction. An earlier request would cause a second compaction.
-const IDLE_MAX: Duration = COMPACTION_OFFER_EVERY.saturating_mul(3);
+const PROGRESS_EVERY: Duration = Duration::from_millis(250);
+/// The shortest interval at which the journal's base is polled.
+const BASE_EVERY_MIN: Duration = Duration::from_millis(10);
+/// That interval grows to this fraction of the time waited so far.
+const BASE_EVERY_DIVISOR: u32 = 100;
 
 /// Requests a compaction, and waits at most `timeout` for the new base.
 ///
@@ -22,7 +29,9 @@ const IDLE_MAX: Duration = COMPACTION_OFFER_EVERY.saturating_mul(3);
 pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result<(), Failure> {
     let before = client.describe(REQUEST_TIMEOUT).await;
     let before = before.map_err(|e| Failure::from_client_error("can't request a compaction", &e))?;
-    let old = before.base.as_ref().map(|b| b.name);
+    // A silent node delays the status, and must not delay the request for long.
+    let earlier = env.timeout(PROGRESS_EVERY, compaction_status(client)).await;
+    let progress = Progress::new(earlier.ok().flatten().map(|status| status.failures));
     client.compact(REQUEST_TIMEOUT).await.map_err(|e| match e {
         WriterError::Refused {
             reason: Reason::BadBase,
@@ -35,44 +44,85 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
         output::line_about(client.journal(), "requested a compaction");
         return Ok(());
     }
+    let base = tokio::select! {
+        biased; // Prefer the base to a failure or a timeout.
+        base = wait_for_base(env, client, &before) => base,
+        result = follow_progress(env, client, &before, progress, timeout) => result?,
+    };
+    let (at, keys, bytes, server) = (base.at(), base.keys, base.bytes, base.server);
+    let text = format!(
+        "the journal has a new base at offset {at}: {keys} keys, {bytes} bytes of RDB, written by {server}"
+    );
+    output::line_about(client.journal(), &text);
+    Ok(())
+}
+
+async fn compaction_status(client: &Client) -> Option<CompactionStatus> {
+    let statuses = client.status().await;
+    statuses.into_iter().find_map(|(_, status)| status.ok()?.fold)
+}
+
+/// Returns the journal's base, if it has changed since `before`.
+async fn new_base(client: &Client, before: &Description) -> Option<Base> {
+    let base = client.describe(REQUEST_TIMEOUT).await.ok()?.base;
+    base.filter(|base| before.base.as_ref() != Some(base))
+}
+
+/// Returns as soon as the base covers the tail of `before`. Unlike the status, this waits for no silent node.
+async fn wait_for_base(env: &Env, client: &Client, before: &Description) -> Base {
+    let began = env.now();
+    loop {
+        let pause = env.now().since(began) / BASE_EVERY_DIVISOR;
+        env.sleep(pause.clamp(BASE_EVERY_MIN, PROGRESS_EVERY)).await;
+        if let Some(base) = new_base(client, before).await
+            && base.at() >= before.position.tail
+        {
+            return base;
+        }
+    }
+}
+
+/// Prints the compaction's progress, and repeats a request that the leader lacks.
+async fn follow_progress(
+    env: &Env,
+    client: &Client,
+    before: &Description,
+    mut progress: Progress,
+    timeout: Duration,
+) -> Result<Base, Failure> {
     let until = env.now().plus(timeout);
-    let mut last_progress = String::new();
-    let (mut has_begun, mut idle_since) = (false, None);
+    let mut last_text = String::new();
     while !until.since(env.now()).is_zero() {
-        env.sleep(POLL_INTERVAL).await;
+        env.sleep(PROGRESS_EVERY).await;
         // Read the status before the base. In the opposite order, the compaction could end between the two reads. The loop would then see
         // the old base and the state `idle`, and would request a second compaction.
-        let statuses = client.status().await;
-        let compaction = statuses.into_iter().find_map(|(_, status)| status.ok()?.fold);
-        if report_new_base(client, old).await {
-            return Ok(());
-        }
+        let compaction = compaction_status(client).await;
+        let has_early_base = match new_base(client, before).await {
+            Some(base) if base.at() >= before.position.tail => return Ok(base),
+            base => base.is_some(),
+        };
         let Some(compaction) = compaction else { continue };
-        idle_since = (compaction.state == "idle").then(|| idle_since.unwrap_or(env.now()));
-        if idle_since.is_some_and(|since| env.now().since(since) >= IDLE_MAX) {
-            // The state is idle if a new leader has not seen the request, so send it again. If that fails, the next poll repeats it.
-            drop(client.compact(POLL_INTERVAL).await);
-        }
-        has_begun |= compaction.state == "folding";
-        // The state `failed` may be left over from an earlier compaction, so it counts only in two cases. Either this command has seen the
-        // compaction begin, or `failures` is 0. The state `failed` with no failures means that no replay can compact.
-        if compaction.state == "failed" && (has_begun || compaction.failures == 0) {
-            let text = format!(
-                "the compaction by {} failed, and the journal is unchanged: {}",
-                compaction.replay, compaction.message
-            );
-            return Err(Failure::failed(text));
+        match progress.observe(&compaction, has_early_base, env.now()) {
+            Step::Wait => {}
+            // If the request fails, the next poll repeats it.
+            Step::Request => drop(client.compact(REQUEST_TIMEOUT).await),
+            Step::Fail => {
+                return Err(Failure::failed(format!(
+                    "the compaction by {} failed, and the journal is unchanged: {}",
+                    compaction.replay, compaction.message
+                )));
+            }
         }
         let text = match compaction.state.as_str() {
             "folding" => format!("  {}: {}", compaction.replay, compaction.message),
             _ => "  waiting for a replay to start the compaction".to_owned(),
         };
-        if text != last_progress {
+        if text != last_text {
             output::note(&text);
-            last_progress = text;
+            last_text = text;
         }
     }
-    let why = match has_begun {
+    let why = match progress.has_begun {
         true => "the compaction is still running",
         false => {
             "no replay has started the compaction: start a replay with --compact on and a compatible --redis-server"
@@ -81,18 +131,4 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
     Err(Failure::unavailable(format!(
         "there is no new base after {timeout:?}; {why}"
     )))
-}
-
-/// Whether the journal has a base other than `old`. Prints the new base.
-async fn report_new_base(client: &Client, old: Option<BaseName>) -> bool {
-    let described = client.describe(REQUEST_TIMEOUT).await.ok();
-    let Some(base) = described.and_then(|journal| journal.base.filter(|base| Some(base.name) != old)) else {
-        return false;
-    };
-    let (at, keys, bytes, server) = (base.at(), base.keys, base.bytes, base.server);
-    let text = format!(
-        "the journal has a new base at offset {at}: {keys} keys, {bytes} bytes of RDB, written by {server}"
-    );
-    output::line_about(client.journal(), &text);
-    true
 }

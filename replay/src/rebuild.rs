@@ -96,7 +96,11 @@ pub async fn rebuild(
     let mut target = ServerConnection::connect(&env, into).await.map_err(unreachable)?;
     check_target(target.state().await.map_err(unreachable)?, into)?;
     // Resolve the moment first, so that the server stays untouched if the journal has no quorum.
-    let place = resolve(&env, &client, moment).await?;
+    let mut place = resolve(&env, &client, moment).await?;
+    if moment != Moment::Tail {
+        // The search for the moment may have taken long.
+        place.replace_removed_base(&client).await;
+    }
     let goal = place.position.at;
     let local_host = target.local_address().await.map_err(unreachable)?;
     // Set the password to its current value. This changes nothing, and shows whether the server allows CONFIG.

@@ -83,6 +83,38 @@ pub(crate) struct RestorePoint {
     pub(crate) tail: Offset,
 }
 
+impl RestorePoint {
+    /// Chooses another base if the nodes have removed this point's base, and returns whether it did. The nodes thin out their bases, so a
+    /// base can vanish while the stream around it stays.
+    pub(crate) async fn replace_removed_base(&mut self, client: &Client) -> bool {
+        if self.base.is_none() {
+            return false;
+        }
+        let listed = client.bases().await;
+        listed.is_ok_and(|(bases, beginning)| self.choose_base_again(usable_starts(bases, beginning)))
+    }
+
+    fn choose_base_again(&mut self, starts: Vec<Option<Base>>) -> bool {
+        if starts.contains(&self.base) {
+            return false;
+        }
+        let goal = self.position.at;
+        let is_early = |start: &Option<Base>| start.as_ref().is_none_or(|base| base.at() <= goal);
+        let Some(start) = starts.into_iter().rfind(is_early) else {
+            return false;
+        };
+        self.base = start;
+        true
+    }
+}
+
+/// Returns the bases that still have their following stream, oldest first. `None` is the empty dataset of an untrimmed journal.
+fn usable_starts(bases: Vec<Base>, beginning: Offset) -> Vec<Option<Base>> {
+    let bases = bases.into_iter().filter(|base| base.at() >= beginning).map(Some);
+    let empty_start = (beginning == Offset::ZERO).then_some(None);
+    empty_start.into_iter().chain(bases).collect()
+}
+
 /// Finds `moment` in the journal. Also finds the newest base that lies before `moment` and that some node still holds.
 ///
 /// # Errors
@@ -113,8 +145,12 @@ pub(super) async fn require_a_write(
 
 /// Like [`resolve`], but accepts a moment before the first write.
 pub(super) async fn locate(env: &Env, client: &Client, moment: Moment) -> Result<RestorePoint, MomentError> {
-    let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await?;
-    let end = journal.position;
+    let mut end = client.describe(REBUILD_CONFIRM_DEADLINE).await?.position;
+    let (bases, beginning) = client.bases().await?;
+    if bases.last().is_some_and(|base| base.at() > end.tail) {
+        // A compaction has ended between the two requests, and its base may be the only one left.
+        end = client.describe(REBUILD_CONFIRM_DEADLINE).await?.position;
+    }
     match moment {
         Moment::Offset(asked) if asked > end.tail => {
             let tail = end.tail;
@@ -126,11 +162,7 @@ pub(super) async fn locate(env: &Env, client: &Client, moment: Moment) -> Result
         }
         _ => {}
     }
-    let (bases, beginning) = client.bases().await?;
-    // A base is usable only if the stream after it still exists.
-    let bases = bases.into_iter().filter(|base| base.at() >= beginning).map(Some);
-    let empty_start = (beginning == Offset::ZERO).then_some(None);
-    let starts: Vec<Option<Base>> = empty_start.into_iter().chain(bases).collect();
+    let starts = usable_starts(bases, beginning);
     let is_before_moment =
         |base: &&Option<Base>| moment.is_at_or_after(&StreamPosition::at_base(base.as_ref()));
     let Some(base) = starts.iter().rev().find(is_before_moment).cloned() else {
@@ -202,4 +234,51 @@ async fn first_write(
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use redoubt_types::{BaseName, Db, ReplId};
+
+    fn base(at: u64) -> Base {
+        Base {
+            name: BaseName {
+                at: Offset::new(at),
+                checksum: 1,
+            },
+            replid: ReplId::from_random([7; 20]),
+            chain: Chain::EMPTY,
+            groups: 1,
+            db: Db::new(0),
+            captured: WallTime::from_ms(0),
+            bytes: 18,
+            rdb_version: 10,
+            server: String::new(),
+            keys: 1,
+            digest: 0,
+        }
+    }
+
+    #[test]
+    fn a_removed_base_is_replaced_by_the_newest_start_before_the_point() {
+        for (held, beginning, expected) in [
+            (vec![10, 20, 30, 40], 10, (false, Some(30))),
+            (vec![10, 20, 40], 10, (true, Some(20))),
+            (vec![10, 35, 40], 10, (true, Some(35))),
+            (vec![40], 0, (true, None)),
+            (vec![20, 40], 25, (false, Some(30))),
+        ] {
+            let mut point = RestorePoint {
+                base: Some(base(30)),
+                position: StreamPosition::at_base(Some(&base(35))),
+                captured: None,
+                tail: Offset::new(50),
+            };
+            let bases = held.iter().copied().map(base).collect();
+            let is_replaced = point.choose_base_again(usable_starts(bases, Offset::new(beginning)));
+            let chosen = point.base.map(|base| base.at().get());
+            assert_eq!((is_replaced, chosen), expected, "{held:?}");
+        }
+    }
 }

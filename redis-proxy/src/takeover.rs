@@ -190,7 +190,10 @@ impl Cell {
             let cause = self.performer.take_cause();
             match &event {
                 Event::Granted(grant) => self.lease.start_renewing(grant),
-                Event::LeaseHeld(..) => retry.succeeded(),
+                Event::LeaseHeld(..) => {
+                    retry.succeeded();
+                    self.lease.release_pending_predecessor().await;
+                }
                 Event::Failed(why) | Event::Refused(why) | Event::CaptureRefused(why)
                     if changes_something =>
                 {

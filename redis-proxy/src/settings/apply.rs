@@ -33,6 +33,10 @@ const DEFAULTS: [(&str, &str); 2] = [
     ("stop-writes-on-bgsave-error", "no"),
     ("replica-ignore-disk-write-errors", "yes"),
 ];
+/// A stock server waits 5 s for further replicas before it sends its data. Only a compaction or a save asks a cell's server for its data,
+/// so the proxy removes that wait. It leaves any other value alone.
+const SYNC_DELAY: &str = "repl-diskless-sync-delay";
+const STOCK_SYNC_DELAY: &[u8] = b"5";
 
 /// Why the server lacks the journal's settings.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -337,11 +341,14 @@ impl Applier {
 
 /// A server that refuses the defaults still works until its disk fails.
 async fn write_defaults(kept: &SettingsTable, control: &mut Control) -> Result<(), CallError> {
-    let defaults = DEFAULTS.map(|(name, value)| Setting {
+    let delay = server::read_parameters(control, &[SYNC_DELAY.as_bytes()]).await?;
+    let has_stock_delay = delay.is_some_and(|read| read.values().any(|value| value == STOCK_SYNC_DELAY));
+    let no_delay = has_stock_delay.then_some((SYNC_DELAY, "0"));
+    let defaults = Vec::from_iter(DEFAULTS.into_iter().chain(no_delay).map(|(name, value)| Setting {
         name: SettingName::Parameter(name.into()),
         value: Some(value.into()),
         is_created: false,
-    });
+    }));
     let defaults = Vec::from_iter(defaults.iter().filter(|entry| kept.get(&entry.name).is_none()));
     server::write(control, &defaults).await.map(drop)
 }

@@ -5,8 +5,8 @@ use crate::append::lease::LeaseTerms;
 use crate::append::renewal::LeaseKeeper;
 use crate::context::CellContext;
 use crate::limits::RELEASE_LEASE_DEADLINE;
-use redoubt_client::Grant;
-use redoubt_types::Epoch;
+use redoubt_client::{Grant, WriterError};
+use redoubt_types::{Epoch, WallTime};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,8 @@ pub(super) struct CellLease {
     served: bool,
     /// The last epoch that was granted.
     epoch: Option<Epoch>,
+    /// The epoch of the dead previous process, until the journal has answered its release. Also the time by which it had stopped serving.
+    predecessor: Option<(PreviousEpoch, Option<WallTime>)>,
 }
 
 impl CellLease {
@@ -32,6 +34,7 @@ impl CellLease {
             epoch_file: None,
             served: false,
             epoch: None,
+            predecessor: None,
         }
     }
 
@@ -56,17 +59,29 @@ impl CellLease {
 
     /// Releases the lease of the previous proxy process on this machine, if that process died while it held a lease.
     pub(super) async fn release_predecessors(&mut self) {
-        let (env, config, client) = (&self.context.env, &self.context.config, &self.context.client);
+        let (env, config) = (&self.context.env, &self.context.config);
         let Some((epoch_file, previous)) = EpochFile::open(env, &config.aside_dir, &config.journal) else {
             return;
         };
         self.epoch_file = Some(epoch_file);
-        let Some(previous) = previous else { return };
-        let (epoch, holder) = (previous.epoch, previous.holder);
-        let ended = previous.served.then(|| env.wall());
+        self.predecessor = previous.map(|previous| (previous, previous.served.then(|| env.wall())));
+        self.release_pending_predecessor().await;
+    }
+
+    /// Sends that release, unless the journal has answered it. When all processes start together, the first attempt meets no leader. The
+    /// new leader then starts the dead process's lease anew.
+    pub(super) async fn release_pending_predecessor(&mut self) {
+        let Some((previous, ended)) = self.predecessor.take() else {
+            return;
+        };
+        let (client, epoch, holder) = (&self.context.client, previous.epoch, previous.holder);
         let released = client.release_ended(epoch, holder, ended, RELEASE_LEASE_DEADLINE);
         match released.await {
             Ok(()) => tracing::info!(%epoch, "released the lease of the previous proxy process"),
+            Err(WriterError::Unavailable(_)) => {
+                tracing::info!(%epoch, "the lease of the previous proxy process is released once the journal answers");
+                self.predecessor = Some((previous, ended));
+            }
             Err(error) => {
                 tracing::debug!(%epoch, %error, "the previous proxy process has no lease to release")
             }
@@ -80,7 +95,7 @@ impl CellLease {
             margin: config.lease_margin(),
             renew_every: config.lease_renew_every(),
         };
-        self.epoch = Some(grant.epoch);
+        (self.epoch, self.predecessor) = (Some(grant.epoch), None);
         self.write_epoch_file(false);
         let (env, client, holder) = (&self.context.env, &self.context.client, self.context.holder);
         let keeper = LeaseKeeper::start(env, client.clone(), grant.epoch, holder, terms, grant.sent_at);

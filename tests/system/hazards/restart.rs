@@ -3,7 +3,7 @@
 
 use redoubt_tests::{
     DevCluster, Options, TokenWriters, assert_catches, eventually, exec, info_field, wait_equal,
-    wait_for_link,
+    wait_for_link, wait_for_log_with_all,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -163,5 +163,21 @@ async fn h08_replicas_that_reconnect_all_through_a_rolling_restart_take_no_full_
     wait_for_all_links(&cluster).await;
     assert_eq!(cluster.full_syncs(), full_syncs, "a replica was synced anew");
     assert_nothing_lost(&cluster, tokens).await;
+    cluster.down().await;
+}
+
+#[tokio::test]
+async fn a_proxy_that_starts_before_the_journal_releases_its_predecessors_lease() {
+    let options = Options::default().replicas(0).restart("100ms");
+    let mut cluster = DevCluster::start(options.flags("proxy", "--lease-ms 60000")).await;
+    exec(&mut cluster.connect("proxy-1").await, ("SET", "k", "v")).await;
+    for name in ["journal-1", "journal-2"] {
+        cluster.dev("stop", name).await;
+    }
+    cluster.kill_all(&["proxy-1"]).await;
+    let log = || cluster.log("proxy-1");
+    wait_for_log_with_all(&["is released once the journal answers"], SOON, log).await;
+    cluster.dev("start", "journal-1").await;
+    wait_for_log_with_all(&["released the lease of the previous proxy process"], SOON, log).await;
     cluster.down().await;
 }

@@ -83,6 +83,24 @@ async fn hand_over(cluster: &DevCluster) {
 }
 
 #[tokio::test]
+async fn the_stock_sync_delay_is_removed_unless_a_client_has_chosen_it() {
+    const GET: &str = "CONFIG GET repl-diskless-sync-delay";
+    let cluster = DevCluster::start(two_cells().flags("master", "--repl-diskless-sync-delay 5")).await;
+    let mut admin = client(&cluster).await;
+    let (_, standby) = servers(&cluster).await;
+    assert_eq!(answer(&mut admin, GET).await, "repl-diskless-sync-delay 0");
+    eventually("no delay on the standby", SOON, || async {
+        let delay = answer(&mut cluster.connect(standby).await, GET).await;
+        ensure(delay.ends_with(" 0"), delay)
+    })
+    .await;
+    run(&mut admin, &["CONFIG SET repl-diskless-sync-delay 5"]).await;
+    hand_over(&cluster).await;
+    let delay = answer(&mut client(&cluster).await, GET).await;
+    assert_eq!(delay, "repl-diskless-sync-delay 5");
+}
+
+#[tokio::test]
 async fn h32_changes_survive_a_failover() {
     let cluster = DevCluster::start(two_cells().flags("master", "--user configured on nopass")).await;
     let mut admin = client(&cluster).await;

@@ -181,6 +181,8 @@ fn server_args(part: &ComponentSpec, replay: &str, paths: &Paths) -> Vec<OsStrin
     }
     set(&["--enable-debug-command", "local"]);
     set(&["--appendonly", "no"]);
+    set(&["--repl-diskless-sync-delay", "0"]);
+    set(&["--repl-diskless-load", "on-empty-db"]);
     set(&["--daemonize", "no"]);
     set(&["--propagation-error-behavior", "panic-on-replicas"]);
     args.extend(["--dir".into(), paths.component(&part.name).into()]);
@@ -305,7 +307,7 @@ mod tests {
                 calls[at],
                 format!(
                     "--port {port} --bind 127.0.0.1 --replicaof 127.0.0.1 7301 --enable-debug-command local \
-                     --appendonly no --daemonize no \
+                     --appendonly no --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --daemonize no \
                      --propagation-error-behavior panic-on-replicas --dir /d/{name} --logfile /d/{name}/redis.log"
                 )
             );

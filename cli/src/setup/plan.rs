@@ -331,6 +331,7 @@ fn server_config(choices: &Choices, secrets: &Secrets) -> String {
          replicaof 127.0.0.1 {REPLAY_PORT}\n\
          propagation-error-behavior panic-on-replicas\n\
          repl-diskless-sync-delay 0\n\
+         repl-diskless-load on-empty-db\n\
          \n\
          # The journal holds the data. The server keeps no file, so it can't load old data at its next start.\n\
          save \"\"\n\

@@ -173,7 +173,7 @@ impl Renderer<'_> {
             format!("replica-announce-ip {local}"),
             "appendonly no".to_owned(),
         ]);
-        self.add_server(&cell.server, &agent_settings);
+        self.add_server(&cell.server, &["repl-diskless-load on-empty-db"], &agent_settings);
 
         let secret = self.rendering.secret.clone();
         let (endpoints, program) = (cell.server.endpoints.join(","), self.server_program());
@@ -242,13 +242,14 @@ impl Renderer<'_> {
             format!("replica-announce-ip {}", self.host.ip),
             "appendonly yes".to_owned(),
         ];
-        self.add_server(server, &agent_settings);
+        self.add_server(server, &[], &agent_settings);
     }
 
-    fn add_server(&mut self, server: &Server, agent_settings: &[String]) {
+    fn add_server(&mut self, server: &Server, defaults: &[&str], agent_settings: &[String]) {
         let host = self.host;
         // In redis.conf the last line wins, so the description can override `defaults`, but not `agent_settings` or `fixed`.
-        let defaults = ["repl-diskless-sync-delay 0".to_owned()];
+        let defaults = ["repl-diskless-sync-delay 0"].iter().chain(defaults);
+        let defaults = Vec::from_iter(defaults.map(|&line| line.to_owned()));
         let fixed = [
             "protected-mode no".to_owned(),
             format!("dir {}", quote(self.data)),

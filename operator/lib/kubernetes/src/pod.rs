@@ -289,7 +289,7 @@ impl PodBuilder<'_> {
         let mut lines = vec![port.as_str(), "bind 127.0.0.1"];
         lines.extend(replication.iter().map(String::as_str));
         lines.push("appendonly no");
-        self.stock_server(&lines)
+        self.stock_server(&["repl-diskless-load on-empty-db"], &lines)
     }
 
     fn plain_server(&self) -> Value {
@@ -298,26 +298,29 @@ impl PodBuilder<'_> {
         } else {
             "bind 0.0.0.0"
         };
-        let mut server = self.stock_server(&[
-            &format!("port {}", self.server.port),
-            bind,
-            "protected-mode no",
-            // Nothing listens on port 0, so the server stays an unconnected replica until the operator gives it a role.
-            "replicaof 127.0.0.1 0",
-            // `FAILOVER TO` names a replica by its Pod IP. The replica must announce that IP, because with source NAT the master would see
-            // a different address.
-            "replica-announce-ip $(POD_IP)",
-            "appendonly yes",
-        ]);
+        let mut server = self.stock_server(
+            &[],
+            &[
+                &format!("port {}", self.server.port),
+                bind,
+                "protected-mode no",
+                // Nothing listens on port 0, so the server stays an unconnected replica until the operator gives it a role.
+                "replicaof 127.0.0.1 0",
+                // `FAILOVER TO` names a replica by its Pod IP. The replica must announce that IP, because with source NAT the master would see
+                // a different address.
+                "replica-announce-ip $(POD_IP)",
+                "appendonly yes",
+            ],
+        );
         server["ports"] = json!([{ "name": "redis", "containerPort": self.server.port }]);
         server["readinessProbe"] = json!({ "tcpSocket": { "port": "redis" }, "periodSeconds": 2 });
         server
     }
 
     /// Returns the server's container. In redis.conf, a later line overrides an earlier one. Of the operator's lines, only
-    /// `repl-diskless-sync-delay` comes before the user's lines. So the user can override that setting, but none of the operator's other
-    /// settings.
-    fn stock_server(&self, lines: &[&str]) -> Value {
+    /// `repl-diskless-sync-delay` and `defaults` come before the user's lines. So the user can override those settings, but none of the
+    /// operator's other settings.
+    fn stock_server(&self, defaults: &[&str], lines: &[&str]) -> Value {
         let has_second = self.options.second_secret.is_some();
         let add_second = if has_second { ADD_SECOND_PASSWORD } else { "" };
         let script = [WRITE_CONFIG, add_second, EXECUTE_SERVER].concat();
@@ -325,6 +328,7 @@ impl PodBuilder<'_> {
             .map(escape_dollars)
             .to_vec();
         command.extend([password_file(), "repl-diskless-sync-delay 0".to_owned()]);
+        command.extend(defaults.iter().map(|&line| line.to_owned()));
         // The comment changes the template's checksum.
         let restart = self
             .options

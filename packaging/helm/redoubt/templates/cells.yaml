@@ -180,6 +180,8 @@ spec:
             - "7301"
             - --appendonly
             - "no"
+            - --repl-diskless-load
+            - on-empty-db
             - --dir
             - /data
             {{- if .Values.cells.passwordSecret }}

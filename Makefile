@@ -82,7 +82,7 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACK
 .PHONY: help up down unit test test-system planted test-build lint advisories nightly fuzz packages clean release
 .PHONY: remedies server-faults calm compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
 .PHONY: sentinel-clients handovers exports simulator simulate simulate-planted record-planted examples day shards cluster-clients
-.PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-journals bench-shards bench-standby-reads
+.PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-compaction bench-journals bench-shards bench-standby-reads
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server prometheus
 
 test test-system planted compare hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
@@ -137,6 +137,7 @@ help:
 	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,200)'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
 	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
+	@echo 'make bench-compaction  restarts, the cost and duration of compactions, and retention (ARGS="restart --dataset 1mb --values small" for some rows)'
 	@echo 'make bench-journals  1, 10 and 100 journals on three nodes, beside separate nodes for each: 6 minutes at most'
 	@echo 'make bench-shards  the pause of a move, a large key beside MIGRATE, and the CPU time of 1, 2 and 4 shards beside a cell without shards'
 	@echo 'make bench-standby-reads  the CPU time and round trips of a current read at a standby (ARGS=costs or ARGS=round-trips for one part)'
@@ -408,6 +409,9 @@ bench-connections: servers bench-build
 
 bench-bases: servers bench-build
 	$(TARGET)/dist/redoubt-bench bases
+
+bench-compaction: servers bench-build
+	$(TARGET)/dist/redoubt-bench compaction $(ARGS)
 
 bench-journals: servers bench-build
 	RUST_BACKTRACE=0 $(TARGET)/dist/redoubt-bench journals

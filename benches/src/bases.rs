@@ -4,9 +4,10 @@
 //! - The time that a new replica and a reconnected replica need to sync, compared with Redis' own replication.
 //! - The outage after the master is killed.
 
-use crate::load::{ClientSet, Load, Run, Target, Test, Timing, fill, ms};
+use crate::load::{ClientSet, Load, Target, Test, Timing, fill, ms};
 use crate::open::mib;
 use crate::targets::markdown;
+use hdrhistogram::Histogram;
 use redoubt_tests::{
     DevCluster, Options, Server, connect, ensure, free_port, info_field, memory, try_connect, try_exec,
 };
@@ -31,25 +32,25 @@ const POLL: Duration = Duration::from_millis(20);
 /// # Errors
 /// When a step fails or times out.
 pub(crate) async fn run() -> Result<(), String> {
-    let options = Options::default()
-        .arg("replica", "--repl-diskless-sync-delay")
-        .arg("replica", "0");
+    // No compaction starts by itself, so the benchmark measures only the one that it requests.
+    let options = Options::default().flags("journal", "--compact-at-bytes 1024GiB");
+    let options = options.no_sync_delay();
     let cluster = DevCluster::start(options).await;
     let proxy = cluster.port("proxy-1");
     fill(Target::local(proxy, KEYS), BYTES).await;
     let mut table = markdown("what | with Redoubt | Redis by itself");
 
     let (quiet, compacting, took, replay) = measure_compaction(&cluster, Target::local(proxy, KEYS)).await?;
-    let latencies = |run: &Run| {
-        let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|quantile| ms(&run.latencies(), quantile));
+    let latencies = |histogram: &Histogram<u64>| {
+        let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|quantile| ms(histogram, quantile));
         format!("p50 {p50:.2}, p99 {p99:.2}, longest {longest:.1}")
     };
     table.add_row(["a fold, seconds", &format!("{took:.1}"), ""]);
     let label = "memory of replay meanwhile, MiB at most";
     table.add_row([label, &format!("{:.0}", mib(replay)), ""]);
-    for (when, run) in [("before", quiet), ("during", compacting)] {
+    for (when, histogram) in [("before", quiet), ("during", compacting)] {
         let label = format!("{RATE} operations/s {when} it, ms");
-        table.add_row([label, latencies(&run), String::new()]);
+        table.add_row([label, latencies(&histogram), String::new()]);
     }
 
     let stock = Server::start(&["--repl-backlog-size", "1gb", "--repl-diskless-sync-delay", "0"]).await;
@@ -83,25 +84,26 @@ pub(crate) async fn run() -> Result<(), String> {
     Ok(())
 }
 
-/// Runs the same load before and during a compaction. Returns both runs, the duration of the compaction in seconds, and the peak memory of
-/// the `replay-1` process.
-async fn measure_compaction(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u64), String> {
+/// Runs the same load before and during a compaction. Returns the latencies of both, the duration of the compaction in seconds, and the peak
+/// memory of the `replay-1` process.
+async fn measure_compaction(
+    cluster: &DevCluster,
+    target: Target,
+) -> Result<(Histogram<u64>, Histogram<u64>, f64, u64), String> {
     let load = Load::new(Test::Mix, 16, BYTES).at_rate(RATE);
     let client_set = ClientSet::connect(target, load.clients).await;
     let quiet = client_set.run(load, target, BASELINE_TIMING, &[]).await;
     let endpoints = cluster.endpoints().join(",");
-    let begun = Instant::now();
     let compact = async {
+        let begun = Instant::now();
         let (code, out, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
         let took = begun.elapsed().as_secs_f64();
         ensure(code == 0, format!("{out}{err}")).map(|()| took)
     };
-    // A compaction of this dataset takes at least 15 seconds, so the whole measurement happens during the compaction.
-    let during = Timing::without_warm_up(Duration::from_secs(15));
     let client_set = ClientSet::connect(target, load.clients).await;
-    let (took, compacting) = tokio::join!(compact, client_set.run(load, target, during, &[]));
+    let (compacting, took) = client_set.run_during(load, target, compact).await?;
     let replay = cluster.component("replay-1").pid.ok_or("replay is dead")?;
-    Ok((quiet, compacting, took?, memory(replay, "VmHWM")))
+    Ok((quiet.latencies(), compacting, took?, memory(replay, "VmHWM")))
 }
 
 pub(crate) async fn tail(cluster: &DevCluster) -> u64 {
@@ -117,7 +119,11 @@ pub(crate) async fn offset(port: u16, field: &str) -> u64 {
     value.parse().unwrap_or(0)
 }
 
-async fn poll_until<T>(description: &str, check: impl AsyncFn() -> Option<T>) -> Result<T, String> {
+/// Repeats `check` until it returns a value.
+pub(crate) async fn poll_until<T>(
+    description: &str,
+    check: impl AsyncFn() -> Option<T>,
+) -> Result<T, String> {
     let begun = Instant::now();
     loop {
         if let Some(found) = check().await {

@@ -352,6 +352,36 @@ impl ClientSet {
         };
         (run, end_sample)
     }
+
+    /// Runs `load` for as long as `work` takes. Returns the latencies of all operations, and the result of `work`.
+    ///
+    /// # Errors
+    /// When a reply is wrong, or a connection is lost.
+    pub(crate) async fn run_during<T>(
+        self,
+        load: Load,
+        target: Target,
+        work: impl Future<Output = T>,
+    ) -> Result<(Histogram<u64>, T), String> {
+        let recorder = Arc::new(Mutex::new(LatencyRecorder::new()));
+        let began = Instant::now();
+        let never = began + Duration::from_secs(u32::MAX.into());
+        let mut working = JoinSet::new();
+        for (n, client) in self.0.into_iter().enumerate() {
+            let schedule = load.rate.map(|rate| SendSchedule {
+                next: began + Duration::from_secs(n as u64) / rate,
+                interval: Duration::from_secs((load.clients * load.pipeline) as u64) / rate,
+            });
+            working.spawn(client.run_load(load, target, schedule, never, Arc::clone(&recorder)));
+        }
+        let result = work.await;
+        working.shutdown().await;
+        let mut recorded = recorder.lock().expect("no client has failed");
+        match recorded.first_wrong.take() {
+            Some(wrong) => Err(wrong),
+            None => Ok((recorded.sets.clone() + &recorded.gets, result)),
+        }
+    }
 }
 
 /// Gives every key of `target` a value of `bytes` bytes.

@@ -9,6 +9,7 @@
 mod append;
 mod bases;
 mod catch_up;
+mod compaction;
 mod connections;
 mod cpu;
 mod generator;
@@ -67,6 +68,8 @@ enum Benchmark {
     },
     /// Measures a compaction, full syncs, catching up and a killed master, with a gigabyte of data.
     Bases,
+    /// Measures restarts, the cost and duration of compactions, and how long a deleted value stays on disk.
+    Compaction(compaction::CompactionArgs),
     /// Only a replica that catches up, beside the replication of a stock master.
     CatchUp(catch_up::CatchUpArgs),
     /// Many journals on three nodes, beside separate nodes for each.
@@ -96,6 +99,7 @@ async fn main() -> ExitCode {
         Benchmark::Stock(args) => targets::stock::run(args).await,
         Benchmark::Connections { clients } => connections::run(clients).await,
         Benchmark::Bases => bases::run().await,
+        Benchmark::Compaction(args) => until_interrupted(compaction::run(args)).await,
         Benchmark::Journals(args) => until_interrupted(journals::run(args)).await,
         Benchmark::Shards(args) => until_interrupted(shards::run(args)).await,
         Benchmark::StandbyReads(args) => until_interrupted(standby_reads::run(args)).await,

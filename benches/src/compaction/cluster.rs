@@ -1,0 +1,222 @@
+//! Runs three nodes and one cell, and observes their compactions. No supervisor runs, because it would delay and order a restart.
+
+use super::dataset::Dataset;
+use super::stock::server;
+use super::writer::Writer;
+use crate::bases::poll_until;
+use futures_util::future::join_all;
+use redoubt_client::Client;
+use redoubt_tests::sharded::Process;
+use redoubt_tests::{NodeSet, connect, ensure, free_port, info_field, query, try_connect, try_exec};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// This flag bounds only the history before the newest base.
+const NODE_FLAGS: &str = "--retain-bytes 2GiB";
+/// The settings of `redoubt setup` for full syncs. With them, the server keeps no file.
+const SERVER_FLAGS: &str =
+    "--repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --rdb-del-sync-files yes";
+/// The interval at which the leader is asked for its state.
+pub(super) const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+/// The longest wait for a compaction's begin or end.
+pub(super) const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The bytes of values that are written between two questions to the leader.
+const STEP_BYTES: u64 = 2_000_000;
+/// A base is up to date if fewer bytes follow it. The stream grows without writes too, because the master sends PINGs.
+const IDLE_STREAM_BYTES: u64 = 16 << 10;
+
+/// A place in the stream.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) bytes: u64,
+    pub(super) commands: u64,
+}
+
+/// The journal as its leader shows it.
+#[derive(Clone, Copy)]
+pub(super) struct Sample {
+    pub(super) at: Instant,
+    pub(super) tail: Place,
+    /// The stream's beginning, if the journal has no base.
+    pub(super) base: Place,
+    pub(super) rdb_bytes: u64,
+    pub(super) is_compacting: bool,
+    /// Whether a requested compaction waits for the replay.
+    pub(super) is_requested: bool,
+}
+
+impl Sample {
+    /// Describes the stream after the base.
+    pub(super) fn stream(&self) -> String {
+        let megabytes = (self.tail.bytes - self.base.bytes) as f64 / 1e6;
+        let millions = (self.tail.commands - self.base.commands) as f64 / 1e6;
+        format!("{megabytes:.0} MB, {millions:.2} M commands")
+    }
+}
+
+/// Dropping a cluster kills its processes and removes its files.
+pub(super) struct Cluster {
+    pub(super) writer: Writer,
+    pub(super) client: Client,
+    proxy_port: u16,
+    server_port: u16,
+    /// The replay, the server and the proxy.
+    cell: [Process; 3],
+    pub(super) nodes: NodeSet,
+    dir: TempDir,
+}
+
+impl Cluster {
+    pub(super) async fn start(dataset: Dataset) -> Cluster {
+        let nodes = NodeSet::start(NODE_FLAGS).await;
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let [replay_port, server_port, proxy_port] = [(); 3].map(|()| free_port());
+        let program = |name: &str, port: u16, flags: String| {
+            let line = format!(
+                "--endpoints {} --listen 127.0.0.1:{port} {flags}",
+                nodes.endpoints()
+            );
+            Process::new(name, &line, dir.path().join(format!("{name}.log")))
+        };
+        let server_flags = format!("--replicaof 127.0.0.1 {replay_port} {SERVER_FLAGS}");
+        let proxy_flags = format!("--upstream 127.0.0.1:{server_port} --replay 127.0.0.1:{replay_port}");
+        let mut cell = [
+            program(
+                "redoubt-replay",
+                replay_port,
+                format!("--compact-dir {}", dir.path().display()),
+            ),
+            server(server_port, dir.path(), &server_flags),
+            program("redoubt-proxy", proxy_port, proxy_flags),
+        ];
+        cell.iter_mut().for_each(Process::start);
+        Cluster {
+            writer: Writer::new(dataset, proxy_port),
+            client: nodes.client("default"),
+            proxy_port,
+            server_port,
+            cell,
+            nodes,
+            dir,
+        }
+    }
+
+    /// Writes every key once.
+    pub(super) async fn fill(&self) -> Result<(), String> {
+        self.wait_for_write().await?;
+        let (dataset, began) = (self.writer.dataset, Instant::now());
+        self.writer.write(dataset.keys()).await?;
+        let memory = info_field(
+            &mut connect(self.server_port).await,
+            "memory",
+            "used_memory_human",
+        )
+        .await;
+        eprintln!(
+            "{dataset}: written in {:.1?}, and the server uses {memory}",
+            began.elapsed()
+        );
+        Ok(())
+    }
+
+    /// Repeats a write of one further key until it is acknowledged.
+    async fn wait_for_write(&self) -> Result<(), String> {
+        poll_until("an acknowledged write", async || {
+            let mut conn = try_connect(self.proxy_port).await.ok()?;
+            try_exec(&mut conn, ("SET", "started", 1)).await.ok()
+        })
+        .await
+    }
+
+    /// Kills all processes, starts them together, and checks the data. Returns the seconds from the start to an acknowledged write.
+    pub(super) async fn restart(&mut self) -> Result<f64, String> {
+        tokio::join!(
+            self.nodes.kill_all(),
+            join_all(self.cell.iter_mut().map(Process::kill))
+        );
+        let has_rdb = self.dir.path().join("dump.rdb").exists();
+        ensure(!has_rdb, "the server has an RDB of its own".to_owned())?;
+        let began = Instant::now();
+        (0..3).for_each(|node| self.nodes.start_node(node));
+        self.cell.iter_mut().for_each(Process::start);
+        self.wait_for_write().await?;
+        let seconds = began.elapsed().as_secs_f64();
+
+        let keys: u64 = query(&mut connect(self.proxy_port).await, "DBSIZE").await;
+        let written = self.writer.dataset.keys() + 1;
+        ensure(
+            keys == written,
+            format!("the server has {keys} of {written} keys"),
+        )?;
+        self.writer.check_latest_values().await?;
+        Ok(seconds)
+    }
+
+    /// Asks the leader for its state. Fails if compactions fail repeatedly.
+    pub(super) async fn sample(&self) -> Result<Sample, String> {
+        let (journal, compaction) = poll_until("a leader's status", async || {
+            let mut statuses = self.client.status().await.into_iter();
+            statuses.find_map(|(_, status)| status.ok().and_then(|node| node.description.zip(node.fold)))
+        })
+        .await?;
+        ensure(
+            compaction.failures < 2,
+            format!("compactions fail: {}", compaction.message),
+        )?;
+        let (position, base) = (journal.position, journal.base.as_ref());
+        let place = |bytes, commands| Place { bytes, commands };
+        Ok(Sample {
+            at: Instant::now(),
+            tail: place(position.tail.get(), position.groups),
+            base: base
+                .map(|base| place(base.at().get(), base.groups))
+                .unwrap_or_default(),
+            rdb_bytes: base.map_or(0, |base| base.bytes),
+            is_compacting: compaction.state == "folding",
+            is_requested: compaction.state == "wanted",
+        })
+    }
+
+    /// Waits until the base covers all writes and no compaction runs. Requests a compaction if that is necessary.
+    pub(super) async fn catch_up(&self) -> Result<(), String> {
+        let began = Instant::now();
+        while began.elapsed() < COMPACTION_TIMEOUT {
+            let sample = self.sample().await?;
+            if !sample.is_compacting && !sample.is_requested {
+                if sample.tail.bytes - sample.base.bytes < IDLE_STREAM_BYTES {
+                    return Ok(());
+                }
+                // If the request fails, the next round repeats it.
+                drop(self.client.compact(SAMPLE_EVERY).await);
+            }
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+        Err(format!("no base covers the stream after {COMPACTION_TIMEOUT:?}"))
+    }
+
+    /// Writes in small steps until a compaction runs. Returns the sample that shows the compaction.
+    pub(super) async fn write_until_compacting(&self) -> Result<Sample, String> {
+        let began = Instant::now();
+        while began.elapsed() < COMPACTION_TIMEOUT {
+            self.writer
+                .write(STEP_BYTES / self.writer.dataset.value_bytes())
+                .await?;
+            let sample = self.sample().await?;
+            if sample.is_compacting {
+                return Ok(sample);
+            }
+        }
+        Err(format!("no compaction has begun after {COMPACTION_TIMEOUT:?}"))
+    }
+
+    /// Returns the end of each log, to explain a failure.
+    pub(super) fn last_log_lines(&self) -> String {
+        let logs = self.cell.iter().map(Process::log);
+        let logs = logs.chain((0..3).map(|node| self.nodes.program(node).log()));
+        let ends = logs.map(|log| {
+            let lines = Vec::from_iter(log.lines());
+            lines[lines.len().saturating_sub(10)..].join("\n")
+        });
+        Vec::from_iter(ends).join("\n---\n")
+    }
+}

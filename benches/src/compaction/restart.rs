@@ -1,0 +1,69 @@
+//! Measures the time from the start of all processes to the first acknowledged write.
+
+use super::cluster::{Cluster, Sample};
+use super::dataset::Dataset;
+use super::report::Report;
+
+pub(super) const COLUMNS: &str = "dataset | million writes | killed at once (stream after the base) | \
+                                  killed at the longest stream | a stock server loads, s | limit, s | reached";
+const MILLION: u64 = 1_000_000;
+
+pub(super) struct Restart {
+    dataset: Dataset,
+    /// The number of writes since the dataset was complete.
+    writes: u64,
+    /// The journal just before the kill.
+    before: Sample,
+    seconds: f64,
+}
+
+impl std::fmt::Display for Restart {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:.2} s ({})", self.seconds, self.before.stream())
+    }
+}
+
+/// Writes at full speed until the history has `millions` of writes, and restarts at once. Writes at least one million, because other parts
+/// may have made the history long enough already.
+pub(super) async fn at_once(cluster: &mut Cluster, millions: u32) -> Result<Restart, String> {
+    let end = cluster.writer.dataset.keys() + u64::from(millions) * MILLION;
+    let count = end.saturating_sub(cluster.writer.sent()).max(MILLION);
+    cluster.writer.write(count).await?;
+    let before = cluster.sample().await?;
+    measure(cluster, before).await
+}
+
+/// Restarts when the stream after an up-to-date base has grown so long that the next compaction has begun.
+pub(super) async fn at_longest_stream(cluster: &mut Cluster) -> Result<Restart, String> {
+    cluster.catch_up().await?;
+    let before = cluster.write_until_compacting().await?;
+    measure(cluster, before).await
+}
+
+async fn measure(cluster: &mut Cluster, before: Sample) -> Result<Restart, String> {
+    let dataset = cluster.writer.dataset;
+    let writes = cluster.writer.sent() - dataset.keys();
+    let seconds = cluster.restart().await?;
+    let restart = Restart {
+        dataset,
+        writes,
+        before,
+        seconds,
+    };
+    eprintln!("{dataset}: restarted after {writes} writes in {restart}");
+    Ok(restart)
+}
+
+pub(super) fn add_row(at_once: &Restart, longest: Option<&Restart>, load_seconds: f64, report: &mut Report) {
+    let limit = 3.0 + 2.0 * load_seconds;
+    let cells = vec![
+        at_once.dataset.to_string(),
+        (at_once.writes / MILLION).to_string(),
+        at_once.to_string(),
+        longest.map(Restart::to_string).unwrap_or_default(),
+        format!("{load_seconds:.2}"),
+        format!("{limit:.2}"),
+    ];
+    let is_reached = at_once.seconds <= limit && longest.is_none_or(|longest| longest.seconds <= limit);
+    report.add(cells, is_reached);
+}

@@ -8,4 +8,5 @@ mod restore_into_live;
 mod restore_keys;
 mod restore_latest;
 mod restore_saved;
+mod retention;
 mod single_cell;

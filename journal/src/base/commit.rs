@@ -6,10 +6,11 @@ use crate::base::BaseStore;
 use crate::raft::index_pages::Pages;
 use crate::raft::state_machine::StateMachine;
 use crate::storage::{ReadError, Storage};
+use redoubt_env::blocking::lock;
 use redoubt_env::planted;
 use redoubt_resp::stream::StreamScanner;
 use redoubt_types::{Base, Chain, Db, Offset};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The reason why this node can't vouch for a base.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +73,8 @@ pub(crate) struct BaseChecker {
     pub(crate) storage: Storage,
     pub(crate) pages: Arc<Pages>,
     pub(crate) bases: BaseStore,
+    /// The bases that the log has confirmed. The committed log never changes, so a check stays valid until a trim passes the base.
+    pub(crate) confirmed: Mutex<Vec<Base>>,
 }
 
 impl BaseChecker {
@@ -158,6 +161,10 @@ impl BaseChecker {
                 base.at()
             )));
         }
+        let mut confirmed = lock(&self.confirmed);
+        if !confirmed.contains(base) {
+            confirmed.push(base.clone());
+        }
         Ok(())
     }
 
@@ -184,14 +191,22 @@ impl BaseChecker {
     }
 
     /// Checks this node's bases against the log, except those that are newer than the journal's current base. Returns each checked base
-    /// with its result, oldest first.
+    /// with its result, oldest first. Reads the log only for bases that it has not confirmed before.
     pub(crate) async fn check_bases(&self) -> Vec<(Base, Result<(), BaseCheckError>)> {
-        let last = self.machine.state().admission.base().map(|base| base.at());
+        let (last, beginning) = {
+            let state = self.machine.state();
+            (state.admission.base().map(Base::at), state.beginning())
+        };
         let held = self.bases.held().borrow().clone();
+        lock(&self.confirmed).retain(|base| base.at() >= beginning && held.contains(base));
         let mut checked = Vec::new();
         for base in held {
             if Some(base.at()) <= last {
-                let vouched = self.vouch_for(&base).await;
+                let is_confirmed = lock(&self.confirmed).contains(&base);
+                let vouched = match is_confirmed {
+                    true => Ok(()),
+                    false => self.vouch_for(&base).await,
+                };
                 checked.push((base, vouched));
             }
         }

@@ -1,6 +1,10 @@
 //! Decides which bases (RDB snapshots of the dataset) a node keeps. The node also keeps the editlogs after the oldest kept base. This
 //! module is pure.
 
+mod thin;
+
+pub(super) use thin::BASE_IN_USE_FOR;
+
 use redoubt_types::{Base, Offset, WallTime};
 use std::time::Duration;
 

@@ -2,13 +2,16 @@
 //! threads run the blocking file operations, one at a time.
 
 use super::directory::{BaseDirectory, BaseSpaceReport, PartialBase, PutError, ReadBaseError};
+use super::retention::BASE_IN_USE_FOR;
 use crate::workers::RecurringJob;
 use bytes::Bytes;
 use redoubt_env::Env;
-use redoubt_types::{Base, BaseName};
+use redoubt_env::blocking::lock;
+use redoubt_types::{Base, BaseName, BootTime};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, mpsc};
 use tokio::sync::{oneshot, watch};
 
 type Job = Box<dyn FnOnce(&mut BaseDirectory) + Send>;
@@ -19,6 +22,9 @@ pub struct BaseStore {
     jobs: mpsc::Sender<Job>,
     worker: RecurringJob,
     held: watch::Sender<Vec<Base>>,
+    env: Env,
+    /// When each base was last read.
+    last_reads: Arc<Mutex<BTreeMap<BaseName, BootTime>>>,
 }
 
 /// A base that this node is receiving.
@@ -45,7 +51,13 @@ impl BaseStore {
             inbox.try_iter().for_each(|job| job(&mut directory));
             None
         })?;
-        Ok(BaseStore { jobs, worker, held })
+        Ok(BaseStore {
+            jobs,
+            worker,
+            held,
+            env: env.clone(),
+            last_reads: Arc::default(),
+        })
     }
 
     /// Returns the complete bases under the data directory `dir`, and changes nothing. Blocks.
@@ -120,7 +132,16 @@ impl BaseStore {
     /// When the base is not held, is damaged or can't be opened.
     pub async fn read(&self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
         let read = self.run_job(move |directory| directory.read(name, from)).await;
-        read.map_err(|source| ReadBaseError::Io { name, source })?
+        let bytes = read.map_err(|source| ReadBaseError::Io { name, source })??;
+        lock(&self.last_reads).insert(name, self.env.now());
+        Ok(bytes)
+    }
+
+    /// Returns the bases that were read a short time ago. Their readers may ask for more.
+    pub(crate) fn being_read(&self) -> Vec<BaseName> {
+        let (now, mut last_reads) = (self.env.now(), lock(&self.last_reads));
+        last_reads.retain(|_, at| now.since(*at) < BASE_IN_USE_FOR);
+        last_reads.keys().copied().collect()
     }
 
     /// Lists the chunks that were found damaged. Each item is the name of a base and the offset at which the chunk begins.

@@ -10,7 +10,13 @@
 //! journal's state can be saved only between two transactions (H3). So the log can't always begin at a file's start: with large values,
 //! every file begins inside a transaction.
 //!
+//! In a quiet journal, `early_roll` ends the files in time, so that deleted values leave the disk.
+//!
 //! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
+
+mod early_roll;
+
+pub(crate) use early_roll::roll_by_age;
 
 use super::commit::{BaseCheckError, BaseChecker};
 use crate::admission::Seek;
@@ -19,10 +25,13 @@ use crate::raft::consensus::Consensus;
 use crate::raft::index_pages::Pages;
 use crate::space::disk_state::Conditions;
 use crate::storage::Storage;
+use redoubt_env::blocking::lock;
 use redoubt_env::simulation::{self, Fact};
 use redoubt_env::{Env, planted};
 use redoubt_types::{Base, BaseName, Offset};
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// A node keeps at most this many complete bases that are newer than the journal's current base. Such a base may be committed soon.
 const NEWER_BASES_MAX: usize = 2;
@@ -41,6 +50,8 @@ pub(crate) struct Trimmer {
     pub(crate) pages: Arc<Pages>,
     pub(crate) bases: BaseStore,
     pub(crate) retention: Retention,
+    /// The last result of [`Trimmer::first_entry_after`], with its offset. Each round asks again, and an old entry is costly to find.
+    pub(crate) first_kept: Mutex<Option<(Offset, u64)>>,
 }
 
 impl Trimmer {
@@ -68,14 +79,12 @@ impl Trimmer {
         }
         let budget = self.conditions.disks().disk_budget.clone();
         let (is_short, abandoned) = (budget.is_short, budget.abandoned_bases);
-        if bases.last() != Some(&base) {
-            if planted::on("h19_trims_without_the_base") {
-                bases.push(base.clone());
-            } else if !is_short {
-                return Ok(());
-            }
-            // This node has no checked copy of the journal's current base, and space is short. Old history may occupy the space that the
-            // current base needs. So trim up to an earlier base.
+        // If this node has no checked copy of the journal's current base, it trims up to an earlier base. A slow node may never hold the
+        // current base of a busy journal, and old history may occupy the space that the current base needs.
+        if bases.contains(&base) || planted::on("h19_trims_without_the_base") {
+            // Another base at the same offset has lost a race with the current base.
+            bases.retain(|earlier| earlier.at() < base.at());
+            bases.push(base.clone());
         }
         let damage = self.bases.damage().await.map_err(|e| e.to_string())?;
         let is_damaged = |candidate: &Base| damage.iter().any(|(name, _)| *name == candidate.name);
@@ -83,13 +92,19 @@ impl Trimmer {
             Some(newest) if *newest == base || !is_damaged(newest) => newest.clone(),
             _ => return Ok(()),
         };
-        let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
         // When space is short, drop the history that is kept for restores, so that current writes do not have to wait.
         let retention = match is_short && !is_damaged(&newest) {
             true => Retention::NEWEST,
             false => self.retention,
         };
-        let kept = retention.history_to_keep(beginning, position.tail, &bases, self.env.wall());
+        let now = self.env.wall();
+        let kept = retention.history_to_keep(beginning, position.tail, &bases, now);
+        bases.retain(|b| b.at() >= kept.from);
+        let being_read = self.bases.being_read();
+        let needless =
+            retention.needless_bases(&bases, position.tail, now, |name| being_read.contains(&name));
+        bases.retain(|b| !needless.contains(&b.name));
+        let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
         // A newer base may soon become the journal's current base. But its upload may also have been abandoned, so keep only the newest few
         // of these bases.
         let newer = held.iter().rev().filter(|b| b.at() > base.at());
@@ -99,7 +114,7 @@ impl Trimmer {
         let should_keep = move |name: BaseName| match name.at > current_base.at {
             true => !stale.contains(&name),
             // Keep the journal's base even if it is still being received.
-            false => name == current_base || (name.at >= kept.from && bases_kept.contains(&name)),
+            false => name == current_base || bases_kept.contains(&name),
         };
         let removed = self.bases.retain(should_keep).await;
         let removed = removed.map_err(|e| format!("old bases can't be removed: {e}"))?;
@@ -112,7 +127,21 @@ impl Trimmer {
         }
         // Continue even if `kept.from` equals the offset at which the log begins. The log of an idle journal still grows by lease renewals,
         // and these can be trimmed.
-        if kept.from < beginning || self.storage.starts().len() < 2 {
+        if kept.from < beginning {
+            return Ok(());
+        }
+        let (starts, first_kept) = self.trim_points(kept.from).await?;
+        if starts.is_empty() {
+            // No entry follows the base, so none has ended the editlog that holds the last writes.
+            let age = Duration::from_millis(now.ms().saturating_sub(newest.captured.ms()));
+            let is_stream_expired =
+                kept.from == position.pending_end && age >= self.retention.effective_age();
+            if is_stream_expired
+                && beginning < kept.from
+                && self.storage.rolled_early_at() <= self.first_index()
+            {
+                self.storage.roll_early();
+            }
             return Ok(());
         }
         // Check two bases: the base at the log's new beginning, and the newest base. After the trim, a reader that needed the removed
@@ -134,19 +163,48 @@ impl Trimmer {
                 format!("old editlogs are not trimmed, because base {name} can't be checked against this node's log: {error}")
             })?;
         }
-        self.trim_to(kept.from).await
+        self.trim_to(&starts, first_kept).await
     }
 
-    /// Trims as much of the log as possible while keeping everything from `from` on.
-    async fn trim_to(&self, from: Offset) -> Result<(), String> {
+    /// Returns the index of the first record that is not trimmed.
+    fn first_index(&self) -> u64 {
+        self.storage.trimmed().map_or(0, |id| id.index + 1)
+    }
+
+    /// Returns the index of the entry that holds the first byte after `from`. Without such an entry, returns the index of the next entry.
+    async fn first_entry_after(&self, from: Offset) -> Result<u64, String> {
+        let cached = *lock(&self.first_kept);
+        if let Some((_, index)) = cached.filter(|(offset, _)| *offset == from) {
+            return Ok(index);
+        }
         let entries = self.pages.read(Seek::Offset(from), 1).await;
-        let first_kept = match entries.map_err(|e| unreadable_log_message(&e))?.first() {
-            Some(entry) => entry.log_index,
-            None => self.consensus.state().next_index(),
+        let entries = entries.map_err(|e| unreadable_log_message(&e))?;
+        let Some(entry) = entries.first() else {
+            return Ok(self.consensus.state().next_index());
         };
-        let trimmed = self.storage.trimmed().map_or(0, |id| id.index + 1);
-        let starts = self.storage.starts().into_iter().rev();
-        for start in starts.filter(|start| *start <= first_kept && *start > trimmed) {
+        *lock(&self.first_kept) = Some((from, entry.log_index));
+        Ok(entry.log_index)
+    }
+
+    /// Returns the first indexes of the files in which the log could begin and still hold everything from `from` on, in ascending order.
+    /// Also returns the index of the first entry that must stay.
+    async fn trim_points(&self, from: Offset) -> Result<(BTreeSet<u64>, u64), String> {
+        let mut starts = BTreeSet::from_iter(self.storage.starts());
+        // The file after an early roll may have no record yet.
+        starts.insert(self.storage.rolled_early_at());
+        let first_index = self.first_index();
+        starts.retain(|start| *start > first_index);
+        if starts.is_empty() {
+            return Ok((starts, first_index));
+        }
+        let first_kept = self.first_entry_after(from).await?;
+        starts.retain(|start| *start <= first_kept);
+        Ok((starts, first_kept))
+    }
+
+    /// Trims the log up to the last of `starts` that has a boundary between two transactions, at `first_kept` or before.
+    async fn trim_to(&self, starts: &BTreeSet<u64>, first_kept: u64) -> Result<(), String> {
+        for &start in starts.iter().rev() {
             let last = match planted::held("h04_cuts_only_where_a_file_begins") {
                 true => start,
                 false => first_kept,

@@ -17,7 +17,7 @@ use super::disk_state::{Condition, Conditions};
 use super::quota::QuotaMeter;
 use super::trend::DiskTrend;
 use crate::admission::Command;
-use crate::base::BaseStore;
+use crate::base::{BaseStore, CompactionThresholds};
 use crate::host::catalog::{CatalogChange, DEFAULT_NUMBER};
 use crate::raft::config::{NodeConfig, ProposeError};
 use crate::raft::consensus::{Consensus, Raft};
@@ -200,7 +200,11 @@ impl DiskSpace {
             refused: base_space.refused,
             incoming: base_space.coming,
         };
-        let compact_at_bytes = self.config.fold_after.bytes;
+        let compact_at_bytes = match self.config.fold_after.bytes {
+            // Compaction by cost has no fixed threshold. It is due long before this one, unless the base is large too.
+            u64::MAX => CompactionThresholds::default().bytes,
+            bytes => bytes,
+        };
         let (bytes_since_base, free) = (self.since_base().0, base_space.volume.free);
         let forecast = |bases| DiskBudget::forecast(bases, bytes_since_base, free, editlog, compact_at_bytes);
         let budget = forecast(bases);

@@ -249,6 +249,23 @@ impl Storage {
         starts.into_iter().map(|(_, first)| first).collect()
     }
 
+    /// Seals the editlog after the records that were submitted so far, although it is not full. No merge crosses such an *early roll*, so a
+    /// trim up to it removes all earlier records from the disk. The roll waits while disk space is short.
+    pub fn roll_early(&self) {
+        self.submit(Op::RollEarly);
+    }
+
+    /// Rolls early before each later record for which `rule` returns `true`. The rule sees all records in order, and must not block.
+    pub fn roll_before(&self, rule: impl FnMut(&LogRecord) -> bool + Send + 'static) {
+        self.submit(Op::SetRollRule(Box::new(rule)));
+    }
+
+    /// Returns the index of the first record after the last early roll, even if that record does not exist yet. Without such a roll, returns
+    /// the index at which the log begins.
+    pub fn rolled_early_at(&self) -> u64 {
+        lock(&self.handle.core.shared).rolled_early_at()
+    }
+
     /// Removes the files of trimmed editlogs, as a worker does with [`Execution::Threads`]. Returns how many were removed. The call blocks.
     pub fn remove_trimmed(&self) -> usize {
         background::remove_trimmed(&self.handle.core, &mut |_| true)

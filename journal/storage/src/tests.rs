@@ -2,6 +2,7 @@
 
 mod basics;
 mod damage;
+mod early_roll;
 mod faults;
 mod full_disk;
 mod golden;

@@ -58,6 +58,7 @@ fn base_at_end(stream: &[u8], transactions: usize, rdb: &[u8]) -> Base {
         groups: transactions as u64,
         db: Db::new(0),
         chain: Chain::EMPTY.extend(stream),
+        captured: Env::real().wall(),
         ..base(SELECT, 1, rdb)
     }
 }
@@ -238,6 +239,66 @@ async fn a_node_that_missed_a_trim_gets_the_state_and_the_base() {
     trio.start_again(leader).await;
     wait_until_all_hold(&client, &trio, &base).await;
     assert_serves_after_base(&trio, &client, base.at().get(), &stream).await;
+}
+
+/// Whether a file of the log of node `i` holds `value`.
+fn log_holds(trio: &Trio, i: usize, value: &[u8]) -> bool {
+    let files = std::fs::read_dir(trio.dirs[i].path()).unwrap();
+    let mut contents = files.flat_map(|file| std::fs::read(file?.path()));
+    contents.any(|content| content.windows(value.len()).any(|bytes| bytes == value))
+}
+
+/// The follower gets the write and the later `PING` together. All nodes restart between the second write and its `PING`. No entry follows
+/// the third write.
+#[tokio::test]
+async fn an_expired_write_leaves_the_log_despite_downtime_restarts_and_silence() {
+    const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+    let mut trio = Trio::start().await;
+    let (mut leader, grant) = trio.acquire(7).await;
+    let (client, bytes) = (client(&trio), rdb(1));
+    let (mut stream, mut previous) = (Vec::new(), None);
+    let entry = |stream: &mut Vec<u8>, payload: &[u8], day: u64| {
+        let chain = Chain::EMPTY.extend(stream);
+        let mut request = append(grant.epoch, REPLID, stream.len() as u64, chain, payload);
+        request.entry.as_mut().unwrap().captured_wall_ms = day * DAY_MS;
+        stream.extend_from_slice(payload);
+        request
+    };
+    let follower = (leader + 1) % 3;
+    trio.nodes[follower].stop().await;
+    for round in 0..3_u64 {
+        let secret = format!("secret-{round}");
+        let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8\r\n{secret}\r\n");
+        append_at_leader(&trio, &mut leader, entry(&mut stream, set.as_bytes(), round + 1)).await;
+        assert!((0..3).any(|i| log_holds(&trio, i, secret.as_bytes())));
+        let base = Base {
+            captured: WallTime::from_ms((round + 1) * DAY_MS),
+            ..base_at_end(&stream, 2 * round as usize + 1, &bytes)
+        };
+        if round == 1 {
+            trio.restart_each().await;
+        }
+        if round < 2 {
+            append_at_leader(&trio, &mut leader, entry(&mut stream, PING, round + 2)).await;
+        }
+        if round == 0 {
+            trio.start_again(follower).await;
+        }
+        // A read up to the confirmed tail shows that the node has applied the base's offset.
+        for node in &trio.nodes {
+            cluster::tail(node, base.at().get() - set.len() as u64).await;
+        }
+        put_all(&client, &trio, &base, &bytes).await;
+        client.commit_base(&base, previous, DEADLINE).await.unwrap();
+        previous = Some(base.name);
+        let gone = within("the removal of the write", async {
+            while (0..3).any(|i| log_holds(&trio, i, secret.as_bytes())) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
+        assert_eq!(gone.await, Ok(()), "round {round}");
+    }
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use super::JournalCopy;
 use crate::base::commit::BaseChecker;
 use crate::base::compaction::Compaction;
 use crate::base::fetch::BaseFetcher;
-use crate::base::trim::Trimmer;
+use crate::base::trim::{Trimmer, roll_by_age};
 use crate::host::catalog::DEFAULT_NUMBER;
 use crate::raft::checkpoint::{Checkpoint, original_cluster_id};
 use crate::raft::config::{NodeConfig, NodeError};
@@ -55,6 +55,7 @@ impl JournalCopy {
         let checkpoint = began_as.and_then(|c| Checkpoint::newest(storage, committed, c));
         let state = JournalState::from_checkpoint(checkpoint.or_else(|| beginning.clone()), every, env);
         let machine = StateMachine::new(env.clone(), storage.clone(), state, beginning);
+        roll_by_age(storage, setup.config.retention).await;
         let copy = Arc::new(JournalCopy::assemble(setup, directory, machine));
         let (env, weak) = (&copy.env, || Arc::downgrade(&copy));
         let tasks = vec![
@@ -136,6 +137,7 @@ impl JournalCopy {
             pages: pages.clone(),
             bases: bases.clone(),
             machine,
+            confirmed: Mutex::default(),
         });
         JournalCopy {
             appends: Default::default(),
@@ -187,6 +189,7 @@ impl JournalCopy {
                 bases: bases.clone(),
                 conditions,
                 retention: config.retention,
+                first_kept: Mutex::default(),
             },
             repair: RepairTrigger {
                 env: env.clone(),

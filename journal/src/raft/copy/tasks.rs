@@ -12,6 +12,11 @@ use std::time::Duration;
 
 /// How often a node checks whether it lacks the journal's base.
 const CHECK_BASES_EVERY: Duration = Duration::from_secs(1);
+/// A node checks its history at least this many times within the retention's age, even while the journal is quiet.
+const CHECKS_PER_RETENTION: u32 = 16;
+/// The bounds of the pause that follows from `CHECKS_PER_RETENTION`.
+const CHECK_BASES_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const CHECK_BASES_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// How often a node checks its free space.
 const CHECK_SPACE_EVERY: Duration = Duration::from_secs(1);
 /// How often a node checks whether the membership has its current address.
@@ -31,7 +36,11 @@ impl JournalCopy {
         let mut retry = None;
         while let Some(copy) = copy.upgrade() {
             let result = copy.check_and_trim_bases().await;
-            copy.pause_after(result, &mut retry, CHECK_BASES_EVERY).await;
+            let longest = copy.config().retention.effective_age() / CHECKS_PER_RETENTION;
+            let longest = longest.clamp(CHECK_BASES_PAUSE_MIN, CHECK_BASES_PAUSE_MAX);
+            let env = copy.env().clone();
+            let pause = copy.pause_after(result, &mut retry, CHECK_BASES_EVERY);
+            let _in_time = env.timeout(longest, pause).await;
         }
     }
 

@@ -21,6 +21,23 @@ static ZEROS: [u8; 16 * 1024] = [0; 16 * 1024];
 /// always loses at least a whole page.
 const PAGE_BYTES: usize = 4096;
 
+/// These bits are all set in the generation of an editlog that began with an early roll.
+const EARLY_ROLL_BITS: u64 = 0xffff << 48;
+
+/// Makes a generation from a `random` number that is not zero. The generation records whether its editlog begins with an early roll.
+pub(crate) const fn generation_from(random: u64, is_early_roll: bool) -> u64 {
+    match is_early_roll {
+        true => random | EARLY_ROLL_BITS,
+        false if follows_early_roll(random) => random >> 1,
+        false => random,
+    }
+}
+
+/// Whether the editlog of `generation` began with an early roll.
+pub(crate) const fn follows_early_roll(generation: u64) -> bool {
+    generation & EARLY_ROLL_BITS == EARLY_ROLL_BITS
+}
+
 /// Returns the path of editlog `number`, or of a patch if the number has [`PATCH_BIT`].
 pub(crate) fn path_of(dir: &Path, number: u32) -> PathBuf {
     match number & PATCH_BIT {

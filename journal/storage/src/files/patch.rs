@@ -250,18 +250,23 @@ impl Patches {
         self.list.push(patch);
     }
 
-    /// Removes and returns the patches of editlogs before `editlog`.
-    pub(crate) fn take_before(&mut self, editlog: u32) -> Vec<Patch> {
+    /// Removes the patches of editlogs before `editlog`.
+    pub(crate) fn remove_before(&mut self, editlog: u32) {
         let all = std::mem::take(self).list.into_iter();
-        let (stale, kept): (_, Vec<_>) = all.partition(|p| p.from.editlog < editlog);
-        kept.into_iter().for_each(|patch| self.push(patch));
-        stale
+        all.filter(|p| p.from.editlog >= editlog)
+            .for_each(|patch| self.push(patch));
     }
 
     /// Returns the patch that continues an editlog of `generation` at `at`, after a record with the checksum `link`.
     pub(crate) fn find_continuation(&self, generation: u64, at: Position, link: u32) -> Option<&Patch> {
         let found = self.by_place.get(&(generation, at, link))?;
         self.list.get(*found)
+    }
+
+    /// Returns the editlog that patch `number` belongs to. Any other number is returned unchanged.
+    pub(crate) fn editlog_of(&self, number: u32) -> u32 {
+        let patch = self.list.iter().find(|patch| patch.number == number);
+        patch.map_or(number, |patch| patch.from.editlog)
     }
 
     /// Whether `editlog` has any patch.

@@ -9,7 +9,7 @@
 //! space is `None` when less than half of the reserve is left.
 //!
 //! A file that the log no longer needs is zeroed and becomes a spare. So if the log removes as many bytes as it writes, it neither
-//! allocates nor frees space.
+//! allocates nor frees space. The file is removed instead if the zeros would cost more than they save.
 //!
 //! The node can trim its log only after it has written a new *base*, a snapshot of the dataset that replaces the older entries (H4). This
 //! module therefore makes no spare from the space that the next base needs ([`NextBase`]). The exception is a disk that has too little free

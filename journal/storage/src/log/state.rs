@@ -3,7 +3,7 @@
 
 use super::cache::Cache;
 use super::writer::Change;
-use crate::files::editlog::PATCH_BIT;
+use crate::files::editlog::{PATCH_BIT, follows_early_roll};
 use crate::files::index::{LogIds, Place, Places};
 use crate::files::layout::Layout;
 use crate::record::format::Position;
@@ -95,6 +95,23 @@ impl LogState {
         };
         let files = self.layout.group_by_file(&editlogs);
         files.into_iter().filter_map(start_of).collect()
+    }
+
+    /// Whether editlog `number` began with an early roll.
+    pub(crate) fn follows_early_roll(&self, number: u32) -> bool {
+        let generation = self.generations.get(&number);
+        generation.is_some_and(|generation| follows_early_roll(*generation))
+    }
+
+    /// Implements [`Storage::rolled_early_at`](crate::Storage::rolled_early_at).
+    pub(crate) fn rolled_early_at(&self) -> u64 {
+        let mut editlogs = self.generations.range(..PATCH_BIT).rev();
+        let rolled = editlogs.find(|(_, generation)| follows_early_roll(**generation));
+        let since_roll = rolled.map_or(0, |(number, _)| *number)..PATCH_BIT;
+        let mut places = self.places.list.iter();
+        let first = places.find(|place| since_roll.contains(&place.at.editlog));
+        let first = first.map_or(self.ids.end, |place| place.first_index);
+        first.max(self.ids.before.map_or(0, |id| id.index + 1))
     }
 
     /// Finds the last file whose first index is at most `next`, and returns that file's first editlog.

@@ -11,12 +11,12 @@ use super::counters::DiskTally;
 use super::locate;
 use super::state::LogState;
 use super::sync_latency::SyncTimes;
-use super::writer::{Change, Writer};
+use super::writer::{Change, RollRule, Writer};
 use crate::files::damage::Rot;
 use crate::files::dir_lock::{DirLockHandle, DirLockOwner};
 use crate::files::layout::EditlogLocation;
 use crate::files::log_start::Beginning;
-use crate::files::metadata::{KeyValue, Metadata};
+use crate::files::metadata::{self, KeyValue, Metadata};
 use crate::files::patch::Patches;
 use crate::files::slots::Slots;
 use crate::files::spares::Space;
@@ -55,6 +55,8 @@ pub(crate) enum Op {
         state: Vec<u8>,
         done: Done,
     },
+    RollEarly,
+    SetRollRule(RollRule),
     Vote(Vote, Done),
     Identity(Box<Identity>, Done),
     Committed {
@@ -175,6 +177,13 @@ impl WriteQueue {
         })
     }
 
+    /// Removes the summaries of the editlogs before `first`.
+    pub(crate) fn remove_summaries_before(&self, first: u32) {
+        if let Some(store) = self.metadata.upgrade() {
+            metadata::remove_between(&*store, &summary::key(0), &summary::key(first.saturating_sub(1)));
+        }
+    }
+
     /// Calls [`Metadata::revive`] if the store is still open.
     pub(crate) fn revive_metadata(&self) {
         if let Some(metadata) = self.metadata.upgrade() {
@@ -199,9 +208,9 @@ impl WriteQueue {
         locate::open(&*self.files, &self.shared, &self.dir, number)
     }
 
-    /// Whether a trim has removed editlog `number` from the log. If so, a failed read of that editlog does not count as corruption.
+    /// Whether a trim has removed editlog or patch `number` from the log. If so, a failed read of that file does not count as corruption.
     pub(crate) fn is_trimmed(&self, number: u32) -> bool {
-        number < lock(&self.shared).first_editlog
+        self.patches.editlog_of(number) < lock(&self.shared).first_editlog
     }
 
     /// Returns the location of the damage, after a read of the record at `index` has found damage.
@@ -364,7 +373,7 @@ impl WriteQueue {
         while bytes < self.options.batch_bytes {
             // If this batch already writes records, leave a following trim in the queue. `trim_while_starved` can then run the trim while
             // those records wait for space.
-            let writes = |op: &Op| matches!(op, Op::Append { .. } | Op::Truncate { .. });
+            let writes = |op: &Op| matches!(op, Op::Append { .. } | Op::Truncate { .. } | Op::RollEarly);
             if matches!(queue.ops.front(), Some(Op::Trim { .. })) && ops.iter().any(writes) {
                 break;
             }

@@ -4,13 +4,17 @@
 //! The writer keeps two rules: no byte of a record is written twice, and no batch begins before the previous one is synced. Each header
 //! states the position up to which the log is durable. That position is correct only if the writer keeps these two rules.
 
+mod early_roll;
+
+pub(crate) use early_roll::RollRule;
+
 use super::sync_latency::SyncTimes;
 use crate::files::editlog;
 use crate::files::index::EditlogChanges;
 use crate::files::log_end::{EndFile, Witness};
 use crate::files::metadata::Metadata;
 use crate::files::page_cache::CachedRanges;
-use crate::files::spares::Space;
+use crate::files::spares::{Space, Spare};
 use crate::files::summary::{self, Summary};
 use crate::mutex::lock;
 use crate::record::batch::Batch;
@@ -122,6 +126,9 @@ pub(crate) struct Writer {
     batches_since_mark: u64,
     /// The moving average of the batch size, over about eight batches.
     usual_batch_bytes: u64,
+    roll_rule: Option<RollRule>,
+    /// Whether an early roll is due. Any roll satisfies it.
+    wants_early_roll: bool,
 }
 
 impl Writer {
@@ -165,6 +172,8 @@ impl Writer {
             marked: false,
             batches_since_mark: 0,
             usual_batch_bytes: 0,
+            roll_rule: None,
+            wants_early_roll: false,
         };
         writer.preallocate();
         Ok(writer)
@@ -187,9 +196,11 @@ impl Writer {
     pub(crate) fn append(&mut self, record: &LogRecord) -> Result<(), Failure> {
         let end = u64::from(self.active.end.offset) + record_span(record.payload.len());
         let full = end + u64::from(RECORD_HEADER_BYTES) > self.options.segment_bytes.into();
+        self.wants_early_roll |= self.roll_rule.as_mut().is_some_and(|rule| rule(record));
         if full && self.active.end.offset > EDITLOG_HEADER_BYTES {
             self.roll()?;
         }
+        self.roll_early_if_wanted()?;
         let at = self.stage(Kind::Log(record.kind), record.id, &record.payload);
         self.active.log.push(record.id, at);
         self.changes.push(Change::Placed {
@@ -397,16 +408,21 @@ impl Writer {
         at
     }
 
-    /// Seals the editlog and continues in a new one. The order of the steps matters:
+    fn roll(&mut self) -> Result<(), Failure> {
+        self.roll_into(Space::take)
+    }
+
+    /// Seals the editlog and continues in a new one, which reuses the spare that `take_spare` returns. The order of the steps matters:
     ///
     /// 1. The next editlog is made durable before the seal record names it. So a crash can't leave a seal that names a missing file. If
     ///    recovery finds such a seal, the file was lost.
     /// 2. The seal is made durable before the next editlog gets a record. So a record in the next editlog proves that the whole sealed
     ///    editlog was durable.
-    fn roll(&mut self) -> Result<(), Failure> {
+    fn roll_into(&mut self, take_spare: fn(&Space) -> Option<Spare>) -> Result<(), Failure> {
         self.flush()?;
         let number = self.active.header.editlog + 1;
-        let generation = self.env.random_nonzero();
+        let is_early = std::mem::take(&mut self.wants_early_roll);
+        let generation = editlog::generation_from(self.env.random_nonzero(), is_early);
         let seal = LogId::new(number.into(), generation, self.next_index);
         let at = Position::new(self.active.header.editlog, self.active.end.offset);
         let (_, link) = self
@@ -424,7 +440,7 @@ impl Writer {
             before: Some(self.active.header.header_copy(self.active.header_crc)),
         };
         let file_bytes = initial_file_bytes(&self.options);
-        let spare = self.space.take();
+        let spare = take_spare(&self.space);
         let created = editlog::create(&**self.env.files(), &self.dir, &header, file_bytes, spare)?;
         // Save the file `end` before writing the seal, and therefore before the new editlog's first record. From then on, recovery notices
         // if the new editlog's file is lost.

@@ -147,7 +147,7 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
     Slots::create(files, &dir.join(VOTE), VOTE_MAGIC, &encode_vote(None))?;
     let header = EditlogHeader {
         editlog: 1,
-        generation: env.random_nonzero(),
+        generation: editlog::generation_from(env.random_nonzero(), false),
         node: node.get(),
         follows: Follows::Nothing,
         previous_end: Position::default(),
@@ -317,7 +317,7 @@ fn cut_torn_end(
     let cut_at = Position::new(torn.header.editlog, end.offset);
     let header = EditlogHeader {
         editlog: torn.header.editlog + 1,
-        generation: env.random_nonzero(),
+        generation: editlog::generation_from(env.random_nonzero(), false),
         node: torn.header.node,
         follows: Follows::Cut,
         previous_end: cut_at,

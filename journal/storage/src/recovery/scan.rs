@@ -115,10 +115,13 @@ impl Scan {
         let mut editlogs = directory.editlogs;
         let witness = witness.map_or(Position::default(), |w| w.durable);
         let (mut patches, patch_number) = patch::load(files, dir, node)?;
-        let stale = patches.take_before(first).into_iter();
-        let stale =
-            stale.filter_map(|p| Some(editlog::path_of(dir, p.number).file_name()?.to_str()?.to_owned()));
-        directory.leftovers.extend(stale);
+        patches.remove_before(first);
+        // A patch is unused if it is damaged, or if its editlog is trimmed.
+        let is_unused = |number: u32| patches.all().iter().all(|patch| patch.number != number);
+        let unused = names
+            .iter()
+            .filter(|name| editlog::patch_number_of(name).is_some_and(is_unused));
+        directory.leftovers.extend(unused.cloned());
         // A process that was killed between a write and its sync leaves data only in the page cache. Everything read here counts as durable
         // from now on, so sync it first. Only the last editlog and the seal of the previous editlog can be unsynced, because every earlier
         // seal was synced before a record followed it. Sync the directory too, because the rename of an editlog or a patch may not be

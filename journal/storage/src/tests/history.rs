@@ -51,6 +51,7 @@ pub(super) enum Action {
         byte: u64,
     },
     Merge,
+    RollEarly,
     /// Trims `upto` sixteenths of the committed records. With `at_a_file`, the log then begins at the start of a file.
     Trim {
         upto: u64,

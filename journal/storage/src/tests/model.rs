@@ -30,6 +30,7 @@ fn act() -> impl Strategy<Value = Action> {
         2 => Just(Action::Close),
         2 => (any::<usize>(), any::<u64>()).prop_map(|(record, byte)| Action::Rot { record, byte }),
         6 => Just(Action::Merge),
+        2 => Just(Action::RollEarly),
         3 => (0u64..=16, any::<bool>()).prop_map(|(upto, at_a_file)| Action::Trim { upto, at_a_file }),
         3 => Just(Action::RemoveTrimmed),
         6 => Just(Action::MakeSpare),

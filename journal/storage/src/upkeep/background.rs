@@ -192,6 +192,7 @@ pub(crate) fn remove_trimmed(core: &WriteQueue, on_progress: &mut dyn FnMut(u64)
     let mut merge = Merge { core, on_progress };
     match merge.remove_before(first) {
         Ok(Some(count)) => {
+            core.remove_summaries_before(first);
             core.removed_before.store(first, Ordering::SeqCst);
             count
         }

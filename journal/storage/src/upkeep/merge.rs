@@ -1,7 +1,7 @@
 //! Merges many small editlogs into a few larger files. The log's users notice nothing.
 //!
 //! Every restart that cuts off an interrupted write, and every change of the editlog size, leaves small files. Each small file keeps the
-//! preallocated space of a full editlog.
+//! preallocated space of a full editlog. No merge crosses an early roll, because a trim could then no longer remove the older records alone.
 //!
 //! After any failure, every editlog still exists whole in some file. The originals are removed only after the merged file is durable, has
 //! been read back and checked record by record, and has its final name.
@@ -127,7 +127,7 @@ pub(crate) struct Merge<'a> {
 impl Merge<'_> {
     /// Merges one series of adjacent editlogs, if any series qualifies.
     pub(crate) fn run(&mut self) -> Result<Merging, MergeError> {
-        let Some(range) = plan(&self.sealed_files(), &self.core.options) else {
+        let Some(range) = self.choose_editlogs() else {
             return Ok(Merging::Nothing);
         };
         self.check_may_merge()?;
@@ -147,6 +147,17 @@ impl Merge<'_> {
             files: replaced.len(),
             bytes: merged.file_bytes(),
         })
+    }
+
+    /// Returns the first and the last editlog to merge.
+    fn choose_editlogs(&self) -> Option<(u32, u32)> {
+        let files = self.sealed_files();
+        let series = {
+            let shared = lock(&self.core.shared);
+            Vec::from_iter(files.chunk_by(|_, next| !shared.follows_early_roll(next.first)))
+        };
+        let mut series = series.into_iter();
+        series.find_map(|files| plan(files, &self.core.options))
     }
 
     fn check_may_merge(&self) -> Result<(), MergeError> {
@@ -378,8 +389,8 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Removes the files of the editlogs before `first`, oldest first. Also removes the outdated `beginning-` files, which record where the
-    /// log began after earlier trims. Returns the number of editlog files, or `None` if the removal was stopped.
+    /// Removes the files of the editlogs before `first`, oldest first. Also removes their patches, and the outdated `beginning-` files, which
+    /// record where the log began after earlier trims. Returns the number of editlog files, or `None` if the removal was stopped.
     pub(crate) fn remove_before(&mut self, first: u32) -> Result<Option<usize>, Failure> {
         let (files, dir) = (self.core.files.clone(), self.core.dir.clone());
         let names = files.list(&dir).map_err(Failure::new("list", &dir))?;
@@ -406,6 +417,10 @@ impl Merge<'_> {
             }
         }
         let ended = self.core.dir_lock.run_if_locked(|| {
+            let patches = names.iter().filter_map(|name| editlog::patch_number_of(name));
+            for number in patches.filter(|number| self.core.patches.editlog_of(*number) < first) {
+                editlog::remove(&*files, &editlog::path_of(&dir, number))?;
+            }
             log_start::remove_earlier(&*files, &dir, first)?;
             files.sync_dir(&dir).map_err(Failure::new(SYNC, &dir))
         });

@@ -61,7 +61,7 @@ pub(crate) fn run(core: &WriteQueue, checked: &mut Checked, on_progress: &mut dy
     };
     for (&number, &generation) in &generations {
         let is_patch = number & PATCH_BIT != 0;
-        if !is_patch && number > durable.editlog {
+        if (!is_patch && number > durable.editlog) || core.is_trimmed(number) {
             continue;
         }
         let mut count_bytes = |bytes| {

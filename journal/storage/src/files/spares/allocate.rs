@@ -1,7 +1,7 @@
 //! Makes spares, one step at a time. A spare is a preallocated file that will become an editlog. It is either a new file, or a recycled
 //! editlog that the log no longer needs.
 
-use super::Space;
+use super::{FreeSpace, MARKS_BYTES, Space};
 use crate::files::editlog;
 use crate::mutex::lock;
 use redoubt_env::files::{Mode, is_out_of_space, remove_if_present};
@@ -32,6 +32,8 @@ impl Space {
                 self.recycled_to_spare(number)?
             }
             _ if is_missing => self.make_spare()?,
+            // An obsolete editlog goes first, because it may hold deleted values.
+            Some((_, zeros)) if zeros < self.editlog_bytes => false,
             _ => self.zero_next_spare()?,
         };
         match used {
@@ -56,25 +58,35 @@ impl Space {
     fn zero_recycled(&self, number: u32, zeros: u64) -> io::Result<bool> {
         let path = self.used_path(number);
         let end = (zeros + FILL_BYTES).min(self.editlog_bytes);
-        let zero_recycled = || {
+        let (is_refused, has_large_batches) = {
+            let state = lock(&self.state);
+            (state.refused, state.has_large_batches)
+        };
+        let zero_recycled = || -> io::Result<bool> {
             let file = self.files.open(&path, Mode::Write)?;
-            if file.len()? > self.editlog_bytes {
+            let len = file.len()?;
+            // Large batches gain nothing from zeros, and a short file would need many zeros for few records. But a full disk may not return
+            // the space of a removed file.
+            if zeros == 0 && !is_refused && (has_large_batches || len < self.editlog_bytes / 2) {
+                return Ok(false);
+            }
+            if len > self.editlog_bytes {
                 // The editlog grew because one record was larger than the usual size.
                 file.set_len(self.editlog_bytes)?;
             }
             self.preallocate(&*file)?;
             editlog::write_zeros(&*file, zeros, end)?;
-            file.sync_data()
+            file.sync_data().map(|()| true)
         };
         match zero_recycled() {
-            Ok(()) => {
+            Ok(true) => {
                 lock(&self.state).recycling = Some((number, end));
                 Ok(true)
             }
-            Err(e) => {
+            not_zeroed => {
                 lock(&self.state).recycling = None;
                 self.files.remove(&path)?;
-                Err(e)
+                not_zeroed.map(|_| true)
             }
         }
     }
@@ -115,6 +127,19 @@ impl Space {
             || state.lacks_beginning_spare()
             || state.is_claimed
             || state.is_starved
+    }
+
+    /// Whether the disk has space for an editlog beside the spares and the next base.
+    pub(crate) fn fits_another_editlog(&self) -> bool {
+        // Without a thread that makes spares, the free space is never `Plenty`.
+        if self.has_provider_thread && *self.free_space.borrow() != FreeSpace::Plenty {
+            return false;
+        }
+        let next_base = lock(&self.state).next_base.at_most;
+        let needed = next_base.saturating_add(2 * (self.editlog_bytes + MARKS_BYTES));
+        // Some file systems report no size.
+        let volume = self.files.volume(&self.dir);
+        volume.is_ok_and(|volume| volume.total == 0 || volume.free >= needed)
     }
 
     fn make_spare(&self) -> io::Result<bool> {

@@ -82,6 +82,12 @@ impl BatchRun<'_> {
                 let (core, number) = (self.core, self.number);
                 self.run_between_syncs(io, done, |io| trim(core, io, number, trimmed, &state));
             }
+            Op::RollEarly => {
+                if let Err(failure) = io.writer.roll_early() {
+                    self.fail(failure);
+                }
+            }
+            Op::SetRollRule(rule) => io.writer.set_roll_rule(rule),
             Op::Committed { end } => io.writer.set_committed(end),
             Op::PutMetadata { key, value } => {
                 if let Err(error) = io.metadata.put(&key, &value) {
@@ -211,7 +217,9 @@ impl Op {
         match self {
             Op::Append { done, .. } | Op::Truncate { done, .. } | Op::Trim { done, .. } => Some(done),
             Op::Vote(_, done) | Op::Identity(_, done) | Op::Close(done) => Some(done),
-            Op::Committed { .. }
+            Op::RollEarly
+            | Op::SetRollRule(_)
+            | Op::Committed { .. }
             | Op::PutMetadata { .. }
             | Op::RemoveMetadata { .. }
             | Op::RemoveMetadataRange { .. }

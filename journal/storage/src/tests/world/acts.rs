@@ -68,6 +68,7 @@ impl Simulation {
             Action::Close => self.close()?,
             Action::Rot { record, byte } => self.corrupt_record(*record, *byte)?,
             Action::Merge => self.merge()?,
+            Action::RollEarly => self.storage().roll_early(),
             Action::Trim { upto, at_a_file } => self.trim(*upto, *at_a_file),
             Action::RemoveTrimmed => self.remove_trimmed()?,
             // A failure here only means that no spare file is made.

@@ -7,11 +7,17 @@
 //!
 //! A *named* journal is any journal other than `default`. An existing named journal keeps serving while `default` is unavailable. Only
 //! creation, deletion, quotas and membership changes need `default`.
+//!
+//! Each journal is confined to one thread, because the code of a copy relies on running without a second thread (see the README). A request
+//! moves to that thread with [`CopyHandle::enter`]. Other code reaches a copy with [`CopyHandle::call`], or many copies with `jobs`. The
+//! host's own loops run on thread 0, as `default` does.
 
+mod allowance;
 pub mod catalog;
 pub(crate) mod copies;
 mod copy_handle;
 pub(crate) mod heartbeats;
+mod jobs;
 pub(crate) mod lifecycle;
 pub(crate) mod place_leaders;
 pub(crate) mod placement;
@@ -19,6 +25,7 @@ pub(crate) mod poll_copies;
 mod questions;
 pub(crate) mod survey;
 pub(crate) mod sync_members;
+mod thread_loads;
 pub(crate) mod warnings;
 
 pub(crate) use copy_handle::{CopyHandle, CopyState, OpenCopy};
@@ -33,11 +40,12 @@ use placement::Placement;
 use questions::Questions;
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
-use redoubt_types::{ClusterId, JournalName};
+use redoubt_types::{BootTime, ClusterId, JournalName};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use survey::Surveys;
+use thread_loads::ThreadLoads;
 use tokio::sync::{Semaphore, watch};
 
 /// The maximum number of directories that are opened at once. Each takes a thread, and memory for one editlog.
@@ -62,15 +70,17 @@ pub(super) struct Host {
     pub(super) peers: Peers,
     pub(super) questions: Questions,
     is_stopping: AtomicBool,
+    /// When a thread last failed to run its jobs in time.
+    stalled_at: Mutex<Option<BootTime>>,
     opening: Semaphore,
     named: Mutex<NamedCopies>,
 }
 
-#[derive(Default)]
 struct NamedCopies {
     by_number: BTreeMap<u64, Arc<CopyHandle>>,
     by_name: BTreeMap<String, u64>,
     by_cluster: BTreeMap<String, u64>,
+    loads: ThreadLoads,
 }
 
 impl Host {
@@ -83,7 +93,7 @@ impl Host {
     ) -> Arc<Host> {
         Arc::new(Host {
             peers: Peers::new(env.clone()),
-            default: CopyHandle::new(JournalName::default(), DEFAULT_NUMBER),
+            default: CopyHandle::new(&env, JournalName::default(), DEFAULT_NUMBER, 0),
             catalog: watch::Sender::default(),
             surveys: Surveys::default(),
             questions: Questions::default(),
@@ -91,8 +101,14 @@ impl Host {
             budget: Budget::new(config.limits.reader_memory_bytes),
             audit: AuditLog::new(&env),
             is_stopping: AtomicBool::new(false),
+            stalled_at: Mutex::default(),
             opening: Semaphore::new(OPENING_MAX),
-            named: Mutex::default(),
+            named: Mutex::new(NamedCopies {
+                by_number: BTreeMap::new(),
+                by_name: BTreeMap::new(),
+                by_cluster: BTreeMap::new(),
+                loads: ThreadLoads::new(env.threads()),
+            }),
             env,
             config,
             named_storage,
@@ -111,9 +127,22 @@ impl Host {
         [vec![self.default.clone()], self.named()].concat()
     }
 
+    /// The threads that run a journal. The list is never empty.
+    pub(super) fn threads_in_use(&self) -> Vec<usize> {
+        lock(&self.named).loads.in_use()
+    }
+
     /// The named journal with this number.
     pub(super) fn copy_by_number(&self, number: u64) -> Option<Arc<CopyHandle>> {
         lock(&self.named).by_number.get(&number).cloned()
+    }
+
+    /// Like `copy_by_number`, but also finds `default`.
+    pub(super) fn handle(&self, number: u64) -> Option<Arc<CopyHandle>> {
+        match number {
+            DEFAULT_NUMBER => Some(self.default.clone()),
+            number => self.copy_by_number(number),
+        }
     }
 
     /// Returns the handle that serves requests for `name`. An unknown name goes to `default`, which refuses the request.
@@ -133,9 +162,11 @@ impl Host {
         named.unwrap_or_else(|| self.default.clone())
     }
 
-    fn add(&self, handle: &Arc<CopyHandle>) {
+    /// Gives a named journal its handle and its thread.
+    fn add(&self, name: JournalName, number: u64) {
         let mut handles = lock(&self.named);
-        handles.by_number.insert(handle.number, handle.clone());
+        let handle = CopyHandle::new(&self.env, name, number, handles.loads.add(number));
+        handles.by_number.insert(number, handle.clone());
         // If two journals have the same name, the one with the lower number is a deleted journal. So the name refers to the higher number.
         let newest = handles.by_name.entry(handle.name.to_string()).or_default();
         *newest = handle.number.max(*newest);
@@ -150,7 +181,9 @@ impl Host {
 
     fn remove(&self, number: u64) {
         let mut handles = lock(&self.named);
-        handles.by_number.remove(&number);
+        if let Some(handle) = handles.by_number.remove(&number) {
+            handles.loads.remove(number, handle.thread);
+        }
         handles.by_name.retain(|_, other| *other != number);
         handles.by_cluster.retain(|_, other| *other != number);
     }

@@ -19,6 +19,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+/// The upper limit for the default number of threads.
+const DEFAULT_THREADS_MAX: usize = 16;
+
 /// One node of a quorum journal for Redis. It waits to be bootstrapped together with its peers:
 /// `redoubt bootstrap --endpoints A,B,C`.
 #[derive(Parser)]
@@ -42,6 +45,9 @@ struct Args {
     /// Whether a node with a zone moves leaders to the serving cell: on or off. Give all nodes the same value.
     #[arg(long, value_name = "on|off", default_value = "on", value_parser = ["on", "off"])]
     leader_placement: String,
+    /// Threads that run the journals. Each journal stays on one thread. [default: the number of cores, up to 16]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=64))]
+    threads: Option<u16>,
     /// Address that serves GET /metrics in the Prometheus text format.
     #[arg(long, value_name = "HOST:PORT", env = "REDOUBT_METRICS")]
     metrics: Option<String>,
@@ -234,6 +240,8 @@ async fn run(
     };
     let mut arguments = NodeArguments::new(config);
     arguments.compacts_by_cost = args.compact_at_bytes.is_none();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    arguments.threads = args.threads.map_or(cores.min(DEFAULT_THREADS_MAX), usize::from);
     arguments.listen = Some(args.listen);
     arguments.named_editlog_bytes = args.named_editlog_bytes;
     arguments.placement.zone = args.zone;

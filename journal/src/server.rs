@@ -18,6 +18,7 @@ mod lease;
 pub(crate) mod listing;
 mod meter;
 mod metrics;
+mod movable;
 mod own_certificate;
 mod port;
 mod readiness;
@@ -67,6 +68,8 @@ pub struct NodeArguments {
     pub listen: Option<String>,
     /// Whether a compaction is due when the stream costs more to replay than the base costs to load. The thresholds in `config` apply too.
     pub compacts_by_cost: bool,
+    /// The number of threads over which the node spreads its journals. The first is the thread that polls the node. The default is 1.
+    pub threads: usize,
 }
 
 impl NodeArguments {
@@ -78,6 +81,7 @@ impl NodeArguments {
             placement: Placement::default(),
             listen: None,
             compacts_by_cost: false,
+            threads: 1,
         }
     }
 
@@ -108,7 +112,15 @@ pub fn start(
     arguments: NodeArguments,
     stop: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), NodeError>> {
-    Box::pin(run_until(env, arguments, stop))
+    Box::pin(async move {
+        let env = env.with_threads("journal", arguments.threads).await;
+        let env =
+            env.map_err(|e| NodeError::Server(format!("can't start a thread, so lower --threads: {e}")))?;
+        let threads = env.thread_guard();
+        let result = run_until(env, arguments, stop).await;
+        threads.end().await;
+        result
+    })
 }
 
 async fn run_until(
@@ -134,15 +146,16 @@ async fn run_until(
                  its nodes. Set --cluster-ca, --cluster-cert and --cluster-key"
         );
     }
-    let host = Host::new(env.clone(), config.clone(), named, placement, compacts_by_cost);
+    let host = Host::new(env, config.clone(), named, placement, compacts_by_cost);
     let _metrics = match &config.metrics {
         None => None,
         Some(place) => Some(serve_metrics(&host, place.clone()).await?),
     };
-    env.notify_service_manager(ServiceState::Doing("opening the log"));
+    host.env
+        .notify_service_manager(ServiceState::Doing("opening the log"));
     let mut copies = CopyTasks::new(host.clone());
     let copy_config = CopyConfig {
-        env,
+        env: host.default.env.clone(),
         config,
         named: None,
         disk_needs: host.disk_needs.clone(),

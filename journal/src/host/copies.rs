@@ -53,8 +53,11 @@ impl CopyTasks {
     pub(crate) fn find_copies(&self) {
         match self.host.env.files().list(&self.dir()) {
             Ok(names) => {
-                for (name, number) in names.iter().filter_map(|name| parse_copy_dir(name)) {
-                    self.host.add(&CopyHandle::new(name, number));
+                let mut copies = Vec::from_iter(names.iter().filter_map(|name| parse_copy_dir(name)));
+                // The choice of threads is even only in the order of creation.
+                copies.sort_by_key(|(_, number)| *number);
+                for (name, number) in copies {
+                    self.host.add(name, number);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -103,15 +106,15 @@ impl CopyTasks {
         self.tasks.retain(|_, task| !task.is_finished());
         for (number, entry) in catalog.journals() {
             if host.copy_by_number(*number).is_none() && !self.tasks.contains_key(number) {
-                host.add(&CopyHandle::new(entry.name.clone(), *number));
+                host.add(entry.name.clone(), *number);
             }
         }
         let disk = self.disk().await?;
         for handle in host.named() {
             self.tasks.entry(handle.number).or_insert_with(|| {
-                let span = handle.span.clone();
-                host.env
-                    .spawn(run_copy(host.clone(), handle, disk.clone()).instrument(span))
+                let (thread, span) = (handle.thread, handle.span.clone());
+                let running = run_copy(host.clone(), handle, disk.clone());
+                host.env.spawn_on(thread, running.instrument(span))
             });
         }
         Ok(())
@@ -184,7 +187,7 @@ async fn run_copy(host: Arc<Host>, handle: Arc<CopyHandle>, disk: SharedDisk) {
 fn copy_config(host: &Host, handle: &CopyHandle, disk: &SharedDisk) -> CopyConfig {
     let journals = host.config.dir.join(JOURNALS);
     CopyConfig {
-        env: host.env.clone().with_files(disk.files()).with_own_retries(),
+        env: handle.env.clone().with_files(disk.files()).with_own_retries(),
         config: NodeConfig {
             dir: journals.join(copy_dir(&handle.name, handle.number)),
             storage: host.named_storage,

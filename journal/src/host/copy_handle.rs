@@ -6,17 +6,24 @@ use crate::repair::RepairService;
 use crate::server::cells::Cells;
 use crate::server::replicas::ReplicaReports;
 use crate::storage::{ClusterMembershipSeed, DiskTally};
+use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
+use redoubt_env::Env;
+use redoubt_env::net::BoxFuture;
 use redoubt_types::{JournalName, Unavailable};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::{Mutex, watch};
 use tonic::Status;
-use tracing::Span;
+use tracing::{Instrument, Span};
 
 /// The handle of one journal in this process. The same handle stays in use when the journal's copy is closed and opened again.
 pub(crate) struct CopyHandle {
     pub(crate) name: JournalName,
     pub(crate) number: u64,
+    /// The only thread that may use the journal's copy.
+    pub(super) thread: usize,
+    /// The node's environment, confined to that thread.
+    pub(crate) env: Env,
     /// The tracing span that adds the journal's name to log lines. The `default` journal has no such span.
     pub(crate) span: Span,
     pub(crate) state: watch::Sender<CopyState>,
@@ -60,7 +67,7 @@ impl CopyState {
 }
 
 impl CopyHandle {
-    pub(super) fn new(name: JournalName, number: u64) -> Arc<CopyHandle> {
+    pub(super) fn new(env: &Env, name: JournalName, number: u64, thread: usize) -> Arc<CopyHandle> {
         let span = match name.is_default() {
             true => Span::none(),
             // Use the error level, so that no log filter drops the span.
@@ -69,6 +76,8 @@ impl CopyHandle {
         Arc::new(CopyHandle {
             name,
             number,
+            thread,
+            env: env.clone().confined_to(thread),
             span,
             state: watch::Sender::new(CopyState::Opening),
             invitation: watch::Sender::default(),
@@ -76,8 +85,47 @@ impl CopyHandle {
         })
     }
 
-    /// Returns the copy if it is open. Otherwise the caller gets the same status as from a node that is down, and tries another node.
+    /// Moves the calling request to the journal's thread, and returns the [open copy](CopyHandle::open_copy). The request must not use the
+    /// copy of another journal afterwards, except through [`CopyHandle::call`] or a job.
+    pub(crate) async fn enter(&self) -> Result<Arc<OpenCopy>, Status> {
+        self.env.move_to(self.thread).await;
+        self.open_copy()
+    }
+
+    /// Runs `work` with the [open copy](CopyHandle::open_copy), on the journal's thread and in its span. The caller stays on its thread.
+    /// Dropping the result cancels the work.
+    pub(crate) fn call<T, F>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<OpenCopy>) -> F + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Status>>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let handle = self.clone();
+        let working = async move {
+            let open = handle.open_copy()?;
+            Ok::<T, Status>(work(open).await)
+        };
+        self.env
+            .run_on(self.thread, working.instrument(self.span.clone()))
+    }
+
+    /// Whether the copy is open. Any thread may ask.
+    pub(crate) fn is_open(&self) -> bool {
+        matches!(&*self.state.borrow(), CopyState::Open(_))
+    }
+
+    /// Whether `copy` is still the open copy. Any thread may ask.
+    pub(crate) fn is_open_as(&self, copy: &Weak<OpenCopy>) -> bool {
+        matches!(&*self.state.borrow(), CopyState::Open(open) if Arc::as_ptr(open) == copy.as_ptr())
+    }
+
+    /// Returns the copy if it is open. Otherwise the caller gets the same status as from a node that is down, and tries another node. The
+    /// caller must run on the journal's thread.
+    #[track_caller]
     pub(crate) fn open_copy(&self) -> Result<Arc<OpenCopy>, Status> {
+        self.env.debug_assert_confined();
         match &*self.state.borrow() {
             CopyState::Open(copy) => Ok(copy.clone()),
             closed => Err(redoubt_proto::closed::refusal(
@@ -120,6 +168,7 @@ pub(crate) struct OpenCopy {
     pub(crate) raft: RaftService,
     /// The tracing span of the journal.
     pub(crate) span: Span,
+    thread: usize,
     open_signal: watch::Receiver<()>,
 }
 
@@ -127,6 +176,7 @@ impl OpenCopy {
     /// The copy counts as closed once the sender of `open_signal` is dropped.
     pub(super) fn new(
         copy: Arc<JournalCopy>,
+        thread: usize,
         earlier_counters: DiskTally,
         open_signal: watch::Receiver<()>,
     ) -> Self {
@@ -138,6 +188,7 @@ impl OpenCopy {
             raft: RaftService::new(copy.clone()),
             span: Span::current(),
             copy,
+            thread,
             open_signal,
         }
     }
@@ -153,15 +204,17 @@ impl OpenCopy {
         async move { while open_signal.changed().await.is_ok() {} }
     }
 
-    /// Ends `responses` with an error when the copy is closed. The connection stays, since other journals use it.
+    /// Produces `responses` on the journal's thread, and ends them with an error when the copy is closed. The connection stays, since other
+    /// journals use it.
     pub(crate) fn while_open<T: Send + 'static>(&self, responses: ResponseStream<T>) -> ResponseStream<T> {
         let open_signal = self.open_signal.clone();
         // If the copy was closed, end the stream with an error. Otherwise the client would assume that the stream is complete.
         let last = std::iter::once_with(move || open_signal.has_changed().err()).flatten();
         let last = last.map(|_| Err(Status::unavailable("this node has closed the journal")));
-        responses
-            .take_until(self.closed())
-            .chain(stream::iter(last))
-            .boxed()
+        let responses = responses.take_until(self.closed()).chain(stream::iter(last));
+        // gRPC polls a response stream on the connection's thread, even if the handler has moved.
+        let (env, thread) = (self.copy.env().clone(), self.thread);
+        let moved = async move { env.move_to(thread).await };
+        moved.map(move |()| responses).flatten_stream().boxed()
     }
 }

@@ -33,7 +33,7 @@ struct Lifecycle<'a> {
     may_block: bool,
 }
 
-/// Runs a copy until its handle is stopped.
+/// Runs a copy until its handle is stopped. The caller must run on the journal's thread.
 ///
 /// # Errors
 /// When the copy can't be opened, or fails while it runs. This process must not open the copy again, because a failed disk sync must never
@@ -132,7 +132,7 @@ impl<'a> Lifecycle<'a> {
     /// Serves until the handle is stopped, the copy fails, or its log needs a repair. Then closes the copy.
     async fn serve(&mut self, copy: Arc<JournalCopy>) -> Result<CloseReason, NodeError> {
         let (alive, closed) = watch::channel(());
-        let open = OpenCopy::new(copy.clone(), self.disk_counters, closed);
+        let open = OpenCopy::new(copy.clone(), self.handle.thread, self.disk_counters, closed);
         let open = self.publish(CopyState::Open(Arc::new(open)));
         let result = tokio::select! {
             biased; // Check for a stop request first. A requested stop is not a failure, even if the copy fails at the same time.
@@ -172,6 +172,7 @@ impl<'a> Lifecycle<'a> {
         loop {
             let catalog = catalogs.borrow_and_update().clone();
             copy.usage().quota = catalog.quota(self.handle.number).unwrap_or_default();
+            copy.heartbeats.set_catalog(catalog.clone());
             let identity = copy.identity().clone();
             // A recreated copy has a new node id, which is not among the initial voters in the catalog. Such a copy must wait for an
             // invitation before it joins the Raft group (H6).

@@ -1,7 +1,8 @@
 //! Moves the leader of each journal to a node near the journal's serving cell. `raft/election/nearness.rs` has the rules.
 //! The leader and the cell can then be lost at once, so this module also starts the election sooner.
 
-use super::heartbeats::{ELECTIONS_PER_TICK, hand_over_if_level};
+use super::allowance::Allowance;
+use super::heartbeats::{ELECTIONS_PER_TICK, start_handover};
 use super::{Host, OpenCopy};
 use crate::raft::election::nearness::{Location, Voter};
 use crate::raft::election::timer::EARLY_SILENCE_MAX;
@@ -9,14 +10,15 @@ use crate::space::disk_state::Condition;
 use crate::storage::SeedMember;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
+use redoubt_env::Task;
 use redoubt_env::net::host_of;
 use redoubt_proto::v1::{IdentifyRequest, cluster_client::ClusterClient};
 use redoubt_types::Zone;
 use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL, RPC_DEADLINE};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tracing::Instrument;
 
 /// How often a node asks the other nodes for their zones. It is shorter than a voter's probation.
 const ASK_ZONES_EVERY: Duration = Duration::from_secs(2);
@@ -28,7 +30,7 @@ const EARLY_CHECK_PAUSE_MIN: Duration = Duration::from_millis(20);
 type Zones = BTreeMap<String, Option<Zone>>;
 
 /// Runs for ever if the node has a zone and the placement is on.
-pub(crate) async fn run(host: &Host) {
+pub(crate) async fn run(host: &Arc<Host>) {
     if host.placement.active_zone().is_some() {
         let zones = watch::Sender::new(Zones::new());
         tokio::join!(
@@ -42,16 +44,25 @@ pub(crate) async fn run(host: &Host) {
 /// Makes the early attempts at elections. Each vote costs syncs, so only some journals get such an attempt when a node falls silent. The
 /// others wait for their regular timers.
 async fn elect_early(host: &Host) {
-    let (mut elections_left, mut refill_at) = (0, host.env.now());
+    let (mut elections, mut refill_at) = (Allowance::new(0), host.env.now());
     loop {
         let now = host.env.now();
         if now >= refill_at {
-            (elections_left, refill_at) = (ELECTIONS_PER_TICK, now.plus(EARLY_SILENCE_MAX));
+            (elections, refill_at) = (Allowance::new(ELECTIONS_PER_TICK), now.plus(EARLY_SILENCE_MAX));
         }
-        let handles = host.all().into_iter();
-        let copies = handles.filter_map(|handle| handle.open_copy().ok());
-        let attempts = copies.filter_map(|open| open.copy.heartbeats.stand_early(&mut elections_left));
-        let next = attempts.fold(now.plus(EARLY_SILENCE_MAX), Ord::min);
+        let allowed = match host.has_stalled_thread() {
+            true => Allowance::new(0),
+            false => elections.clone(),
+        };
+        let jobs = host.jobs(&host.all(), move |open| {
+            allowed.lend(|left| open.copy.heartbeats.stand_early(left))
+        });
+        let attempts = host.run_jobs_in_time(jobs).await;
+        let next = attempts
+            .into_iter()
+            .flatten()
+            .flatten()
+            .fold(now.plus(EARLY_SILENCE_MAX), Ord::min);
         host.env
             .sleep_until(next.max(now.plus(EARLY_CHECK_PAUSE_MIN)))
             .await;
@@ -79,33 +90,43 @@ async fn learn_zones(host: &Host, zones: &watch::Sender<Zones>) {
     }
 }
 
-async fn move_leaders(host: &Host, zones: &watch::Sender<Zones>) {
+async fn move_leaders(host: &Arc<Host>, zones: &watch::Sender<Zones>) {
     // The end of each journal's applied log at the previous tick. Under load, every follower is slightly behind the current end.
-    let mut ends = BTreeMap::new();
+    let mut ends: BTreeMap<u64, u64> = BTreeMap::new();
     loop {
         host.env.sleep(HEARTBEAT_INTERVAL).await;
         let earlier = std::mem::take(&mut ends);
-        let mut transfers = Vec::new();
+        let known_zones = Arc::new(zones.borrow().clone());
+        let (moves, mut jobs) = (Allowance::new(ELECTIONS_PER_TICK), Vec::new());
         for handle in host.all() {
-            let Ok(open) = handle.open_copy() else { continue };
-            ends.insert(handle.number, open.copy.progress().borrow().applied_end);
-            let end = earlier.get(&handle.number).copied().unwrap_or(u64::MAX);
-            if transfers.len() < ELECTIONS_PER_TICK
-                && let Some(to) = nearer_voter(host, &open, &zones.borrow(), end)
-            {
-                let transfer = async move {
-                    tracing::info!(
-                        to,
-                        "moving the leadership to a node that is nearer to the serving cell"
-                    );
-                    redoubt_env::simulation::reached("a leader moves to the serving cell");
-                    hand_over_if_level(host, &open, to).await;
-                };
-                transfers.push(transfer.instrument(handle.span.clone()));
-            }
+            let number = handle.number;
+            let end = earlier.get(&number).copied().unwrap_or(u64::MAX);
+            let (own, zones, moves) = (host.clone(), known_zones.clone(), moves.clone());
+            jobs.push(host.job(number, move |open| {
+                let new_end = open.copy.progress().borrow().applied_end;
+                let nearer = moves.take_if(|| nearer_voter(&own, &open, &zones, end));
+                (number, new_end, nearer.map(|to| start_move(&own, open, to)))
+            }));
+        }
+        let results = host.run_jobs_in_time(jobs).await;
+        let mut transfers = Vec::new();
+        for (number, end, transfer) in results.into_iter().flatten() {
+            ends.insert(number, end);
+            transfers.extend(transfer);
         }
         join_all(transfers).await;
     }
+}
+
+fn start_move(host: &Arc<Host>, open: Arc<OpenCopy>, to: u64) -> Task<()> {
+    open.span.in_scope(|| {
+        tracing::info!(
+            to,
+            "moving the leadership to a node that is nearer to the serving cell"
+        );
+    });
+    redoubt_env::simulation::reached("a leader moves to the serving cell");
+    start_handover(host, open, to)
 }
 
 /// Returns the voter that should lead instead of this node. A voter is up to date if its log reaches `end`.

@@ -58,7 +58,7 @@ impl Host {
     async fn poll_voter(&self, copy: &JournalCopy, member: SeedMember) -> Voter {
         let is_this_node = copy.identity().node == member.node;
         let response = match is_this_node {
-            true => Some(listing::list_journals(self, copy).0),
+            true => Some(listing::list_journals(self, copy).await.0),
             false => self.list_journals_at(&member.address).await.ok(),
         };
         // Ignore a response with another node id, because another node may listen at that address by now (H6).

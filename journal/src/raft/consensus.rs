@@ -45,7 +45,7 @@ impl RaftRole {
     }
 }
 
-/// The state that one copy of a journal has as a member of the journal's Raft group.
+/// The state that one copy of a journal has as a member of the journal's Raft group. Only the journal's thread may use it.
 pub(crate) struct Consensus {
     pub(crate) env: Env,
     pub(crate) machine: StateMachine,
@@ -64,6 +64,7 @@ pub(crate) struct Consensus {
 
 impl Consensus {
     pub(crate) fn identity(&self) -> MutexGuard<'_, Identity> {
+        self.env.debug_assert_confined();
         lock(&self.identity)
     }
 
@@ -74,6 +75,7 @@ impl Consensus {
 
     /// Locks the journal's state on this node. Never hold the guard across an await.
     pub(crate) fn state(&self) -> MutexGuard<'_, JournalState> {
+        self.env.debug_assert_confined();
         self.machine.state()
     }
 
@@ -93,6 +95,7 @@ impl Consensus {
     }
 
     pub(crate) fn raft(&self) -> Result<Raft, ProposeError> {
+        self.env.debug_assert_confined();
         self.raft.borrow().clone().ok_or(ProposeError::NotBootstrapped)
     }
 

@@ -141,6 +141,7 @@ impl Proposer {
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
     ) -> Result<Result<AdmissionOutcome, R>, ProposeError> {
         // Waking an idle Raft group can take time. Do it before the decision, so that the proposal follows the decision without a wait.
+        // No entry is applied between the two, because the state machine runs on this thread too.
         self.heartbeats.wake().await;
         self.consensus.leading()?;
         let command = match decide(&self.consensus.state()) {

@@ -23,7 +23,7 @@ pub(crate) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) 
         loop {
             let confirmed = async { host.default.open_copy().ok()?.copy.confirm().await.ok() };
             let is_confirmed = matches!(host.env.timeout(CHECK_INTERVAL, confirmed).await, Ok(Some(())));
-            let is_open = host.all().iter().any(|h| h.open_copy().is_ok());
+            let is_open = host.all().iter().any(|handle| handle.is_open());
             for (service, is_serving) in [("", is_open), (JOURNAL_SERVICE, is_confirmed)] {
                 let status = if is_serving { Serving } else { NotServing };
                 reporter.set_service_status(service, status).await;

@@ -1,41 +1,48 @@
 //! Lists the journals as one node sees them.
 
 use super::responses;
-use crate::host::{CopyHandle, CopyState, Host};
+use crate::host::catalog::DEFAULT_NUMBER;
+use crate::host::{CopyState, Host};
 use crate::raft::{JournalCopy, Peer};
 use redoubt_proto::v1;
 use redoubt_types::{JournalName, Unavailable};
 use std::collections::BTreeMap;
 
 /// Lists the journal `default` and all journals in its catalog, and describes this node's copy of each. Also returns the code of each
-/// closed copy, by its journal's number.
-pub(crate) fn list_journals(
+/// closed copy, by its journal's number. The caller must run on the thread of `default`.
+pub(crate) async fn list_journals(
     host: &Host,
     default: &JournalCopy,
 ) -> (v1::ListJournalsResponse, BTreeMap<u64, Unavailable>) {
-    let (catalog, mut codes) = (default.state().catalog.clone(), BTreeMap::new());
-    let mut describe_journal = |name: &JournalName, number, handle: Option<&CopyHandle>| {
-        let state = handle.map_or(CopyState::Opening, |handle| handle.state.borrow().clone());
-        v1::ListedJournal {
-            name: name.to_string(),
+    let catalog = default.state().catalog.clone();
+    let mut listed = vec![(DEFAULT_NUMBER, JournalName::DEFAULT.to_owned())];
+    listed.extend(
+        catalog
+            .journals()
+            .iter()
+            .map(|(number, entry)| (*number, entry.name.to_string())),
+    );
+    let mut jobs = Vec::new();
+    for (number, _) in &listed {
+        jobs.push(host.job(*number, |open| describe_copy(&open.copy)));
+    }
+    let copies = host.run_jobs(jobs).await;
+    let (mut journals, mut codes) = (Vec::new(), BTreeMap::new());
+    for ((number, name), copy) in listed.into_iter().zip(copies) {
+        let mut trouble = String::new();
+        if copy.is_none() {
+            let (code, reason) = why_closed(host, number);
+            codes.insert(number, code);
+            trouble = reason;
+        }
+        journals.push(v1::ListedJournal {
+            name,
             number,
             quota: catalog.quota(number).map(redoubt_proto::quota),
-            trouble: state.unavailable_reason().to_owned(),
-            copy: match state {
-                CopyState::Open(open) => Some(describe_copy(&open.copy)),
-                closed => {
-                    codes.insert(number, closed.code());
-                    None
-                }
-            },
+            trouble,
+            copy,
             ..Default::default()
-        }
-    };
-    let first = &host.default;
-    let mut journals = vec![describe_journal(&first.name, first.number, Some(first))];
-    for (&number, entry) in catalog.journals() {
-        let handle = host.copy_by_number(number);
-        journals.push(describe_journal(&entry.name, number, handle.as_deref()));
+        });
     }
     let node = Peer::new(&host.config.name, &host.config.address).to_wire(default.identity().node.get());
     let list = v1::ListJournalsResponse {
@@ -44,6 +51,18 @@ pub(crate) fn list_journals(
         ..Default::default()
     };
     (list, codes)
+}
+
+/// Returns the code and the reason of a copy that was not open a moment ago.
+fn why_closed(host: &Host, number: u64) -> (Unavailable, String) {
+    let describe = |state: &CopyState| (state.code(), state.unavailable_reason().to_owned());
+    let Some(handle) = host.handle(number) else {
+        return describe(&CopyState::Opening);
+    };
+    match &*handle.state.borrow() {
+        CopyState::Open(_) => describe(&CopyState::Opening),
+        closed => describe(closed),
+    }
 }
 
 fn describe_copy(copy: &JournalCopy) -> v1::JournalCopy {

@@ -5,7 +5,7 @@
 
 use super::authorize::is_open_to_all;
 use super::replicas::ReplicaReports;
-use crate::host::{CopyHandle, CopyState, Host};
+use crate::host::{CopyHandle, CopyState, Host, OpenCopy};
 use crate::raft::JournalCopy;
 use crate::storage::DiskTally;
 use redoubt_metrics::{Page, Value};
@@ -30,7 +30,13 @@ const COMPACTION_STATES: [&str; 4] = ["idle", "wanted", "folding", "failed"];
 
 /// Returns the samples of all journals.
 pub(crate) async fn page(host: Arc<Host>) -> Page {
-    let mut page = journal_page(&host.default).await;
+    let mut page = match host.default.open_copy() {
+        Ok(open) => {
+            let editlogs = open.copy.editlogs_bytes().await.ok();
+            open_page(&open, editlogs)
+        }
+        Err(_) => closed_page(&host.default),
+    };
     let named = host.named();
     page.gauge(
         "named_journals",
@@ -42,19 +48,26 @@ pub(crate) async fn page(host: Arc<Host>) -> Page {
         "Memory that the node holds for readers",
         host.budget.used() as u64,
     );
-    for handle in named {
-        page.merge(journal_page(&handle).await.of_journal(&handle.name));
+    let jobs = host.jobs(&named, |open| {
+        // A slow disk measurement for one journal must not delay the whole page. So a named journal reports the size that was last measured.
+        let editlogs = open.copy.usage().editlogs_bytes;
+        open_page(&open, Some(editlogs))
+    });
+    let pages = host.run_jobs(jobs).await;
+    for (handle, own) in named.iter().zip(pages) {
+        let own = own.unwrap_or_else(|| closed_page(handle));
+        page.merge(own.of_journal(&handle.name));
     }
     page
 }
 
-async fn journal_page(handle: &CopyHandle) -> Page {
+fn closed_page(handle: &CopyHandle) -> Page {
+    let has_failed = matches!(&*handle.state.borrow(), CopyState::Failed(_));
+    role_page(if has_failed { "stopped" } else { ROLES[0] }, false)
+}
+
+fn role_page(role: &'static str, is_leader: bool) -> Page {
     let mut page = Page::of("redoubt_journal");
-    let role = match &*handle.state.borrow() {
-        CopyState::Open(open) => open.copy.role(),
-        CopyState::Failed(_) => "stopped",
-        _ => ROLES[0],
-    };
     page.state(
         "role",
         "The node's role: 1 for the current role, 0 for the others",
@@ -62,11 +75,14 @@ async fn journal_page(handle: &CopyHandle) -> Page {
         &ROLES,
         role,
     );
-    let open = handle.open_copy();
-    let is_leader = open.as_ref().is_ok_and(|open| open.copy.consensus.is_leader());
     page.gauge("is_leader", "Whether this node is the leader", is_leader);
-    let Ok(open) = open else { return page };
+    page
+}
+
+fn open_page(open: &OpenCopy, editlogs: Option<u64>) -> Page {
     let copy = &open.copy;
+    let is_leader = copy.consensus.is_leader();
+    let mut page = role_page(copy.role(), is_leader);
     page.gauge(
         "is_open_to_all",
         "Whether any client that reaches the node can read and write the journal, because TLS is off",
@@ -82,11 +98,6 @@ async fn journal_page(handle: &CopyHandle) -> Page {
     add_replica_metrics(&mut page, copy, &open.replica_reports, tail);
     add_quota_metrics(&mut page, copy);
     add_histograms(&mut page, copy);
-    // A slow disk measurement for one journal must not delay the whole page. So a named journal reports the size that was last measured.
-    let editlogs = match handle.name.is_default() {
-        true => copy.editlogs_bytes().await.ok(),
-        false => Some(copy.usage().editlogs_bytes),
-    };
     page.gauge_if(
         "editlogs_bytes",
         "Size of the editlogs on this node's disk",

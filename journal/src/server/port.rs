@@ -1,15 +1,20 @@
 //! Serves gRPC on the node's port. The port also serves [`frames`] (appends or Raft entries without HTTP/2) if a caller begins its
 //! connection with a greeting of that protocol.
+//!
+//! Thread 0 accepts all connections. A connection with frames then moves to its journal's thread, with its socket. The gRPC connections are
+//! spread over the threads that run journals, and only their calls move.
 
-use super::authorize::{Acceptor, Authorized, acceptor, admit};
+use super::authorize::{Accepted, Acceptor, Authorized, acceptor, admit};
 use super::connection::{Framed, Incoming};
 use super::health;
+use super::movable::Movable;
 use super::route::Router;
 use crate::host::Host;
 use crate::raft::NodeError;
-use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::stream::StreamExt;
 use futures_util::{FutureExt, TryFutureExt};
 use redoubt_env::Env;
+use redoubt_env::net::BoxFuture;
 use redoubt_frames::{self as frames, Method};
 use redoubt_proto::v1::audit_server::AuditServer;
 use redoubt_proto::v1::catalog_server::CatalogServer;
@@ -36,7 +41,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
-use tower::layer::layer_fn;
 
 /// How long a connection may be silent before the node pings it.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -48,6 +52,8 @@ const PING_DEADLINE: Duration = Duration::from_secs(20);
 const CALLS_MAX: u32 = 8192;
 /// The pause before another attempt to accept, after repeated failures.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The maximum number of accepted connections that wait for one thread.
+const QUEUED_MAX: usize = 64;
 
 pub(crate) async fn listen(host: &Host, address: String) -> Result<Acceptor, NodeError> {
     let (env, config) = (&host.env, &host.config);
@@ -63,38 +69,46 @@ pub(crate) async fn listen(host: &Host, address: String) -> Result<Acceptor, Nod
     Ok(acceptor(env, config, host.budget.clone(), listener, tls))
 }
 
-/// Yields the accepted connections. All of them break when the sender of `port_open` is dropped.
-fn incoming(
-    env: &Env,
-    listener: Acceptor,
-    port_open: watch::Receiver<()>,
-    to_frames: mpsc::Sender<Framed>,
-) -> impl Stream<Item = io::Result<Incoming>> + use<> {
-    stream::unfold(
-        (env.clone(), listener, port_open, to_frames),
-        |(env, mut listener, port_open, to_frames)| async move {
-            let mut failures: u32 = 0;
-            let conn = loop {
-                match listener.next().await {
-                    Ok(accepted) => break accepted,
-                    // One failure is harmless: the peer may have left before it was accepted. After a second failure, more are likely. The
-                    // usual cause is that no file descriptor is left while connections are still queued.
-                    Err(error) => {
-                        failures = failures.saturating_add(1);
-                        if failures == 2 {
-                            tracing::warn!(%error, "can't accept connections. If the node is out of file descriptors, raise \
-                                 `ulimit -Hn` or systemd's LimitNOFILE");
-                        }
-                        if failures > 1 {
-                            env.sleep(ACCEPT_PAUSE).await;
-                        }
-                    }
+async fn accept(env: &Env, listener: &mut Acceptor) -> Accepted {
+    let mut failures: u32 = 0;
+    loop {
+        match listener.next().await {
+            Ok(accepted) => return accepted,
+            // One failure is harmless: the peer may have left before it was accepted. After a second failure, more are likely. The usual
+            // cause is that no file descriptor is left while connections are still queued.
+            Err(error) => {
+                failures = failures.saturating_add(1);
+                if failures == 2 {
+                    tracing::warn!(%error, "can't accept connections. If the node is out of file descriptors, raise \
+                         `ulimit -Hn` or systemd's LimitNOFILE");
                 }
-            };
-            let conn = Incoming::new(&env, conn, port_open.clone(), to_frames.clone());
-            Some((Ok(conn), (env, listener, port_open, to_frames)))
-        },
-    )
+                if failures > 1 {
+                    env.sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// Passes the accepted connections to the threads' `queues` in turn. Returns only if a thread's server has ended. Dropping the future breaks
+/// all connections.
+async fn spread_connections(
+    host: &Host,
+    mut listener: Acceptor,
+    queues: Vec<mpsc::Sender<Incoming>>,
+    to_frames: mpsc::Sender<Framed>,
+) {
+    let (_alive, port_open) = watch::channel(());
+    let mut turn = 0;
+    loop {
+        let accepted = accept(&host.env, &mut listener).await;
+        let conn = Incoming::new(&host.env, accepted, port_open.clone(), to_frames.clone());
+        let threads = host.threads_in_use();
+        turn = (turn + 1) % threads.len();
+        if queues[threads[turn]].send(conn).await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Serves a writer's appends or a leader's entries, under the same rules as the gRPC method.
@@ -140,32 +154,19 @@ fn server() -> Server {
         .http2_max_pending_accept_reset_streams(Some(CALLS_MAX as usize))
 }
 
-/// Serves all journals. Dropping the future breaks all connections.
-pub(crate) async fn serve(
-    host: &Arc<Host>,
-    listener: Acceptor,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let (_alive, port_open) = watch::channel(());
-    let router = Router(host.clone());
-    let (health, _health_task) = health::health(host);
+/// Serves each of `connections` on the thread that polls the result.
+fn serve_grpc(
+    service: Movable,
+    connections: mpsc::Receiver<Incoming>,
+) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
+    let connections = ReceiverStream::new(connections).map(Ok::<Incoming, io::Error>);
+    Box::pin(server().serve_with_incoming(service, connections))
+}
+
+/// Adds the services of `redoubt.v1` to `routes`.
+fn add_services(routes: Routes, router: &Router) -> Routes {
     let raft = RaftServer::new(router.clone()).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let (limited_log, (to_frames, framed)) = (PacedLog::new(&host.env), mpsc::channel(LOBBY_MAX));
-    // No limit is needed here: the limits on waiting and admitted connections already bound the number of these tasks.
-    let frames = ReceiverStream::new(framed).for_each_concurrent(None, |framed| {
-        host.env
-            .spawn(serve_frames(framed, limited_log.clone(), router.clone()))
-            .map(drop)
-    });
-    let grpc_log = limited_log.clone();
-    let grpc = server()
-        .layer(layer_fn(move |inner: Routes| Authorized {
-            inner,
-            limited_log: grpc_log.clone(),
-        }))
-        .add_service(health)
-        .add_service(health::reflection().build_v1()?)
-        // Older tools use this name of the reflection service.
-        .add_service(health::reflection().build_v1alpha()?)
+    routes
         .add_service(JournalServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(ClusterServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(raft.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
@@ -179,11 +180,44 @@ pub(crate) async fn serve(
         .add_service(ReadsServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))
-        .serve_with_incoming(incoming(&host.env, listener, port_open, to_frames));
-    tokio::select! {
-        // Poll `grpc` first, so that its result is returned. `frames` can end only after `grpc` has dropped the sender `to_frames`.
-        biased;
-        served = grpc => Ok(served?),
-        () = frames => Ok(()),
+}
+
+/// Serves all journals. Dropping the future breaks all connections.
+pub(crate) async fn serve(
+    host: &Arc<Host>,
+    listener: Acceptor,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let (env, router) = (&host.env, Router(host.clone()));
+    let (health, _health_task) = health::health(host);
+    let standard = Routes::new(health)
+        .add_service(health::reflection().build_v1()?)
+        // Older tools use this name of the reflection service.
+        .add_service(health::reflection().build_v1alpha()?);
+    let limited_log = PacedLog::new(env);
+    let service = Movable {
+        env: env.clone(),
+        inner: Authorized {
+            inner: add_services(standard, &router).prepare(),
+            limited_log: limited_log.clone(),
+        },
+    };
+    let (mut queues, mut servers) = (Vec::new(), Vec::new());
+    for thread in 0..env.threads() {
+        let (queue, connections) = mpsc::channel(QUEUED_MAX);
+        queues.push(queue);
+        servers.push(env.spawn_on(thread, serve_grpc(service.clone(), connections)));
     }
+    let (to_frames, framed) = mpsc::channel(LOBBY_MAX);
+    // No limit is needed here: the limits on waiting and admitted connections already bound the number of these tasks.
+    let frames = ReceiverStream::new(framed).for_each_concurrent(None, |framed| {
+        let serving = serve_frames(framed, limited_log.clone(), router.clone());
+        env.spawn(env.movable(serving)).map(drop)
+    });
+    tokio::select! {
+        biased; // `frames` can end only after the other future has dropped the sender `to_frames`
+        () = spread_connections(host, listener, queues, to_frames) => {}
+        () = frames => {}
+    }
+    drop(servers);
+    Err("a thread no longer takes connections (a bug)".into())
 }

@@ -6,7 +6,7 @@
 
 mod outage;
 
-use crate::host::{CopyHandle, Host, OpenCopy};
+use crate::host::{Host, OpenCopy};
 use futures_util::future::try_join_all;
 use redoubt_env::blocking::lock;
 use redoubt_metrics::JsonResponse;
@@ -14,6 +14,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
+use tonic::Status;
 
 /// The maximum number of named journals that are checked at the same time.
 const CHECKS_MAX: usize = 16;
@@ -63,7 +64,7 @@ impl Readiness {
     }
 
     async fn check(&self) -> Result<(), String> {
-        let default = open_copy(&self.host.default)?;
+        let default = self.host.default.open_copy().map_err(closed_reason)?;
         default.copy.reads.check_caught_up().await?;
         if !default.copy.consensus.hears_leader() {
             return Err("this node has not heard from the leader recently".to_owned());
@@ -95,23 +96,26 @@ impl Readiness {
     async fn check_named(&self, number: u64) -> Result<(), String> {
         let handle = self.host.copy_by_number(number);
         let handle = handle.ok_or("this node has no copy of the journal yet")?;
-        let open = open_copy(&handle)?;
-        let weak_copy = Arc::downgrade(&open);
-        if lock(&self.passed)
-            .get(&number)
-            .is_some_and(|p| p.ptr_eq(&weak_copy))
-        {
+        let passed = lock(&self.passed).get(&number).cloned();
+        if passed.is_some_and(|passed| handle.is_open_as(&passed)) {
             return Ok(());
         }
-        if open.copy.identity().cluster.is_none() {
-            return Err("this node's copy has not joined the journal's Raft group yet".to_owned());
-        }
-        open.copy.reads.check_caught_up().await?;
-        lock(&self.passed).insert(number, weak_copy);
+        let checked = handle.call(check_copy).await;
+        let passed = checked.map_err(closed_reason)??;
+        lock(&self.passed).insert(number, passed);
         Ok(())
     }
 }
 
-fn open_copy(handle: &CopyHandle) -> Result<Arc<OpenCopy>, String> {
-    handle.open_copy().map_err(|closed| closed.message().to_owned())
+/// Checks a named journal's copy, and returns it if it passes.
+async fn check_copy(open: Arc<OpenCopy>) -> Result<Weak<OpenCopy>, String> {
+    if open.copy.identity().cluster.is_none() {
+        return Err("this node's copy has not joined the journal's Raft group yet".to_owned());
+    }
+    open.copy.reads.check_caught_up().await?;
+    Ok(Arc::downgrade(&open))
+}
+
+fn closed_reason(closed: Status) -> String {
+    closed.message().to_owned()
 }

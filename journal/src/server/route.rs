@@ -1,5 +1,5 @@
 //! Implements the gRPC services of a process. The services pass each request to this node's copy of the requested journal, if the caller
-//! may use that journal.
+//! may use that journal. A request continues on that journal's thread.
 //!
 //! Even a routing mistake can't apply a request to the wrong journal, because the copy checks the request's journal and cluster id again.
 
@@ -12,6 +12,7 @@ mod raft;
 mod raft_groups;
 mod reads;
 mod settings;
+mod shard_copies;
 mod shard_masters;
 mod shards;
 mod support;
@@ -29,22 +30,25 @@ use tonic::{Request, Status};
 pub(crate) struct Router(pub(crate) Arc<Host>);
 
 impl Router {
-    /// The copy for a request that concerns one journal.
-    fn copy_for<T>(&self, request: &Request<T>, journal: fn(&T) -> &String) -> Result<Arc<OpenCopy>, Status> {
+    /// Moves a request that concerns one journal to that journal's thread, and returns the copy.
+    async fn copy_for<T>(
+        &self,
+        request: &Request<T>,
+        journal: fn(&T) -> &String,
+    ) -> Result<Arc<OpenCopy>, Status> {
         let journal = journal(request.get_ref());
         Access::from_request(request)?.require_journal(journal)?;
-        self.0.copy_by_name(journal).open_copy()
+        self.0.copy_by_name(journal).enter().await
     }
 
-    /// The copy of `default`, for a request that concerns all journals.
-    fn default_copy<T>(&self, request: &Request<T>) -> Result<Arc<OpenCopy>, Status> {
+    /// Moves a request that concerns all journals to the thread of `default`, and returns that journal's copy.
+    async fn default_copy<T>(&self, request: &Request<T>) -> Result<Arc<OpenCopy>, Status> {
         Access::from_request(request)?.require_all_journals()?;
-        self.0.default.open_copy()
+        self.0.default.enter().await
     }
+}
 
-    /// The copy of `default`, for a request to another journal that depends on it.
-    fn default_or_refusal(&self) -> Result<Arc<OpenCopy>, Refusal> {
-        let default = self.0.default.open_copy();
-        default.map_err(|status| refusal(Reason::NotReady, status.message()))
-    }
+/// The refusal of a request to another journal that depends on `default`, while that copy is closed.
+fn default_is_closed(closed: Status) -> Refusal {
+    refusal(Reason::NotReady, closed.message())
 }

@@ -12,6 +12,7 @@ pub mod blocking;
 mod child;
 mod clock;
 pub mod files;
+mod movable;
 pub mod net;
 mod open_files;
 pub mod planted;
@@ -34,6 +35,7 @@ pub use rate_limit::RateLimit;
 pub use retries::{Retry, backoff};
 pub use service_manager::ServiceState;
 pub use task::{Elapsed, Task};
+pub use threads::ThreadGuard;
 pub use umask::close_new_files_to_others;
 
 use clock::timer_delay;
@@ -58,6 +60,8 @@ pub struct Env {
     net_to_nodes: Option<Arc<dyn Net>>,
     /// The list is empty until [`Env::with_threads`] is called.
     threads: Arc<[threads::Thread]>,
+    /// See [`Env::confined_to`].
+    own_thread: Option<usize>,
     retries: Arc<retries::Retries>,
     /// If set, [`Env::now`] counts from this moment on tokio's clock.
     tokio_start: Option<tokio::time::Instant>,
@@ -71,6 +75,7 @@ impl Env {
             net: Arc::new(NameCache::system()),
             net_to_nodes: None,
             threads: Arc::default(),
+            own_thread: None,
             retries: Arc::default(),
             tokio_start: None,
         }

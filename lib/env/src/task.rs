@@ -18,6 +18,17 @@ impl<T> Task<T> {
     pub fn is_finished(&self) -> bool {
         self.0.is_finished()
     }
+
+    /// Waits for the task as if it ran within the caller, so its panic continues in the caller. If the task's runtime has ended, the program
+    /// is stopping, and this function never returns.
+    pub(crate) async fn output(mut self) -> T {
+        match (&mut self.0).await {
+            Ok(output) => return output,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => {}
+        }
+        std::future::pending().await
+    }
 }
 
 impl<T> Drop for Task<T> {

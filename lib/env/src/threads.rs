@@ -1,20 +1,46 @@
-//! Runs tasks on additional threads. Each thread has its own runtime and polls its own sockets. No task changes threads.
+//! Runs tasks on additional threads. Each thread has its own runtime and polls its own sockets. No task changes threads, but
+//! a task can pass its work on (`movable.rs`).
 
 use crate::clock::timer_delay;
+use crate::net::BoxFuture;
 use crate::simulation::simulator;
 use crate::thread_number::THREAD_NUMBER;
 use crate::{Env, Task};
 use futures_util::future::join_all;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tracing::Instrument;
 
 pub(crate) struct Thread {
     runtime: Handle,
-    /// Dropping this sender ends the thread.
-    _running: Option<oneshot::Sender<()>>,
+    /// Sending a value or dropping this sender ends the thread. The thread keeps the receiver until it has dropped its tasks.
+    ending: watch::Sender<()>,
+}
+
+/// Ends the threads from [`Env::with_threads`] when it is dropped, even if their own tasks keep clones of the environment.
+#[must_use]
+pub struct ThreadGuard(Arc<[Thread]>);
+
+impl ThreadGuard {
+    /// Ends the threads, and waits until they have dropped their tasks.
+    pub async fn end(self) {
+        let threads = self.0.clone();
+        drop(self);
+        for thread in threads.iter() {
+            thread.ending.closed().await;
+        }
+    }
+}
+
+impl Drop for ThreadGuard {
+    fn drop(&mut self) {
+        for thread in self.0.iter() {
+            thread.ending.send_replace(());
+        }
+    }
 }
 
 impl Env {
@@ -26,7 +52,7 @@ impl Env {
     pub async fn with_threads(mut self, name: &str, count: usize) -> io::Result<Self> {
         let own_thread = || Thread {
             runtime: Handle::current(),
-            _running: None,
+            ending: watch::Sender::new(()),
         };
         let mut threads = vec![own_thread()];
         for index in 1..count {
@@ -36,24 +62,30 @@ impl Env {
                 continue;
             }
             let (started, runtime) = oneshot::channel();
-            let (running, ended) = oneshot::channel();
+            let (ending, mut is_ending) = watch::channel(());
             self.spawn_thread(&format!("{name}-{index}"), move || {
                 THREAD_NUMBER.set(index);
                 match Builder::new_current_thread().enable_all().build() {
                     Ok(runtime) => {
                         drop(started.send(Ok(runtime.handle().clone())));
-                        drop(runtime.block_on(ended));
+                        drop(runtime.block_on(is_ending.changed()));
                     }
                     Err(error) => drop(started.send(Err(error))),
                 }
+                drop(is_ending);
             })?;
             threads.push(Thread {
                 runtime: runtime.await.map_err(io::Error::other)??,
-                _running: Some(running),
+                ending,
             });
         }
         self.threads = threads.into();
         Ok(self)
+    }
+
+    /// Returns a guard that ends the threads.
+    pub fn thread_guard(&self) -> ThreadGuard {
+        ThreadGuard(self.threads.clone())
     }
 
     /// Returns the number of threads that run tasks.
@@ -72,6 +104,48 @@ impl Env {
             Some(thread) => Task(thread.runtime.spawn(f.in_current_span())),
             None => self.spawn(f),
         }
+    }
+
+    /// Runs `f` on `thread`, without a task if the caller is there already. Dropping the result cancels `f`, and a panic of `f` reaches the
+    /// caller.
+    pub fn run_on<T: Send + 'static>(
+        &self,
+        thread: usize,
+        f: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, T> {
+        match self.is_on(thread) {
+            true => Box::pin(f),
+            false => Box::pin(self.spawn_on(thread, f).output()),
+        }
+    }
+
+    /// Calls `make` on the caller's thread. The tasks that `make` spawns run on `thread`.
+    pub fn spawning_on<T>(&self, thread: usize, make: impl FnOnce() -> T) -> T {
+        let _entered = self.threads.get(thread).map(|thread| thread.runtime.enter());
+        make()
+    }
+
+    /// Marks this environment as that of code which must run only on `thread`. [`Env::debug_assert_confined`] checks the mark.
+    #[must_use]
+    pub fn confined_to(mut self, thread: usize) -> Self {
+        self.own_thread = Some(thread);
+        self
+    }
+
+    /// Checks in a debug build that the caller runs on the thread from [`Env::confined_to`], if there is one.
+    #[track_caller]
+    pub fn debug_assert_confined(&self) {
+        debug_assert!(
+            self.own_thread.is_none_or(|thread| self.is_on(thread)) || simulator().is_some(),
+            "thread {} uses state that is confined to thread {:?}",
+            THREAD_NUMBER.get(),
+            self.own_thread
+        );
+    }
+
+    /// Whether the caller runs on `thread`. A simulated process seems to run on thread 0.
+    pub(crate) fn is_on(&self, thread: usize) -> bool {
+        self.threads.len() <= 1 || THREAD_NUMBER.get() == thread
     }
 
     /// Sleeps for `d` on every thread. When this function returns, each task that was running at the time of the call has yielded, and each

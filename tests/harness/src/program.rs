@@ -36,7 +36,7 @@ pub fn on_path(name: &str) -> PathBuf {
 }
 
 /// Enables the planted `bugs` for `command`, in addition to the bugs that the test's environment enables. Also sets the log level, and the
-/// number of a proxy's threads.
+/// numbers of a proxy's and a node's threads.
 pub(crate) fn plant_bugs(command: &mut Command, bugs: &str) {
     let inherited = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();
     let all: Vec<&str> = [inherited.as_str(), bugs]
@@ -51,6 +51,9 @@ pub(crate) fn plant_bugs(command: &mut Command, bugs: &str) {
         command
             .env("REDOUBT_PROXY_THREADS", threads)
             .env("REDOUBT_PROXY_CLIENTS_PER_THREAD", "1");
+    }
+    if let Ok(threads) = std::env::var("NODE_THREADS") {
+        command.env("REDOUBT_NODE_THREADS", threads);
     }
 }
 

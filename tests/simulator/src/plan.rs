@@ -32,6 +32,7 @@ pub(crate) struct Setup {
     pub(crate) quorum_reads: bool,
     pub(crate) clean_reads: bool,
     pub(crate) shared_upstream: bool,
+    /// The threads of each proxy and of each node.
     pub(crate) threads: u32,
     pub(crate) uncommitted_bytes_max: u64,
     pub(crate) backlog_bytes: u64,

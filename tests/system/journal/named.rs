@@ -7,6 +7,7 @@ mod leaders;
 mod ledger;
 mod load;
 mod neighbours;
+mod threads;
 
 use std::time::Duration;
 

@@ -37,11 +37,12 @@ impl Peers {
         }
     }
 
-    /// The shared connection to `address`.
+    /// The shared connection to `address`. It runs on thread 0, so that a stall of another thread does not stop all journals' heartbeats.
     pub(crate) fn channel(&self, address: &str) -> Channel {
         let mut channels = lock(&self.channels);
         let known = channels.entry(address.to_owned());
-        known.or_insert_with(|| channel(&self.env, address)).clone()
+        let open = || self.env.spawning_on(0, || channel(&self.env, address));
+        known.or_insert_with(open).clone()
     }
 
     /// Returns a client for the peer at `address`. The client uses the shared connection.

@@ -12,6 +12,9 @@
 //!
 //! A part on the shared connection carries at most [`LIGHT_BYTES`]. A part begins only once the previous part has all its responses, so
 //! requests and responses keep their order.
+//!
+//! The shared connection polls a part's requests on its own thread. So the stream of requests may use only openraft and the storage, which
+//! are safe on any thread.
 
 use super::connections::Peers;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};

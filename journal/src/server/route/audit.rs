@@ -13,7 +13,7 @@ impl Audit for Router {
         &self,
         request: Request<v1::ListActionsRequest>,
     ) -> RpcResult<v1::ListActionsResponse> {
-        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
+        let (open, r) = (self.copy_for(&request, |r| &r.journal).await?, request.get_ref());
         let response = match check(&open.copy, &r.cluster_id, &r.journal) {
             Ok(()) => v1::ListActionsResponse {
                 node: self.0.config.name.clone(),

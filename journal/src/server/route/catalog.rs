@@ -155,7 +155,7 @@ impl Catalog for Router {
         &self,
         request: Request<v1::CreateJournalRequest>,
     ) -> RpcResult<v1::CreateJournalResponse> {
-        let default = self.default_copy(&request)?;
+        let default = self.default_copy(&request).await?;
         let r = request.get_ref();
         let (journal, quota) = (meant(&r.journal), format_quota(r.quota));
         let action = format!("create the journal {journal}: {quota}");
@@ -176,7 +176,7 @@ impl Catalog for Router {
         &self,
         request: Request<v1::DeleteJournalRequest>,
     ) -> RpcResult<v1::DeleteJournalResponse> {
-        let default = self.default_copy(&request)?;
+        let default = self.default_copy(&request).await?;
         let journal = meant(&request.get_ref().journal);
         let action = format!("delete the journal {journal}");
         let action = self.0.audit.begin_in_catalog(&request, journal, &action)?;
@@ -186,7 +186,7 @@ impl Catalog for Router {
     }
 
     async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> RpcResult<v1::SetQuotaResponse> {
-        let default = self.default_copy(&request)?;
+        let default = self.default_copy(&request).await?;
         let r = request.get_ref();
         let (journal, quota) = (meant(&r.journal), format_quota(r.quota));
         let action = format!("set the quota of {journal}: {quota}");
@@ -201,7 +201,8 @@ impl Catalog for Router {
         request: Request<v1::ListJournalsRequest>,
     ) -> RpcResult<v1::ListJournalsResponse> {
         let (host, access, r) = (&self.0, Access::from_request(&request)?, request.get_ref());
-        let copy = &host.default.open_copy()?.copy;
+        let default = host.default.enter().await?;
+        let copy = &default.copy;
         if let Err(refused) = check(copy, &r.cluster_id, JournalName::DEFAULT) {
             return Ok(Response::new(v1::ListJournalsResponse {
                 refused: Some(refused),
@@ -209,7 +210,7 @@ impl Catalog for Router {
             }));
         }
         let confirmed = r.confirm && host.env.timeout(CONFIRM_TIMEOUT, copy.confirm()).await == Ok(Ok(()));
-        let (mut list, codes) = listing::list_journals(host, copy);
+        let (mut list, codes) = listing::list_journals(host, copy).await;
         list.confirmed = confirmed;
         list.journals.retain(|journal| access.covers(&journal.name));
         if copy.leads().is_ok() {

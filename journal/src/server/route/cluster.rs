@@ -61,7 +61,7 @@ impl Router {
         cluster: &str,
         change: Result<Change, InvalidField>,
     ) -> Result<Result<ChangeProgress, v1::Refusal>, Status> {
-        let default = self.default_copy(request)?;
+        let default = self.default_copy(request).await?;
         let action = format_change(change.as_ref());
         let action = self.0.audit.begin(request, JournalName::DEFAULT, &action)?;
         let changing = self.change(&default.copy, cluster, change).await;
@@ -78,13 +78,14 @@ impl Cluster for Router {
     type CheckStream = ResponseStream<v1::CheckResponse>;
 
     async fn identify(&self, _: Request<v1::IdentifyRequest>) -> RpcResult<v1::IdentifyResponse> {
-        let mut response = Response::new(self.0.default.open_copy()?.identity());
+        let default = self.0.default.enter().await?;
+        let mut response = Response::new(default.identity());
         redoubt_proto::zone::write(response.metadata_mut(), self.0.placement.active_zone());
         Ok(response)
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         // A request for an unknown journal reaches `default`, which the caller may have no right to read.
         let is_known = meant(&request.get_ref().journal) == open.copy.journal().as_str();
         let wants_vitals = is_known && vitals::are_requested(request.metadata());
@@ -102,7 +103,7 @@ impl Cluster for Router {
     }
 
     async fn check(&self, request: Request<v1::CheckRequest>) -> RpcResult<Self::CheckStream> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let (audit, r) = (&self.0.audit, request.get_ref());
         let action = audit.begin(&request, &r.journal, "verify the node's files")?;
         action.end(audit::Outcome::Started);
@@ -111,7 +112,7 @@ impl Cluster for Router {
     }
 
     async fn bootstrap(&self, request: Request<v1::BootstrapRequest>) -> RpcResult<v1::BootstrapResponse> {
-        let default = self.default_copy(&request)?;
+        let default = self.default_copy(&request).await?;
         let action = format!("bootstrap the cluster {}", request.get_ref().cluster_id);
         let action = self.0.audit.begin(&request, JournalName::DEFAULT, &action)?;
         let refused = default.bootstrap(request.get_ref()).await.err();
@@ -120,7 +121,7 @@ impl Cluster for Router {
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> RpcResult<v1::JoinResponse> {
-        let default = self.default_copy(&request)?;
+        let default = self.default_copy(&request).await?;
         let action = format!("join the cluster {}", request.get_ref().cluster_id);
         let action = self.0.audit.begin(&request, JournalName::DEFAULT, &action)?;
         let refused = default.join(request.get_ref()).await.err();

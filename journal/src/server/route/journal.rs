@@ -34,7 +34,7 @@ impl Router {
             let Some(first) = requests.next().await.transpose()? else {
                 return Ok(stream::empty().boxed());
             };
-            let open = host.copy_by_name(&first.journal).open_copy()?;
+            let open = host.copy_by_name(&first.journal).enter().await?;
             let requests = stream::iter([Ok(first)]).chain(requests);
             Ok::<_, Status>(open.while_open(appends::serve_appends(open.copy.clone(), requests)))
         };
@@ -71,7 +71,7 @@ impl Journal for Router {
                 _ => "",
             };
             access.require_journal(journal)?;
-            let open = host.copy_by_name(journal).open_copy()?;
+            let open = host.copy_by_name(journal).enter().await?;
             Ok(open.while_open(base::put(&open.copy, open.closed(), first, parts)))
         };
         Ok(Response::new(responses.try_flatten_stream().boxed()))
@@ -79,7 +79,7 @@ impl Journal for Router {
 
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> RpcResult<v1::DescribeResponse> {
         use v1::describe_response::Outcome;
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let described = open.describe(request.get_ref());
         let described = described.instrument(open.span.clone()).await;
         let outcome = Some(described.map_or_else(Outcome::Refused, Outcome::Description));
@@ -91,7 +91,7 @@ impl Journal for Router {
         request: Request<v1::AcquireWriterRequest>,
     ) -> RpcResult<v1::AcquireWriterResponse> {
         use v1::acquire_writer_response::Outcome;
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         if let Some(refused) = refuse_writer(&open.copy, request.metadata()) {
             let outcome = Some(Outcome::Refused(refused));
             return Ok(Response::new(v1::AcquireWriterResponse { outcome }));
@@ -112,7 +112,7 @@ impl Journal for Router {
         &self,
         request: Request<v1::RenewWriterRequest>,
     ) -> RpcResult<v1::RenewWriterResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         respond(&open, open.renew_writer(request.into_inner())).await
     }
 
@@ -120,7 +120,7 @@ impl Journal for Router {
         &self,
         request: Request<v1::ReleaseWriterRequest>,
     ) -> RpcResult<v1::ReleaseWriterResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         respond(&open, open.release_writer(request.into_inner())).await
     }
 
@@ -128,7 +128,7 @@ impl Journal for Router {
         &self,
         request: Request<v1::RecordSessionRequest>,
     ) -> RpcResult<v1::RecordSessionResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         // The journal may have become a shard while the request for the epoch was on its way to the log.
         if let refused @ Some(_) = refuse_writer(&open.copy, request.metadata()) {
             return Ok(Response::new(v1::RecordSessionResponse { refused }));
@@ -140,12 +140,12 @@ impl Journal for Router {
         &self,
         request: Request<v1::RecordLineageRequest>,
     ) -> RpcResult<v1::RecordLineageResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         respond(&open, open.record_lineage(request.into_inner())).await
     }
 
     async fn tail(&self, request: Request<v1::TailRequest>) -> RpcResult<Self::TailStream> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let r = request.get_ref();
         // Record only valid requests. Otherwise a reader could flood the audit log with invented journal names.
         if open.check(&r.cluster_id, &r.journal).is_ok() {
@@ -162,7 +162,7 @@ impl Journal for Router {
         &self,
         request: Request<v1::WatchWriterRequest>,
     ) -> RpcResult<Self::WatchWriterStream> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let responses = watch_writer::writer(open.copy.clone(), request.get_ref());
         Ok(Response::new(open.while_open(responses)))
     }
@@ -171,7 +171,7 @@ impl Journal for Router {
         &self,
         request: Request<v1::WatchEventsRequest>,
     ) -> RpcResult<Self::WatchEventsStream> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let responses = watch_writer::events(open.copy.clone(), request.get_ref());
         Ok(Response::new(open.while_open(responses)))
     }
@@ -180,7 +180,7 @@ impl Journal for Router {
         &self,
         request: Request<v1::ReportCellRequest>,
     ) -> RpcResult<v1::ReportCellResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let zone = redoubt_proto::zone::read(request.metadata());
         let details = redoubt_proto::service::read_details(request.metadata());
         let r = request.into_inner();
@@ -196,7 +196,7 @@ impl Journal for Router {
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> RpcResult<v1::HandOverResponse> {
         use v1::hand_over_response::Outcome;
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let r = request.get_ref();
         let action = format!("hand over to {}", r.to.as_deref().unwrap_or("any fit cell"));
         let action = self.0.audit.begin(&request, &r.journal, &action)?;
@@ -210,12 +210,12 @@ impl Journal for Router {
         &self,
         request: Request<v1::ReportReplicasRequest>,
     ) -> RpcResult<v1::ReportReplicasResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         respond(&open, open.report_replicas(request.into_inner())).await
     }
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> RpcResult<Self::GetBaseStream> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let r = request.get_ref();
         if open.check(&r.cluster_id, &r.journal).is_ok() {
             self.0.audit.record_read(&request, &r.journal, "read a base")?;
@@ -229,7 +229,7 @@ impl Journal for Router {
         &self,
         request: Request<v1::CommitBaseRequest>,
     ) -> RpcResult<v1::CommitBaseResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let r = request.get_ref();
         let action = match r.adopt_as {
             Some(_) => "adopt a server's dataset",
@@ -244,7 +244,7 @@ impl Journal for Router {
 
     async fn offer_fold(&self, request: Request<v1::OfferFoldRequest>) -> RpcResult<v1::OfferFoldResponse> {
         use v1::offer_fold_response::Outcome;
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let is_chosen = base::offer(&open, request.into_inner());
         let is_chosen = is_chosen.instrument(open.span.clone()).await;
         let outcome = Some(is_chosen.map_or_else(Outcome::Refused, Outcome::Yours));
@@ -252,12 +252,12 @@ impl Journal for Router {
     }
 
     async fn list_bases(&self, request: Request<v1::ListBasesRequest>) -> RpcResult<v1::ListBasesResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         respond(&open, base::list(&open.copy, request.get_ref())).await
     }
 
     async fn compact(&self, request: Request<v1::CompactRequest>) -> RpcResult<v1::CompactResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let r = request.get_ref();
         let action = self.0.audit.begin(&request, &r.journal, "request a compaction")?;
         let refused = open.span.in_scope(|| base::compact(&open.copy, r)).err();

@@ -35,7 +35,9 @@ impl Router {
             self.check_catalog_support(&new.name, &new.address).await?;
         }
         for feature in [Feature::Settings, Feature::SettingsEdits, Feature::Shards] {
-            if let Some(new) = new.filter(|_| self.uses(feature, true)) {
+            if let Some(new) = new
+                && self.uses(feature, true).await
+            {
                 self.check_support(feature, &new.name, &new.address).await?;
             }
         }

@@ -15,10 +15,14 @@ impl Router {
         self.0.copy_by_cluster(envelope.map_or("", |e| &e.cluster_id))
     }
 
-    /// Returns the open copy that `envelope` names, and its tracing span.
-    fn open_target(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<(Arc<OpenCopy>, Span), Status> {
+    /// Moves the request to the thread of the copy that `envelope` names. Returns that copy and its tracing span.
+    async fn open_target(
+        &self,
+        envelope: Option<&v1::RaftEnvelope>,
+    ) -> Result<(Arc<OpenCopy>, Span), Status> {
         let handle = self.target_copy(envelope);
-        Ok((handle.open_copy()?, handle.span.clone()))
+        let open = handle.enter().await?;
+        Ok((open, handle.span.clone()))
     }
 
     /// Serves a stream of entries, whether gRPC or frames carry it. The first request chooses the journal.
@@ -29,7 +33,7 @@ impl Router {
         let Some(first) = requests.next().await.transpose()? else {
             return Ok(stream::empty().boxed());
         };
-        let open = self.target_copy(first.envelope.as_ref()).open_copy()?;
+        let open = self.target_copy(first.envelope.as_ref()).enter().await?;
         Ok(open.while_open(open.raft.replicate(first, requests)))
     }
 }
@@ -47,12 +51,12 @@ impl Raft for Router {
     }
 
     async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
-        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref()).await?;
         open.raft.vote(request).instrument(span).await
     }
 
     async fn pre_vote(&self, request: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
-        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref()).await?;
         open.raft.pre_vote(request).instrument(span).await
     }
 
@@ -60,7 +64,7 @@ impl Raft for Router {
         &self,
         request: Request<v1::RaftTransferRequest>,
     ) -> RpcResult<v1::RaftTransferResponse> {
-        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref()).await?;
         open.raft.transfer_leader(request).instrument(span).await
     }
 
@@ -68,7 +72,7 @@ impl Raft for Router {
         &self,
         request: Request<v1::RaftReadIndexRequest>,
     ) -> RpcResult<v1::RaftReadIndexResponse> {
-        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref()).await?;
         open.raft.read_index(request).instrument(span).await
     }
 
@@ -76,7 +80,7 @@ impl Raft for Router {
         &self,
         request: Request<v1::RaftCurrentVoteRequest>,
     ) -> RpcResult<v1::RaftCurrentVoteResponse> {
-        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref()).await?;
         open.raft.current_vote(request).instrument(span).await
     }
 
@@ -84,7 +88,7 @@ impl Raft for Router {
         &self,
         request: Request<v1::RaftSnapshotRequest>,
     ) -> RpcResult<v1::RaftSnapshotResponse> {
-        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref()).await?;
         open.raft.install_snapshot(request).instrument(span).await
     }
 
@@ -92,7 +96,7 @@ impl Raft for Router {
         &self,
         request: Request<v1::RaftHoldsBaseRequest>,
     ) -> RpcResult<v1::RaftHoldsBaseResponse> {
-        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref()).await?;
         open.raft.holds_base(request).instrument(span).await
     }
 
@@ -101,11 +105,12 @@ impl Raft for Router {
         request: Request<v1::RaftFetchRequest>,
     ) -> RpcResult<v1::RaftFetchResponse> {
         let handle = self.target_copy(request.get_ref().envelope.as_ref());
+        let open = handle.enter().await;
         let state = handle.state.borrow().clone();
         if let CopyState::Repairing(repair) = state {
             return repair.fetch_entries(request).await;
         }
-        let open = handle.open_copy()?;
+        let open = open?;
         open.raft
             .fetch_entries(request)
             .instrument(handle.span.clone())
@@ -114,11 +119,12 @@ impl Raft for Router {
 
     async fn meet(&self, request: Request<v1::RaftMeetRequest>) -> RpcResult<v1::RaftMeetResponse> {
         let handle = self.target_copy(request.get_ref().envelope.as_ref());
+        let open = handle.enter().await;
         let state = handle.state.borrow().clone();
         if let CopyState::Repairing(repair) = state {
             return repair.meet(request).await;
         }
-        let open = handle.open_copy()?;
+        let open = open?;
         open.raft.meet(request).instrument(handle.span.clone()).await
     }
 }

@@ -13,13 +13,14 @@ use tracing::Instrument;
 impl Router {
     /// Invites this node's copy of a journal to join the journal's Raft group. The journal's own task performs the join. If this request
     /// performed the join, the caller could interrupt the start of Raft by disconnecting.
-    fn invite(&self, request: v1::JoinGroupRequest) -> Result<(), String> {
+    async fn invite(&self, request: v1::JoinGroupRequest) -> Result<(), String> {
         let join = request
             .join
             .ok_or("the request to join a journal lacks the field `join`")?;
         let handle = self.0.copy_by_number(request.number);
         let handle = handle.ok_or("this node has no such journal")?;
-        let open = handle.open_copy().map_err(|status| status.message().to_owned())?;
+        let open = handle.enter().await;
+        let open = open.map_err(|status| status.message().to_owned())?;
         if open.copy.identity().node.get() != join.node_id {
             return Err(
                 "the request to join is outdated: it names an earlier copy of the journal on this node"
@@ -38,11 +39,11 @@ impl Router {
 #[tonic::async_trait]
 impl Groups for Router {
     async fn beat(&self, request: Request<v1::BeatRequest>) -> RpcResult<v1::BeatResponse> {
-        Ok(Response::new(heartbeats::respond(&self.0, request.get_ref())))
+        Ok(heartbeats::respond(&self.0, request.into_inner()).await)
     }
 
     async fn join_group(&self, request: Request<v1::JoinGroupRequest>) -> RpcResult<v1::JoinGroupResponse> {
-        let refused = self.invite(request.into_inner()).err();
+        let refused = self.invite(request.into_inner()).await.err();
         Ok(Response::new(v1::JoinGroupResponse { refused }))
     }
 
@@ -59,7 +60,7 @@ impl Groups for Router {
                 "can't change the journal's members: its last known leader no longer has a copy of the journal",
             ));
         }
-        let open = handle.open_copy()?;
+        let open = handle.enter().await?;
         let step = open.copy.member_changes.align(envelope.as_ref(), voters);
         let (note, done) = match step.instrument(handle.span.clone()).await {
             Ok(ChangeProgress::Done) => (String::new(), true),

@@ -11,7 +11,7 @@ impl reads_server::Reads for Router {
         &self,
         request: Request<v1::ConfirmTailRequest>,
     ) -> RpcResult<v1::ConfirmTailResponse> {
-        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
+        let (open, r) = (self.copy_for(&request, |r| &r.journal).await?, request.get_ref());
         let mut response = v1::ConfirmTailResponse::default();
         if let Err(refused) = open.check(&r.cluster_id, &r.journal) {
             response.refused = Some(refused);

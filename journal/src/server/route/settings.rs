@@ -88,8 +88,8 @@ impl Router {
         }
         check_leader(copy, &r.cluster_id, &r.journal)?;
         match change.epoch {
-            Some(_) => self.check_running_members(Feature::Settings).await?,
-            None => self.check_first_use(Feature::Settings).await?,
+            Some(_) => self.check_running_members(copy, Feature::Settings).await?,
+            None => self.check_first_use(copy, Feature::Settings).await?,
         }
         store(copy, &change).await
     }
@@ -108,7 +108,7 @@ impl Router {
         copy.leads().map_err(proposal_refusal)?;
         let is_large = change.bytes_after(&copy.state().settings) > WHOLE_BYTES_MAX;
         let wants_edit = is_large || change.closes_existing_user() || copy.state().settings.has_edits();
-        let is_edit = wants_edit && self.check_first_use(Feature::SettingsEdits).await.is_ok();
+        let is_edit = wants_edit && self.check_first_use(copy, Feature::SettingsEdits).await.is_ok();
         let (is_next, changes) = {
             let current = &copy.state().settings;
             let is_next = current.is_on() && revision == current.revision() + 1;
@@ -139,7 +139,7 @@ impl settings_edits_server::SettingsEdits for Router {
         &self,
         request: Request<v1::EditSettingsRequest>,
     ) -> RpcResult<v1::EditSettingsResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let stored = self.edit(&open.copy, request.into_inner()).await;
         let state = open.copy.state();
         let mut response = v1::EditSettingsResponse::default();
@@ -156,7 +156,7 @@ impl settings_edits_server::SettingsEdits for Router {
         request: Request<v1::WatchSettingsRequest>,
     ) -> RpcResult<v1::WatchSettingsResponse> {
         let (access, r) = (Access::from_request(&request)?, request.get_ref());
-        let mut open = self.copy_for(&request, |r| &r.journal)?;
+        let mut open = self.copy_for(&request, |r| &r.journal).await?;
         let mut checked = check_watch(&open.copy, &access, r);
         if checked.is_ok() && r.wait_ms == 0 {
             checked = open.copy.confirm().await.map_err(proposal_refusal);
@@ -167,7 +167,7 @@ impl settings_edits_server::SettingsEdits for Router {
             let wait = Duration::from_millis(r.wait_ms.into()).min(WATCH_WAIT_MAX);
             let newer = async { drop(revisions.wait_for(|revision| *revision > r.revision).await) };
             let _in_time = self.0.env.timeout(wait, newer).await;
-            open = self.copy_for(&request, |r| &r.journal)?;
+            open = self.copy_for(&request, |r| &r.journal).await?;
             checked = check_watch(&open.copy, &access, r);
         }
         let update = checked.map(|()| open.copy.state().settings.since(r.revision));
@@ -189,7 +189,7 @@ impl settings_server::Settings for Router {
         &self,
         request: Request<v1::GetSettingsRequest>,
     ) -> RpcResult<v1::GetSettingsResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let access = Access::from_request(&request)?;
         let (settings, refused) = value_and_refusal(get(&open.copy, access, request.get_ref()).await);
         let settings = settings.flatten();
@@ -200,7 +200,7 @@ impl settings_server::Settings for Router {
         &self,
         request: Request<v1::PutSettingsRequest>,
     ) -> RpcResult<v1::PutSettingsResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let (access, r) = (Access::from_request(&request)?, request.get_ref());
         let by_admin = r.change.as_ref().filter(|change| change.epoch == 0);
         let action = match by_admin.and_then(|change| change.settings.as_ref()) {

@@ -55,17 +55,24 @@ impl shard_masters_server::ShardMasters for Router {
         request: Request<v1::ListShardsRequest>,
     ) -> RpcResult<v1::ListCopiesResponse> {
         let listed = self.list(&request, |_| Ok(())).await?;
-        let mut response = v1::ListCopiesResponse::default();
-        for journal in listed.shards.iter().map(|shard| &shard.journal) {
-            let open = self.0.copy_by_name(journal).open_copy().ok();
-            match open.filter(|open| open.copy.journal().as_str() == journal.as_str()) {
-                Some(open) if open.copy.leads().is_ok() => {
-                    response.led.push(journal.clone());
-                    response.live.push(live_shard(&open));
-                }
-                Some(open) => response.other_leaders.extend(open.copy.leader()),
-                None => {}
+        let (host, mut jobs) = (&self.0, Vec::new());
+        for shard in &listed.shards {
+            let handle = host.copy_by_name(&shard.journal);
+            if handle.name.as_str() == shard.journal.as_str() {
+                jobs.push(host.job(handle.number, |open| match open.copy.leads() {
+                    Ok(()) => (Some(live_shard(&open)), None),
+                    Err(_) => (None, open.copy.leader()),
+                }));
             }
+        }
+        let copies = host.run_jobs(jobs).await;
+        let mut response = v1::ListCopiesResponse::default();
+        for (live, other_leader) in copies.into_iter().flatten() {
+            response
+                .led
+                .extend(live.as_ref().map(|live| live.journal.clone()));
+            response.live.extend(live);
+            response.other_leaders.extend(other_leader);
         }
         response.other_leaders.sort();
         response.other_leaders.dedup();
@@ -74,7 +81,7 @@ impl shard_masters_server::ShardMasters for Router {
     }
 
     async fn get_space(&self, request: Request<v1::GetShardRequest>) -> RpcResult<v1::GetSpaceResponse> {
-        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
+        let (open, r) = (self.copy_for(&request, |r| &r.journal).await?, request.get_ref());
         let (copy, usage) = (&open.copy, *open.copy.usage());
         let base_bytes = copy.state().admission.base().map_or(0, |base| base.bytes);
         let volume = self.0.env.files().volume(&self.0.config.dir);
@@ -88,7 +95,7 @@ impl shard_masters_server::ShardMasters for Router {
     }
 
     async fn ask_master(&self, request: Request<v1::AskMasterRequest>) -> RpcResult<v1::AskMasterResponse> {
-        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
+        let (open, r) = (self.copy_for(&request, |r| &r.journal).await?, request.get_ref());
         let question = r.question.clone().unwrap_or_default();
         let action = match wire::question_from(question.clone()) {
             Some(Question::Discard(slots)) => {
@@ -121,7 +128,10 @@ impl shard_masters_server::ShardMasters for Router {
         &self,
         request: Request<v1::NextQuestionRequest>,
     ) -> RpcResult<v1::NextQuestionResponse> {
-        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.into_inner());
+        let (open, r) = (
+            self.copy_for(&request, |r| &r.journal).await?,
+            request.into_inner(),
+        );
         let (copy, questions) = (&open.copy, &self.0.questions);
         let epoch = copy.state().shard.master.as_ref().map(|it| it.epoch.get());
         let mut response = v1::NextQuestionResponse::default();

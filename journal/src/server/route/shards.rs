@@ -1,15 +1,16 @@
 //! Implements the gRPC service `redoubt.v1.Shards`, which keeps the slot records.
 
 use super::settings::require;
+use super::shard_copies::ShardCopies;
 use super::support::Feature;
-use super::{Router, RpcResult};
+use super::{Router, RpcResult, default_is_closed};
 use crate::admission::{AdmissionOutcome, ShardChange};
 use crate::raft::JournalCopy;
 use crate::server::authorize::Access;
 use crate::server::request::{check, check_leader};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
 use crate::value_and_refusal;
-use futures_util::future::{join_all, select_all};
+use futures_util::future::select_all;
 use redoubt_proto::v1::{self, Reason, Refusal, shards_server};
 use redoubt_security::Role;
 use redoubt_shards::{Change, SlotRecord, split_shard_name, wire};
@@ -108,7 +109,7 @@ impl Router {
         check_role: fn(&JournalCopy) -> Result<(), Refusal>,
     ) -> Result<v1::ListShardsResponse, Status> {
         let (access, r) = (Access::from_request(request)?, request.get_ref());
-        let open = self.0.copy_by_name(&r.journal).open_copy()?;
+        let open = self.0.copy_by_name(&r.journal).enter().await?;
         if !open.copy.journal().is_default() {
             access.require_journal(&r.journal)?;
         }
@@ -130,10 +131,14 @@ impl Router {
         access: Access,
         r: &v1::ListShardsRequest,
     ) -> Result<v1::ListShardsResponse, Refusal> {
+        let (env, default) = (&self.0.env, &self.0.default);
         if r.confirm_all {
             // The catalog says which journals exist.
-            let default = self.default_or_refusal()?;
-            default.copy.confirm().await.map_err(proposal_refusal)?;
+            let confirmed = default.call(|open| async move { open.copy.confirm().await });
+            confirmed
+                .await
+                .map_err(default_is_closed)?
+                .map_err(proposal_refusal)?;
         }
         let is_shard = copy.state().shard.revision > 0;
         let is_listed = |journal: &JournalName| match dataset_of(journal) {
@@ -141,30 +146,25 @@ impl Router {
             _ if copy.journal().is_default() => access.covers(journal.as_str()),
             dataset => dataset == dataset_of(copy.journal()) && (is_shard || access.covers(journal.as_str())),
         };
-        let env = &self.0.env;
         let mut handles = self.0.named();
         handles.retain(|handle| is_listed(&handle.name));
-        let copies = join_all(handles.iter().map(|handle| async {
-            let open = handle.open_copy().ok()?;
-            if r.confirm_all || r.confirm.iter().any(|name| name == handle.name.as_str()) {
-                env.timeout(WAIT_MAX, open.copy.confirm()).await.ok()?.ok()?;
+        let copies = ShardCopies::confirm(&self.0, &handles, r, WAIT_MAX).await;
+        if let Some(known) = r.known_revisions {
+            let watched = copies.read(|copy| (copy.writer_changes(), copy.state().shard.revision));
+            let (mut changes, revisions): (Vec<_>, Vec<u64>) = watched.await.into_iter().flatten().unzip();
+            if known == revisions.iter().sum::<u64>() && !changes.is_empty() {
+                let changed = select_all(changes.iter_mut().map(|changes| Box::pin(changes.changed())));
+                drop(env.timeout(WAIT_MAX, changed).await);
             }
-            Some(open)
-        }))
-        .await;
-        let open_copies = || copies.iter().flatten();
-        let mut changes = Vec::from_iter(open_copies().map(|open| open.copy.writer_changes()));
-        let revisions = open_copies().map(|open| open.copy.state().shard.revision).sum();
-        if r.known_revisions == Some(revisions) && !changes.is_empty() {
-            let changed = select_all(changes.iter_mut().map(|changes| Box::pin(changes.changed())));
-            drop(env.timeout(WAIT_MAX, changed).await);
         }
         let shows_secrets = is_shard && access.has_role(Role::Writer, copy.journal().as_str());
-        let unavailable = handles.iter().zip(&copies).filter(|(_, open)| open.is_none());
+        let catalog = default.call(|open| async move { open.copy.state().catalog.clone() });
+        let shards = copies.read(move |copy| read(copy, wire::record_without_transfers_to, shows_secrets));
+        let (shards, catalog) = (shards.await, catalog.await);
+        let unavailable = handles.iter().zip(&shards).filter(|(_, shard)| shard.is_none());
         let mut unavailable = Vec::from_iter(unavailable.map(|(handle, _)| handle.name.to_string()));
-        if let Ok(default) = self.0.default.open_copy() {
+        if let Ok(catalog) = catalog {
             // The node may not have started its copy of a new journal yet.
-            let catalog = default.copy.state().catalog.clone();
             let names = catalog.journals().values().map(|journal| &journal.name);
             let is_started = |name: &JournalName| handles.iter().any(|handle| handle.name == *name);
             let unstarted = names.filter(|name| is_listed(name) && !is_started(name));
@@ -172,9 +172,7 @@ impl Router {
         }
         Ok(v1::ListShardsResponse {
             refused: None,
-            shards: open_copies()
-                .filter_map(|open| read(&open.copy, wire::record_without_transfers_to, shows_secrets))
-                .collect(),
+            shards: shards.into_iter().flatten().flatten().collect(),
             unavailable,
         })
     }
@@ -198,7 +196,7 @@ impl Router {
         check_leader(copy, &r.cluster_id, &r.journal)?;
         validate(copy, &change)
             .map_err(|why| refusal(Reason::Invalid, format!("{}: {why}", copy.journal())))?;
-        self.check_first_use(Feature::Shards).await?;
+        self.check_first_use(copy, Feature::Shards).await?;
         let outcome = copy.proposer.propose_shard(&change).await;
         match outcome.map_err(proposal_refusal)? {
             AdmissionOutcome::Refused(refused) => Err(admission_refusal(&refused)),
@@ -218,7 +216,7 @@ impl shards_server::Shards for Router {
     }
 
     async fn get_shard(&self, request: Request<v1::GetShardRequest>) -> RpcResult<v1::GetShardResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let (shard, refused) = value_and_refusal(get(&open.copy, request.get_ref()).await);
         let shard = shard.flatten();
         Ok(Response::new(v1::GetShardResponse { refused, shard }))
@@ -228,7 +226,7 @@ impl shards_server::Shards for Router {
         &self,
         request: Request<v1::ChangeShardRequest>,
     ) -> RpcResult<v1::ChangeShardResponse> {
-        let open = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal).await?;
         let (access, r) = (Access::from_request(&request)?, request.get_ref());
         let change = r.change.clone().and_then(ShardChange::from_wire);
         let audit = &self.0.audit;

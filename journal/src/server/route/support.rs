@@ -1,7 +1,7 @@
 //! Checks that other nodes can read a new kind of log entry. A node of an earlier release would exit at such an entry.
 
-use super::Router;
-use crate::raft::describe_status;
+use super::{Router, default_is_closed};
+use crate::raft::{JournalCopy, describe_status};
 use crate::server::responses::refusal;
 use futures_util::future::try_join_all;
 use redoubt_proto::v1::settings_client::SettingsClient;
@@ -22,16 +22,24 @@ pub(super) enum Feature {
     Shards,
 }
 
+impl Feature {
+    fn is_used_in(self, copy: &JournalCopy) -> bool {
+        let state = copy.state();
+        match self {
+            Feature::Settings => state.settings.revision() > 0,
+            Feature::SettingsEdits => state.settings.has_edits(),
+            Feature::Shards => state.shard.revision > 0,
+        }
+    }
+}
+
 impl Router {
     /// Whether the log of any journal has entries of the feature. All nodes can then read them. A closed copy counts as `if_closed`.
-    pub(super) fn uses(&self, feature: Feature, if_closed: bool) -> bool {
-        self.0.all().iter().any(|handle| {
-            handle.open_copy().map_or(if_closed, |open| match feature {
-                Feature::Settings => open.copy.state().settings.revision() > 0,
-                Feature::SettingsEdits => open.copy.state().settings.has_edits(),
-                Feature::Shards => open.copy.state().shard.revision > 0,
-            })
-        })
+    pub(super) async fn uses(&self, feature: Feature, if_closed: bool) -> bool {
+        let host = &self.0;
+        let jobs = host.jobs(&host.all(), move |open| feature.is_used_in(&open.copy));
+        let answers = host.run_jobs(jobs).await;
+        answers.into_iter().any(|is_used| is_used.unwrap_or(if_closed))
     }
 
     /// Checks the node at `address`.
@@ -85,26 +93,37 @@ impl Router {
         }
     }
 
-    /// Checks all other members, unless the feature is in use.
-    pub(super) async fn check_first_use(&self, feature: Feature) -> Result<(), Refusal> {
-        self.check_members(feature, |_| false).await
+    /// Checks all other members, unless the feature is in use. `copy` belongs to the journal that wants to use it.
+    pub(super) async fn check_first_use(&self, copy: &JournalCopy, feature: Feature) -> Result<(), Refusal> {
+        self.check_members(copy, feature, |_| false).await
     }
 
     /// Like `check_first_use`, but passes over a member that does not answer. Use it only for a request that shows a cell of a release with
     /// the feature. An upgrade begins with the nodes, so they have the feature too.
-    pub(super) async fn check_running_members(&self, feature: Feature) -> Result<(), Refusal> {
-        self.check_members(feature, |refused| refused.reason() == Reason::NotReady)
+    pub(super) async fn check_running_members(
+        &self,
+        copy: &JournalCopy,
+        feature: Feature,
+    ) -> Result<(), Refusal> {
+        self.check_members(copy, feature, |refused| refused.reason() == Reason::NotReady)
             .await
     }
 
-    async fn check_members(&self, feature: Feature, excuses: fn(&Refusal) -> bool) -> Result<(), Refusal> {
-        if self.uses(feature, false) {
+    async fn check_members(
+        &self,
+        copy: &JournalCopy,
+        feature: Feature,
+        excuses: fn(&Refusal) -> bool,
+    ) -> Result<(), Refusal> {
+        // The own copy usually has the answer, and no other thread need be asked.
+        if feature.is_used_in(copy) || self.uses(feature, false).await {
             return Ok(());
         }
         // A new node joins `default` before the named journals.
-        let default = self.default_or_refusal()?;
-        let others = default.copy.consensus.other_members();
-        let checks = others.map(|(_, peer)| async move {
+        let default = &self.0.default;
+        let others = default.call(|open| async move { Vec::from_iter(open.copy.consensus.other_members()) });
+        let others = others.await.map_err(default_is_closed)?;
+        let checks = others.into_iter().map(|(_, peer)| async move {
             match self.check_support(feature, &peer.name, &peer.address).await {
                 Err(refused) if excuses(&refused) => Ok(()),
                 checked => checked,

@@ -139,6 +139,7 @@ impl Cluster {
         };
         let mut arguments = NodeArguments::new(config);
         arguments.placement.zone = self.zone_of(service);
+        arguments.threads = setup.threads as usize;
         let node = redoubt_journal::server::start(env, arguments, stop);
         Box::pin(async { node.await.map_err(|error| error.to_string()) })
     }

@@ -1,0 +1,74 @@
+//! Reads this node's copies of the shards in a listing, each on its own thread.
+
+use crate::host::{CopyHandle, Host, OpenCopy};
+use crate::raft::JournalCopy;
+use futures_util::future::join_all;
+use redoubt_env::net::BoxFuture;
+use redoubt_proto::v1::ListShardsRequest;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+pub(super) struct ShardCopies<'a> {
+    host: &'a Host,
+    copies: Vec<ShardCopy>,
+}
+
+struct ShardCopy {
+    number: u64,
+    /// The copy that a quorum has confirmed, if the request asks for that. A reopened copy may be behind, so only this one may be read.
+    /// After a failed confirmation it refers to no copy.
+    confirmed: Option<Weak<OpenCopy>>,
+}
+
+impl<'a> ShardCopies<'a> {
+    /// Waits for the confirmations that `request` asks for, for at most `within`.
+    pub(super) async fn confirm(
+        host: &'a Host,
+        handles: &[Arc<CopyHandle>],
+        request: &ListShardsRequest,
+        within: Duration,
+    ) -> ShardCopies<'a> {
+        let mut copies = Vec::new();
+        for handle in handles {
+            let is_named = request.confirm.iter().any(|name| name == handle.name.as_str());
+            let (number, needs_quorum) = (handle.number, request.confirm_all || is_named);
+            let confirmation = needs_quorum.then(|| handle.call(move |open| confirm_copy(open, within)));
+            copies.push(async move {
+                let confirmed = match confirmation {
+                    Some(confirmation) => Some(confirmation.await.unwrap_or_default()),
+                    None => None,
+                };
+                ShardCopy { number, confirmed }
+            });
+        }
+        let copies = join_all(copies).await;
+        ShardCopies { host, copies }
+    }
+
+    /// Returns one result for each handle. It is `None` if the copy is closed, or lacks its confirmation.
+    pub(super) fn read<T: Send + 'static>(
+        &self,
+        read: impl Fn(&JournalCopy) -> T + Copy + Send + 'static,
+    ) -> BoxFuture<'a, Vec<Option<T>>> {
+        let (host, mut jobs) = (self.host, Vec::new());
+        for copy in &self.copies {
+            let confirmed = copy.confirmed.clone();
+            jobs.push(host.job(copy.number, move |open| {
+                let may_read = confirmed.is_none_or(|confirmed| confirmed.as_ptr() == Arc::as_ptr(&open));
+                may_read.then(|| read(&open.copy))
+            }));
+        }
+        Box::pin(async move {
+            let results = host.run_jobs(jobs).await;
+            Vec::from_iter(results.into_iter().map(Option::flatten))
+        })
+    }
+}
+
+async fn confirm_copy(open: Arc<OpenCopy>, within: Duration) -> Weak<OpenCopy> {
+    let confirmed = open.copy.env().timeout(within, open.copy.confirm()).await;
+    match confirmed {
+        Ok(Ok(())) => Arc::downgrade(&open),
+        _ => Weak::new(),
+    }
+}

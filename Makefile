@@ -13,6 +13,8 @@ FUZZ_SECONDS ?= 60
 COMPARE_COMMANDS ?= 1000000
 # How many threads the tests' proxies spread their clients over.
 PROXY_THREADS ?= 2
+# How many threads the tests' nodes spread their journals over.
+NODE_THREADS ?= 3
 # The outages of each kind in `make outages`, and the rounds of `make hosts`.
 OUTAGE_ROUNDS ?= 50
 HOSTS_ROUNDS ?= 200
@@ -86,6 +88,7 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACK
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server prometheus
 
 test test-system planted compare hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
+test test-system journals shards: export NODE_THREADS := $(NODE_THREADS)
 
 help:
 	@echo 'make up     build, and run a whole cluster on this machine (Ctrl-C stops it; the data stays in $(DIR); PORT_BASE=N for other ports)'
@@ -139,7 +142,7 @@ help:
 	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
 	@echo 'make bench-compaction  restarts, the cost and duration of compactions, and retention (ARGS="restart --dataset 1mb --values small" for some rows)'
 	@echo 'make bench-journals  1, 10 and 100 journals on three nodes, beside separate nodes for each: 6 minutes at most'
-	@echo 'make bench-shards  the pause of a move, a large key beside MIGRATE, and the CPU time of 1, 2 and 4 shards beside a cell without shards'
+	@echo 'make bench-shards  the pause of a move, a large key beside MIGRATE, and the CPU time of a shard, and eight shards on one node thread and on four'
 	@echo 'make bench-standby-reads  the CPU time and round trips of a current read at a standby (ARGS=costs or ARGS=round-trips for one part)'
 	@echo 'make clean  make down, then remove $(DIR) and everything built'
 
@@ -417,7 +420,7 @@ bench-journals: servers bench-build
 	RUST_BACKTRACE=0 $(TARGET)/dist/redoubt-bench journals
 
 bench-shards: servers bench-build
-	ulimit -n "$$(ulimit -Hn)"; $(TARGET)/dist/redoubt-bench shards
+	ulimit -n "$$(ulimit -Hn)"; $(TARGET)/dist/redoubt-bench shards $(ARGS)
 
 bench-standby-reads: servers networks bench-build
 	$(TARGET)/dist/redoubt-bench standby-reads $(ARGS)

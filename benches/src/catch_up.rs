@@ -35,7 +35,12 @@ pub(crate) struct CatchUpArgs {
 /// # Errors
 /// When a reply is wrong, or a replica does not catch up.
 pub(crate) async fn run(args: CatchUpArgs) -> Result<(), String> {
-    let cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let cluster = DevCluster::start(
+        Options::default()
+            .flags("journal", crate::nodes::NO_COMPACTIONS)
+            .replicas(0),
+    )
+    .await;
     let stock = Server::start(&["--repl-backlog-size", "1gb", "--repl-diskless-sync-delay", "0"]).await;
     let redoubt = Source {
         write_port: cluster.port("proxy-1"),

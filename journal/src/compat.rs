@@ -76,10 +76,9 @@ pub(crate) mod in_server {
         stop: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, Result<(), NodeError>> {
         let arguments = NodeArguments {
-            listen: None,
-            config,
             named_editlog_bytes,
             placement,
+            ..NodeArguments::new(config)
         };
         start(env, arguments, stop)
     }

@@ -240,7 +240,7 @@ async fn run(
     };
     let mut arguments = NodeArguments::new(config);
     arguments.compacts_by_cost = args.compact_at_bytes.is_none();
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = Env::real().cores();
     arguments.threads = args.threads.map_or(cores.min(DEFAULT_THREADS_MAX), usize::from);
     arguments.listen = Some(args.listen);
     arguments.named_editlog_bytes = args.named_editlog_bytes;

@@ -150,7 +150,7 @@ pub(crate) const SERVER_REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// Compaction: how long a scratch server may take to start.
 pub(crate) const SCRATCH_START_DEADLINE: Duration = Duration::from_secs(30);
 /// Compaction: how often to try to connect to a starting scratch server.
-pub(crate) const SCRATCH_POLL_EVERY: Duration = Duration::from_millis(20);
+pub(crate) const SCRATCH_POLL_EVERY: Duration = Duration::from_millis(5);
 /// Compaction: how long a scratch server may take to write its RDB. 30 minutes allow 100 GB at 55 MB/s.
 pub(crate) const SCRATCH_SAVE_DEADLINE: Duration = Duration::from_secs(1800);
 /// Compaction: how long to wait for a live replica to appear, if there is none. A replica acknowledges every second, and its replay reports

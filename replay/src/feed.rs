@@ -8,6 +8,7 @@ use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
 use crate::master::{Shared, Span, accept, host_and_port, listen_on};
 use crate::server::{ServerConnection, ServerError};
+use crate::source::{HistoryError, StreamPosition};
 use redoubt_client::Client;
 use redoubt_env::{Env, Task, planted};
 use redoubt_resp::info::{ReplicationInfo, Role};
@@ -53,7 +54,7 @@ impl Feed {
         let listener = listen_on(env, &host_and_port(host, "0"), &PortOptions::default()).await?;
         let address = listener.local_addr();
         let port = address.rsplit(':').next().unwrap_or_default().to_owned();
-        let span = Span { base, end: goal };
+        let span = Span::new(base, goal);
         let shared = Arc::new(Shared::for_rebuild(env.clone(), client, span, password));
         Ok(Feed {
             host: host.to_owned(),
@@ -62,6 +63,12 @@ impl Feed {
             _serving: env.spawn(accept(shared.clone(), listener)),
             shared,
         })
+    }
+
+    /// Returns the stream's position at the goal, once a server has reached it. Call it only once.
+    pub(crate) fn take_position(&self) -> Result<StreamPosition, HistoryError> {
+        let span = self.shared.span.as_ref();
+        span.ok_or(HistoryError::Short(self.goal))?.take_position()
     }
 
     /// Makes `server` a replica of this feed, and waits until the server has reached the goal. Returns the replid that the feed gave to the
@@ -77,8 +84,11 @@ impl Feed {
         let (env, goal) = (&self.shared.env, self.goal);
         server.replicate_from(&self.host, &self.port).await?;
         let (mut fed, mut progressed_at) = (Offset::ZERO, env.now());
+        let began = progressed_at;
         loop {
-            env.sleep(FEED_POLL_EVERY).await;
+            // A small dataset is fed within milliseconds.
+            env.sleep(FEED_POLL_EVERY.min(env.now().since(began) / 8 + FEED_POLL_EVERY / 25))
+                .await;
             let replication = server.replication().await?;
             let (served, full_syncs) = {
                 let registry = self.shared.registry();

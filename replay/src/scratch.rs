@@ -18,7 +18,6 @@ use crate::feed::{Feed, Progress};
 use crate::server::{ServerConnection, ServerError};
 use crate::source::{HistoryError, StreamPosition};
 use content::ContentError;
-use futures_util::TryFutureExt;
 use redoubt_client::{Client, Description};
 use redoubt_env::files::{DirLock, Files};
 use redoubt_env::net::UNIX;
@@ -30,6 +29,7 @@ use redoubt_types::{Base, Offset, ReplId};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::process::Command;
 
 /// The prefix of a scratch directory's name.
@@ -192,6 +192,15 @@ impl Process {
     }
 }
 
+/// Describes the RDB that a scratch server has saved.
+pub(crate) struct Saved {
+    /// The replid under which the server was fed.
+    pub(crate) replid: ReplId,
+    pub(crate) position: StreamPosition,
+    /// How long the server needed for the stream after the base.
+    pub(crate) stream_time: Duration,
+}
+
 /// A running scratch server, and a connection to it.
 pub(crate) struct Scratch {
     process: Process,
@@ -255,8 +264,7 @@ impl Scratch {
         }
     }
 
-    /// Feeds `base` and the stream up to `goal` to the server, and makes it write its RDB. The future `position` runs concurrently, and
-    /// yields the stream's position at `goal`. Returns the replid under which the server was fed, and that position.
+    /// Feeds `base` and the stream up to `goal` to the server, and makes it write its RDB.
     ///
     /// # Errors
     /// When feeding or saving fails, or the server skipped a command.
@@ -265,21 +273,21 @@ impl Scratch {
         client: &Client,
         base: Option<Base>,
         goal: Offset,
-        position: impl Future<Output = Result<StreamPosition, HistoryError>> + Send,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<(ReplId, StreamPosition), ScratchError> {
+    ) -> Result<Saved, ScratchError> {
         let env = self.process.dir.env.clone();
         let server = &mut self.server;
         let password = Feed::new_password(&env);
         server.set_master_password(&password).await?;
         let feed = Feed::listen(&env, client.clone(), "127.0.0.1", Some(password), base, goal).await?;
+        let mut loaded_at = None;
         let mut report = |Progress { fed, goal }| {
+            loaded_at.get_or_insert_with(|| env.now());
             progress(format!("the scratch server has applied {fed} of {goal} bytes"))
         };
-        let fed = feed
-            .drive_to_goal(server, &mut report)
-            .map_err(ScratchError::from);
-        let (replid, position) = tokio::try_join!(fed, position.map_err(ScratchError::from))?;
+        let replid = feed.drive_to_goal(server, &mut report).await?;
+        let stream_time = loaded_at.map(|at| env.now().since(at)).unwrap_or_default();
+        let position = feed.take_position()?;
         progress("the scratch server is writing its RDB".to_owned());
         // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
         server.save(SCRATCH_SAVE_DEADLINE).await?;
@@ -288,20 +296,23 @@ impl Scratch {
         if let Some(skipped) = after.unexpected_error_replies.filter(|n| *n > 0) {
             return Err(ScratchError::Skipped(skipped));
         }
-        Ok((replid, position))
+        Ok(Saved {
+            replid,
+            position,
+            stream_time,
+        })
     }
 
     /// Ends the server, and reads its RDB. The RDB must match the result of [`Scratch::save_at`].
     pub(crate) async fn finish(
         &mut self,
-        replid: ReplId,
-        position: &StreamPosition,
+        saved: &Saved,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<RdbContent, ScratchError> {
-        self.process.child.kill().await;
         progress("checking the scratch server's RDB".to_owned());
-        let content = content::read(&self.process.dir.env, self.rdb()).await?;
-        check(&content.summary, replid, position)?;
+        let read = content::read(&self.process.dir.env, self.rdb());
+        let content = tokio::join!(self.process.child.kill(), read).1?;
+        check(&content.summary, saved.replid, &saved.position)?;
         Ok(content)
     }
 

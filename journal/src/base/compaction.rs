@@ -1,7 +1,8 @@
 //! Does the leader's part in compaction: it chooses the replay that makes the next base, and commits that base.
 
 use super::commit::{BaseChecker, BaseCommand};
-use super::{CompactionSchedule, Offer};
+use super::due::{History, Length, WriteMeter};
+use super::{CompactionSchedule, CompactionState, Offer};
 use crate::admission::AdmissionOutcome;
 use crate::raft::config::{NodeConfig, ProposeError};
 use crate::raft::consensus::Consensus;
@@ -13,9 +14,11 @@ use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::blocking::lock;
 use redoubt_env::{Env, planted};
-use redoubt_types::Base;
+use redoubt_types::limits::COMPACTION_OFFER_EVERY;
+use redoubt_types::{Base, BootTime};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::watch;
 
 /// The leader's part in compaction: it chooses the replay that makes the next base, and commits that base.
 pub(crate) struct Compaction {
@@ -26,7 +29,19 @@ pub(crate) struct Compaction {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) space: Arc<DiskSpace>,
     pub(crate) storage: Storage,
+    pub(crate) compacts_by_cost: bool,
     pub(crate) schedule: Mutex<CompactionSchedule>,
+    pub(crate) pace: Mutex<Pace>,
+    /// Notified when somebody requests a compaction.
+    pub(crate) requests: watch::Sender<()>,
+}
+
+/// The leader's observations that space out the compactions.
+#[derive(Default)]
+pub(crate) struct Pace {
+    writes: WriteMeter,
+    /// When this node last committed a base.
+    committed_at: Option<BootTime>,
 }
 
 impl Compaction {
@@ -95,21 +110,70 @@ impl Compaction {
             true => Ok(command.into()),
             false => Err("the cluster's members changed while the base was checked; try again".to_owned()),
         };
-        self.proposer.propose_if(|_| if_voters_unchanged()).await
+        let outcome = self.proposer.propose_if(|_| if_voters_unchanged()).await;
+        if matches!(outcome, Ok(Ok(AdmissionOutcome::Done))) {
+            lock(&self.pace).committed_at = Some(self.env.now());
+        }
+        outcome
+    }
+
+    /// Works like [`Compaction::hear_offer`], but lets an idle replay wait until its next offer is due. A requested compaction then starts
+    /// at once.
+    pub(crate) async fn answer_offer(
+        &self,
+        mut offer: Offer,
+        is_resting: bool,
+    ) -> Result<bool, ProposeError> {
+        let mut requests = self.requests.subscribe();
+        let is_chosen = self.hear_offer(offer.clone(), is_resting)?;
+        let waits = !is_chosen && offer.folding == CompactionState::Idle;
+        if waits
+            && self
+                .env
+                .timeout(COMPACTION_OFFER_EVERY, requests.changed())
+                .await
+                .is_ok()
+        {
+            offer.differing.clear();
+            return self.hear_offer(offer, is_resting);
+        }
+        Ok(is_chosen)
+    }
+
+    /// Whether the stream's cost or age calls for a compaction. While the journal is busy, that one waits for the end of a replay's rest.
+    fn is_routinely_due(&self, is_resting: bool) -> bool {
+        let (now, retention) = (self.env.now(), self.config.retention);
+        let held = self.checker.bases.held().borrow().clone();
+        let (state, mut pace) = (self.consensus.state(), lock(&self.pace));
+        let (base, position) = (state.admission.base(), state.admission.position());
+        let history = History {
+            tail: Length::new(position.tail, position.groups),
+            base,
+            previous_base: held.iter().rfind(|held| Some(held.at()) < base.map(Base::at)),
+            began: state.admission.events().behind(0).next().map(|event| event.at),
+        };
+        // If the writer's clock is behind, every new base seems old.
+        let is_base_new = pace
+            .committed_at
+            .is_some_and(|at| now.since(at) < retention.effective_age() / 4);
+        let is_due = (self.compacts_by_cost && history.is_due_by_cost())
+            || (!is_base_new && history.is_due_by_age(retention, self.env.wall()));
+        (pace.writes.is_calm(history.tail, now) || !is_resting) && is_due
     }
 
     /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
     ///
     /// # Errors
     /// When this node does not lead.
-    pub(crate) fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
+    pub(crate) fn hear_offer(&self, offer: Offer, is_resting: bool) -> Result<bool, ProposeError> {
         self.consensus.leading()?;
         let (bytes, editlogs) = self.space.since_base();
         // The log is stored in files called editlogs. The variable `editlogs` is an estimate: the size of the stream after the base,
         // divided by the size of one file. The estimate leaves out lease renewals, which take space in the files but are not part of the
         // stream. So also check how many files the storage really has.
         let would_free_editlogs = editlogs > 0 || self.storage.starts().len() > 2;
-        let due = self.config.fold_after.is_due(bytes, editlogs)
+        let due = self.is_routinely_due(is_resting)
+            || self.config.fold_after.is_due(bytes, editlogs)
             || (would_free_editlogs && self.space.should_compact_for_space(bytes));
         let mut schedule = self.schedule();
         if bytes == 0 {
@@ -127,6 +191,7 @@ impl Compaction {
         let any = self.space.since_base().0 > 0;
         if any {
             self.schedule().want();
+            self.requests.send_replace(());
         }
         Ok(any)
     }

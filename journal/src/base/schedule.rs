@@ -37,8 +37,7 @@ pub struct CompactionThresholds {
 }
 
 impl Default for CompactionThresholds {
-    /// The defaults are 4 GiB, or 1,024 editlogs of any size. The number of editlogs is limited because a process that reads the whole log
-    /// at startup must open every editlog.
+    /// The defaults are 4 GiB, or 1,024 editlogs of any size. The program `redoubt-journal` compacts by cost instead.
     fn default() -> Self {
         CompactionThresholds {
             bytes: 4 * 1024 * 1024 * 1024,

@@ -119,7 +119,7 @@ impl Trimmer {
         let removed = self.bases.retain(should_keep).await;
         let removed = removed.map_err(|e| format!("old bases can't be removed: {e}"))?;
         if !removed.is_empty() {
-            tracing::info!(
+            tracing::debug!(
                 count = removed.len(),
                 kept_from = kept.from.get(),
                 "removed old bases"

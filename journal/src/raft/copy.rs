@@ -495,7 +495,7 @@ impl JournalCopy {
 
     /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
     pub fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
-        self.compaction.hear_offer(offer)
+        self.compaction.hear_offer(offer, false)
     }
 
     /// Requests a compaction now. Returns `false` if there is nothing to compact.

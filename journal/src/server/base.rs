@@ -247,7 +247,11 @@ pub(crate) async fn commit(copy: &JournalCopy, r: v1::CommitBaseRequest) -> Resu
 }
 
 /// Handles a replay's offer to compact, and returns whether that replay should compact now.
-pub(crate) async fn offer(open: &OpenCopy, r: v1::OfferFoldRequest) -> Result<bool, v1::Refusal> {
+pub(crate) async fn offer(
+    open: &OpenCopy,
+    r: v1::OfferFoldRequest,
+    is_resting: bool,
+) -> Result<bool, v1::Refusal> {
     let copy = &open.copy;
     check(copy, &r.cluster_id, &r.journal)?;
     let is_short = |text: &str| text.len() <= TEXT_BYTES_MAX;
@@ -286,7 +290,10 @@ pub(crate) async fn offer(open: &OpenCopy, r: v1::OfferFoldRequest) -> Result<bo
         folding: compaction_state,
         differing: r.differing,
     };
-    copy.compaction.answer_offer(offer).await.map_err(proposal_refusal)
+    copy.compaction
+        .answer_offer(offer, is_resting)
+        .await
+        .map_err(proposal_refusal)
 }
 
 /// Requests a compaction.

@@ -318,7 +318,8 @@ impl Client {
     }
 
     /// Reports to the leader that `replay` is available for a compaction, or reports the progress of its compaction. A replay is a process
-    /// that feeds replicas from the journal. Returns whether this replay may compact now.
+    /// that feeds replicas from the journal. Returns whether this replay may compact now. The leader may delay its answer to an idle
+    /// replay by a second.
     ///
     /// `load` is the number of replicas that this replay feeds. `differing` lists replicas that other replays feed, and whose data this
     /// replay found to differ from the journal. Report each such replica only once.
@@ -334,6 +335,23 @@ impl Client {
         differing: &[String],
         deadline: Duration,
     ) -> Result<bool, WriterError> {
+        self.offer_compaction_at_rest(replay, holder, (load, false), report, differing, deadline)
+            .await
+    }
+
+    /// Works like [`Client::offer_compaction`]. If `is_resting`, a busy journal assigns only a compaction that can't wait.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn offer_compaction_at_rest(
+        &self,
+        replay: &str,
+        holder: HolderId,
+        (load, is_resting): (u32, bool),
+        report: &CompactionReport,
+        differing: &[String],
+        deadline: Duration,
+    ) -> Result<bool, WriterError> {
         let (state, message) = match report {
             CompactionReport::Idle => (v1::FoldState::Idle, ""),
             CompactionReport::Folding(progress) => (v1::FoldState::Folding, progress.as_str()),
@@ -342,7 +360,7 @@ impl Client {
         };
         let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
-            let request = v1::OfferFoldRequest {
+            let mut request = tonic::Request::new(v1::OfferFoldRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
                 replay: replay.to_owned(),
@@ -351,7 +369,8 @@ impl Client {
                 state: state.into(),
                 message: message.to_owned(),
                 differing: differing.to_vec(),
-            };
+            });
+            redoubt_proto::resting::write(request.metadata_mut(), is_resting);
             let offer = journal.offer_fold(request);
             match self.inner.nodes.call(timeout, offer).await?.outcome {
                 Some(offer_fold_response::Outcome::Yours(may_compact)) => Ok(may_compact),

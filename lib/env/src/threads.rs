@@ -88,6 +88,14 @@ impl Env {
         ThreadGuard(self.threads.clone())
     }
 
+    /// Returns the number of cores that this process may use. A simulated machine has two.
+    pub fn cores(&self) -> usize {
+        match simulator() {
+            Some(_) => 2,
+            None => std::thread::available_parallelism().map_or(1, usize::from),
+        }
+    }
+
     /// Returns the number of threads that run tasks.
     pub fn threads(&self) -> usize {
         self.threads.len().max(1)

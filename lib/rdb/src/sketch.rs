@@ -14,7 +14,7 @@
 //! comparison usually reports all of them. If many keys differ, it reports only some.
 
 use crate::KeySeen;
-use crate::digest::{Digest, FieldHasher};
+use crate::digest::Digest;
 use crate::name::KeyName;
 use redoubt_types::Db;
 use std::fmt;
@@ -87,10 +87,9 @@ fn words(db: Db, name: &[u8]) -> [u64; WORDS] {
 /// Returns a key's bucket. The bucket depends only on `words`, so it can be computed again from a recovered key, even if the key's name was
 /// cut short.
 fn bucket(words: &[u64; WORDS]) -> usize {
-    let mut hasher = FieldHasher::new(b'B');
-    words.iter().for_each(|word| hasher.number(*word));
-    let [high, low, ..] = hasher.finish().to_bytes();
-    usize::from(u16::from_be_bytes([high, low])) % BUCKETS
+    // The high bits of a product with an odd number depend on all bits of the other factor.
+    let mix = |sum: u64, word: &u64| (sum.rotate_left(29) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (words.iter().fold(0, mix) >> (u64::BITS - BUCKETS.ilog2())) as usize
 }
 
 impl Sketch {
@@ -165,6 +164,7 @@ fn inverse(odd: u128) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::digest::FieldHasher;
     use proptest::prelude::*;
 
     type Keys = std::collections::BTreeMap<(u32, Vec<u8>), u128>;

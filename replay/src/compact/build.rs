@@ -7,11 +7,11 @@ use super::live_replica::{LiveDataset, LiveError};
 use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;
 use crate::scratch::{RdbContent, Scratch, ScratchError, difference, remove_orphans, uncompared_warning};
-use crate::source::{StreamPosition, position_at};
 use redoubt_client::{ClientError, NoMajority, WriterError};
 use redoubt_env::planted;
 use redoubt_rdb::Summary;
 use redoubt_types::{Base, Offset, ReplId};
+use std::time::Duration;
 
 /// Why a compaction failed. The old base and all editlogs are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -90,8 +90,9 @@ pub(super) struct Compaction<'a> {
 }
 
 impl Compaction<'_> {
-    /// Builds a new base, uploads it and commits it. Fails if the base differs from the live server's data.
-    pub(super) async fn run(self) -> Result<Base, CompactionError> {
+    /// Builds a new base, uploads it and commits it. Fails if the base differs from the live server's data. Also returns the part of
+    /// the time that went into the stream.
+    pub(super) async fn run(self) -> Result<(Base, Duration), CompactionError> {
         let Compaction { shared, config, .. } = self;
         remove_orphans(&shared.env, &config.scratch.dir);
         self.report_progress("starting a scratch server");
@@ -107,18 +108,16 @@ impl Compaction<'_> {
             let part = (live.replid, at..live.at);
             uncommitted = Some(self.read_master_stream(&server, part).await?);
         }
-        let from = StreamPosition::at_base(journal.base.as_ref());
-        let position = position_at(&shared.env, &shared.client, from, at);
-        let saved = scratch.save_at(&shared.client, journal.base.clone(), at, position, self.progress);
-        let (replid, position) = saved.await?;
+        let saved = scratch.save_at(&shared.client, journal.base.clone(), at, self.progress);
+        let saved = saved.await?;
         let mut content_ahead = None;
         if let Some(stream) = uncommitted {
             self.report_progress(
                 "sending the master's uncommitted writes to the scratch server, only for the comparison",
             );
-            content_ahead = Some(scratch.content_ahead(&stream, replid, at..live.at).await?);
+            content_ahead = Some(scratch.content_ahead(&stream, saved.replid, at..live.at).await?);
         }
-        let content = scratch.finish(replid, &position, self.progress).await?;
+        let content = scratch.finish(&saved, self.progress).await?;
         if !is_readable_by(&content.summary, &live.content.summary) {
             let format_version = |s: &Summary| format!("{} {}", s.magic, s.version);
             return Err(CompactionError::Unfit(format!(
@@ -128,7 +127,9 @@ impl Compaction<'_> {
             )));
         }
         self.compare(&server, content_ahead.as_ref().unwrap_or(&content), &live)?;
-        let base = position.manifest(live.replid, &content.summary, content.checksum);
+        let base = saved
+            .position
+            .manifest(live.replid, &content.summary, content.checksum);
         let previous = journal.base.as_ref().map(|b| b.name);
         let rate = config.bytes_per_second_max;
         let rdb = scratch.rdb();
@@ -139,7 +140,7 @@ impl Compaction<'_> {
         self.report_progress("committing the new base to the journal");
         let committed = shared.client.commit_base(&base, previous, COMMIT_DEADLINE).await;
         committed.map_err(CompactionError::Commit)?;
-        Ok(base)
+        Ok((base, saved.stream_time))
     }
 
     pub(super) fn report_progress(&self, text: &str) {

@@ -1,5 +1,7 @@
 //! Waits until the leader gives this replay the *turn*: the right to run the next compaction. Every second the replay sends the leader an
 //! offer to compact, or the progress of its running compaction.
+//!
+//! After a compaction the replay *rests*, so that compactions take only a share of its machine.
 
 use super::build::Compaction;
 use super::choose::servers;
@@ -7,19 +9,29 @@ use super::trial;
 use crate::config::CompactionConfig;
 use crate::master::Shared;
 use crate::scratch::remove_orphans;
-use futures_util::FutureExt;
 use redoubt_client::CompactionReport;
 use redoubt_env::Task;
 use redoubt_types::HolderId;
 use redoubt_types::limits::{COMPACTION_OFFER_EVERY, RPC_DEADLINE};
 use redoubt_types::warning::{Topic, Warning, with_remedy};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// A compaction uses about one core. With the rests, compactions use one of this many cores on average.
+const CORES_PER_COMPACTION: u32 = 8;
+
+/// Returns the rest after `work`. That time leaves out the stream: its cost is the same however seldom compactions run, and a longer rest
+/// would only make the next stream longer.
+fn rest_after(work: Duration, cores: usize) -> Duration {
+    let cores = cores.clamp(1, CORES_PER_COMPACTION as usize) as u32;
+    work * (CORES_PER_COMPACTION - cores) / cores
+}
 
 /// A running compaction.
 struct RunningCompaction {
-    /// Yields the report for the leader.
-    task: Task<CompactionReport>,
+    /// Yields the report for the leader, and the rest.
+    task: Task<(CompactionReport, Duration)>,
     progress: watch::Receiver<String>,
 }
 
@@ -39,12 +51,18 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
     // The first offer waits for the first trial.
     let _tried = obstacle.changed().await;
     let mut retry = env.retry();
+    let (mut next_offer, mut rests_until) = (env.now(), env.now());
     loop {
-        env.sleep(COMPACTION_OFFER_EVERY).await;
-        if let Some(done) = running.as_mut().and_then(|r| (&mut r.task).now_or_never()) {
-            running = None;
-            let done =
-                done.unwrap_or_else(|| CompactionReport::Failed("the compaction crashed (a bug)".to_owned()));
+        let ended = async {
+            match &mut running {
+                Some(running) => (&mut running.task).await,
+                None => std::future::pending().await,
+            }
+        };
+        if let Ok(ended) = env.timeout(next_offer.since(env.now()), ended).await {
+            let crashed = || CompactionReport::Failed("the compaction crashed (a bug)".to_owned());
+            let (done, rest) = ended.unwrap_or_else(|| (crashed(), Duration::ZERO));
+            (running, rests_until) = (None, env.now().plus(rest));
             if done != CompactionReport::Done {
                 shared.compaction_counters().failed += 1;
             }
@@ -58,11 +76,13 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
                 None => CompactionReport::Idle,
             },
         };
-        let load = servers(&shared).load();
+        let load = (servers(&shared).load(), env.now() < rests_until);
+        // The leader holds an idle offer for this period, so one is always waiting there.
+        next_offer = env.now().plus(COMPACTION_OFFER_EVERY);
         let differing = shared.registry().unreported_differing();
         let offered = shared
             .client
-            .offer_compaction(&name, holder, load, &report, &differing, RPC_DEADLINE)
+            .offer_compaction_at_rest(&name, holder, load, &report, &differing, RPC_DEADLINE)
             .await;
         if offered.is_ok() {
             shared.registry().mark_reported(&differing);
@@ -82,7 +102,9 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             // No leader responded. The next round repeats the report.
             (Err(_), _) => {}
             (Ok(has_turn), None) => {
-                last_result = None;
+                if last_result.take().is_some() {
+                    next_offer = env.now();
+                }
                 if has_turn && report == CompactionReport::Idle {
                     running = Some(RunningCompaction::start(&shared, &config));
                 }
@@ -112,10 +134,9 @@ impl RunningCompaction {
                 progress: &|text| drop(latest_progress.send_replace(text)),
             };
             match compaction.run().await {
-                Ok(base) => {
-                    shared
-                        .compaction_counters()
-                        .done(&base, shared.env.now().since(started_at));
+                Ok((base, stream_time)) => {
+                    let duration = shared.env.now().since(started_at);
+                    shared.compaction_counters().done(&base, duration);
                     let (at, bytes, keys) = (base.at().get(), base.bytes, base.keys);
                     tracing::info!(
                         at,
@@ -123,7 +144,8 @@ impl RunningCompaction {
                         keys,
                         "the compaction is done: the journal has a new base"
                     );
-                    CompactionReport::Done
+                    let work = duration.saturating_sub(stream_time);
+                    (CompactionReport::Done, rest_after(work, shared.env.cores()))
                 }
                 Err(e) => {
                     let user = config.auth.as_ref().and_then(|auth| auth.user.as_deref());
@@ -132,10 +154,21 @@ impl RunningCompaction {
                         .remedy(user)
                         .map_or(why.clone(), |remedy| with_remedy(&why, &remedy));
                     tracing::error!("the compaction failed, and the journal is unchanged: {why}");
-                    CompactionReport::Failed(why)
+                    (CompactionReport::Failed(why), Duration::ZERO)
                 }
             }
         });
         RunningCompaction { task, progress }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compactions_take_at_most_an_eighth_of_the_cores() {
+        let rests = [1, 2, 4, 8, 64].map(|cores| rest_after(Duration::from_secs(10), cores).as_secs());
+        assert_eq!(rests, [70, 30, 10, 0, 0]);
     }
 }

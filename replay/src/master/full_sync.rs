@@ -10,7 +10,7 @@ use bytes::Bytes;
 use redoubt_client::{BaseReader, Client, ClientError};
 use redoubt_env::{Env, planted};
 use redoubt_rdb::empty_rdb;
-use redoubt_types::Base;
+use redoubt_types::{Base, Offset};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 /// The first of the RDB versions that only Valkey writes.
@@ -19,6 +19,9 @@ const VALKEY_RDB_MIN: u32 = 80;
 const COMMON_RDB_MAX: u32 = 11;
 /// The first major version of Valkey that reads Valkey's own RDB versions.
 const VALKEY_RDB_SINCE: u32 = 9;
+
+/// A full sync makes a replica unreadable for a moment. It must skip this much stream to be worth that.
+const SKIPPED_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 /// The base that a replica gets before the stream.
 pub(super) struct FullSync {
@@ -51,6 +54,13 @@ pub(super) fn check_loadable(base: &Base, version: Option<&str>) -> Result<(), S
          product and version, or a newer one",
         base.server, base.rdb_version
     ))
+}
+
+/// Returns the lowest offset from which a replica should continue. A replica that is further behind, such as a server that has loaded an
+/// old RDB file, catches up sooner if it loads `base`.
+pub(super) fn continue_from_min(base: &Base) -> Offset {
+    let cheaper_than_base = base.bytes.saturating_mul(2).saturating_add(SKIPPED_BYTES_MIN);
+    Offset::new(base.at().get().saturating_sub(cheaper_than_base))
 }
 
 impl FullSync {
@@ -117,7 +127,7 @@ async fn write(env: &Env, writer: &mut (impl AsyncWrite + Unpin), mut bytes: &[u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use redoubt_types::{BaseName, Chain, Db, Offset, ReplId, WallTime};
+    use redoubt_types::{BaseName, Chain, Db, ReplId, WallTime};
 
     #[test]
     fn catches_a_base_that_is_sent_to_any_replica() {
@@ -127,9 +137,8 @@ mod tests {
         );
     }
 
-    #[test]
-    fn h24_a_replica_that_cannot_load_the_base_is_refused() {
-        let base = |rdb_version| Base {
+    fn base(rdb_version: u32) -> Base {
+        Base {
             name: BaseName {
                 at: Offset::new(9),
                 checksum: 1,
@@ -144,7 +153,22 @@ mod tests {
             server: "redis 7.4.1".to_owned(),
             keys: 1,
             digest: 0,
+        }
+    }
+
+    #[test]
+    fn a_replica_continues_unless_the_base_spares_it_much_stream() {
+        const MIB: u64 = 1024 * 1024;
+        let lowest = |at: u64, bytes: u64| {
+            let mut base = base(11);
+            (base.name.at, base.bytes) = (Offset::new(at * MIB), bytes * MIB);
+            continue_from_min(&base).get() / MIB
         };
+        assert_eq!([lowest(60, 1), lowest(1000, 1), lowest(1000, 500)], [0, 934, 0]);
+    }
+
+    #[test]
+    fn h24_a_replica_that_cannot_load_the_base_is_refused() {
         for (rdb, version, fits) in [
             (11, Some("8.0.1"), true),
             (12, Some("8.0.1"), false),

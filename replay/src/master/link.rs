@@ -5,7 +5,7 @@
 //! journal only as fast as the replica reads. [`LinkPlan`] decides what may be sent.
 
 use super::budget::Share;
-use super::full_sync::{FullSync, check_loadable};
+use super::full_sync::{FullSync, check_loadable, continue_from_min};
 use super::registry::address;
 use super::shared::Shared;
 use crate::config::{
@@ -334,7 +334,11 @@ async fn reply_to_psync<'a>(
     let base = span.map_or(description.base, |span| span.base.clone());
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
     let beginning = span.map_or(description.beginning, |_| base_at);
-    let reply = answer(&lineage, tail, beginning, base_at, &ask);
+    let loadable = base
+        .as_ref()
+        .filter(|base| check_loadable(base, request.version.as_deref()).is_ok());
+    let lowest = loadable.map_or(beginning, continue_from_min).max(beginning);
+    let reply = answer(&lineage, tail, lowest, base_at, &ask);
     let sends_base = base.is_some() && matches!(reply, PsyncAnswer::FullResync { .. });
     let Some(share) = shared.budget.reserve(replica.id, sends_base, shared.env.now()) else {
         let remedy = "Start another redoubt-replay for this journal, and run `REPLICAOF HOST PORT` with its address on that replica.";
@@ -381,7 +385,7 @@ async fn reply_to_psync<'a>(
     match &full {
         // With a span, the receiver is a scratch server or a rebuild target, so the full sync does not overwrite a real replica's data.
         Some(full) if shared.span.is_some() => {
-            tracing::info!(address, %replid, offset, bytes = full.bytes, "sending the journal's base to the server");
+            tracing::debug!(address, %replid, offset, bytes = full.bytes, "sending the journal's base to the server");
         }
         Some(full) => {
             warn_of_foreign_data(replica, &request.ask, &lineage);
@@ -545,6 +549,9 @@ async fn feed(
         if decision == LinkAction::Continue {
             decision = match event {
                 TailEvent::Entry(entry) => {
+                    if let Some(span) = &replica.shared.span {
+                        span.record_entry(&entry);
+                    }
                     let bytes = plan.sendable_part(entry.start, entry.bytes, entry.replid)?;
                     // Record the offset as sent before writing the bytes. Otherwise the replica's acknowledgement of these bytes could
                     // arrive before they count as sent.

@@ -8,7 +8,8 @@ use super::registry::Registry;
 use super::save::Saver;
 use crate::compact::CompactionCounters;
 use crate::config::UPSTREAMS_AGE_MAX;
-use redoubt_client::{Client, Upstream, own_network};
+use crate::source::{HistoryError, Moment, PositionSearch, StreamPosition};
+use redoubt_client::{Client, TailedEntry, Upstream, own_network};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::files::read_password;
@@ -27,6 +28,28 @@ pub(crate) struct Span {
     pub(crate) base: Option<Base>,
     /// The offset at which the range ends.
     pub(crate) end: Offset,
+    /// Follows the entries that are sent, so that nobody reads the stream a second time to learn the position at `end`.
+    search: Mutex<Result<PositionSearch, HistoryError>>,
+}
+
+impl Span {
+    pub(crate) fn new(base: Option<Base>, end: Offset) -> Self {
+        let search = PositionSearch::new(StreamPosition::at_base(base.as_ref()), Moment::Tail, end);
+        let search = Mutex::new(Ok(search));
+        Span { base, end, search }
+    }
+
+    pub(super) fn record_entry(&self, entry: &TailedEntry) {
+        let mut search = lock(&self.search);
+        if let Ok(Err(error)) = search.as_mut().map(|search| search.add(entry)) {
+            *search = Err(error);
+        }
+    }
+
+    /// Returns the stream's position at `end`, once all entries were sent. Call it only once.
+    pub(crate) fn take_position(&self) -> Result<StreamPosition, HistoryError> {
+        std::mem::replace(&mut *lock(&self.search), Err(HistoryError::Short(self.end)))?.position_at_tail()
+    }
 }
 
 /// The state that all links of a replay share. A link is the connection to one replica.

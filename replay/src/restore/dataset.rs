@@ -10,6 +10,9 @@ use redoubt_types::{Offset, WallTime};
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The most bases that one restore tries.
+const BASE_ATTEMPTS_MAX: u32 = 3;
+
 /// A description of the restored RDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreReport {
@@ -62,7 +65,28 @@ pub(super) struct RestoredDataset {
     pub(super) report: RestoreReport,
 }
 
+/// Makes the RDB. Starts again from another base if the nodes remove the point's base meanwhile.
 pub(super) async fn make_dataset_at(
+    env: &Env,
+    client: &Client,
+    mut point: RestorePoint,
+    scratch: &ScratchConfig,
+    progress: &(dyn Fn(String) + Send + Sync),
+) -> Result<RestoredDataset, RestoreError> {
+    // The point may be minutes old, because the shards of a dataset are restored in turn.
+    point.replace_removed_base(client).await;
+    let mut attempts = 1;
+    loop {
+        let made = make_from_base(env, client, point.clone(), scratch, progress).await;
+        if made.is_ok() || attempts == BASE_ATTEMPTS_MAX || !point.replace_removed_base(client).await {
+            return made;
+        }
+        progress("the nodes have removed the base, so the restore starts again from another".to_owned());
+        attempts += 1;
+    }
+}
+
+async fn make_from_base(
     env: &Env,
     client: &Client,
     point: RestorePoint,
@@ -76,10 +100,8 @@ pub(super) async fn make_dataset_at(
     // A restore that was killed may have left its files.
     remove_orphans(env, &scratch.dir);
     let (mut server, _) = Scratch::start(env, scratch, &journal).await?;
-    let known = std::future::ready(Ok(position));
-    let saved = server.save_at(client, point.base, position.at, known, progress);
-    let (replid, _) = saved.await?;
-    let content = server.finish(replid, &position, progress).await?;
+    let saved = server.save_at(client, point.base, position.at, progress).await?;
+    let content = server.finish(&saved, progress).await?;
     let report = RestoreReport {
         at: position.at,
         groups: position.transactions,

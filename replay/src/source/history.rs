@@ -3,7 +3,7 @@
 //! values for its own offset.
 
 use crate::config::JOURNAL_SILENCE_MAX;
-use redoubt_client::{Client, TailError, TailEvent};
+use redoubt_client::{Client, TailError, TailEvent, TailedEntry};
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::Summary;
 use redoubt_resp::stream::{StreamError, StreamScanner};
@@ -115,21 +115,87 @@ impl Moment {
     }
 }
 
-/// Reads the stream from `from` to `goal`, and returns the state at `goal`.
-///
-/// # Errors
-/// When the stream can't be read or does not continue `from`, or no transaction ends at `goal`.
-pub(crate) async fn position_at(
-    env: &Env,
-    client: &Client,
-    from: StreamPosition,
-    goal: Offset,
-) -> Result<StreamPosition, HistoryError> {
-    let found = find_position(env, client, from, Moment::Offset(goal), goal).await?;
-    if found.at == goal {
-        Ok(found)
-    } else {
-        Err(HistoryError::Within(goal))
+/// Follows the stream's entries from a known position, up to the last transaction at or before a moment.
+pub(crate) struct PositionSearch {
+    moment: Moment,
+    tail: Offset,
+    /// The position after the last whole transaction.
+    position: StreamPosition,
+    /// The end of the entries so far, which may lie inside a transaction, and the chain there.
+    at: Offset,
+    chain: Chain,
+    scanner: StreamScanner,
+    is_done: bool,
+}
+
+impl PositionSearch {
+    /// Begins a search that stops at `tail`, at the latest.
+    pub(crate) fn new(from: StreamPosition, moment: Moment, tail: Offset) -> Self {
+        let is_at_moment = match moment {
+            Moment::Offset(at) => at == from.at,
+            Moment::Txid(txid) => txid.get() == from.transactions,
+            Moment::Tail | Moment::Time(_) => false,
+        };
+        PositionSearch {
+            moment,
+            tail,
+            position: from,
+            at: from.at,
+            chain: from.chain,
+            scanner: StreamScanner::with_db(from.db),
+            is_done: is_at_moment || from.at >= tail,
+        }
+    }
+
+    /// Takes the next entry. It ignores an entry that it has seen before.
+    ///
+    /// # Errors
+    /// When the entry does not continue the stream.
+    pub(crate) fn add(&mut self, entry: &TailedEntry) -> Result<(), HistoryError> {
+        if self.is_done || entry.start != self.at {
+            return Ok(());
+        }
+        let (position, tail) = (&mut self.position, self.tail);
+        let (captured, mut included) = (position.captured.max(entry.captured), 0);
+        self.scanner.scan(&entry.bytes, |transaction| {
+            let (end, txid) = (
+                entry.start.advance(transaction.end as u64),
+                position.transactions + 1,
+            );
+            self.is_done |= end > tail || !self.moment.includes(end, txid, captured);
+            if !self.is_done {
+                (position.at, position.transactions, position.db) = (end, txid, transaction.db);
+                included = transaction.end;
+            }
+        })?;
+        let (included, rest) = entry.bytes.split_at(included);
+        if !included.is_empty() {
+            self.chain = self.chain.extend(included);
+            (position.chain, position.captured) = (self.chain, captured);
+        }
+        self.chain = self.chain.extend(rest);
+        self.at = self.at.advance(entry.bytes.len() as u64);
+        self.is_done |= position.at >= tail;
+        if self.chain != entry.chain_end {
+            // The tailer has already verified the stream's chain, so the fault may be in the base's chain.
+            return Err(HistoryError::Chain {
+                at: self.at,
+                found: entry.chain_end,
+                expected: self.chain,
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the position at the search's `tail`.
+    ///
+    /// # Errors
+    /// When no transaction has ended there.
+    pub(crate) fn position_at_tail(&self) -> Result<StreamPosition, HistoryError> {
+        match self.position.at == self.tail {
+            true => Ok(self.position),
+            false => Err(HistoryError::Within(self.tail)),
+        }
     }
 }
 
@@ -145,58 +211,16 @@ pub(crate) async fn find_position(
     moment: Moment,
     tail: Offset,
 ) -> Result<StreamPosition, HistoryError> {
+    let mut search = PositionSearch::new(from, moment, tail);
     // An archive may lack the stream after `from`, so read nothing that is not needed.
-    let is_at_moment = match moment {
-        Moment::Offset(at) => at == from.at,
-        Moment::Txid(txid) => txid.get() == from.transactions,
-        Moment::Tail | Moment::Time(_) => false,
-    };
-    if is_at_moment || from.at >= tail {
-        return Ok(from);
-    }
-    // `position` is the position after the last whole transaction. `chain` and `at` also cover the bytes of an unfinished transaction.
-    let (mut position, mut chain, mut at) = (from, from.chain, from.at);
-    let mut scanner = StreamScanner::with_db(from.db);
-    let mut tailer = client.tail(from.at, true);
-    loop {
-        let entry = match env.timeout(JOURNAL_SILENCE_MAX, tailer.next()).await?? {
-            TailEvent::Entry(entry) => entry,
-            TailEvent::Lineage(_) | TailEvent::Mark { .. } => continue,
+    let mut tailer = None;
+    while !search.is_done {
+        let tailer = tailer.get_or_insert_with(|| client.tail(from.at, true));
+        match env.timeout(JOURNAL_SILENCE_MAX, tailer.next()).await?? {
+            TailEvent::Entry(entry) => search.add(&entry)?,
+            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
             TailEvent::End => return Err(HistoryError::Short(tail)),
-        };
-        let captured = position.captured.max(entry.captured);
-        let (mut transactions, mut is_past_moment, mut from) = (position.transactions, false, 0);
-        scanner.scan(&entry.bytes, |transaction| {
-            let end = entry.start.advance(transaction.end as u64);
-            transactions += 1;
-            is_past_moment |= end > tail || !moment.includes(end, transactions, captured);
-            if !is_past_moment {
-                chain = chain.extend(&entry.bytes[from..transaction.end]);
-                from = transaction.end;
-                position = StreamPosition {
-                    at: end,
-                    chain,
-                    transactions,
-                    db: transaction.db,
-                    captured,
-                };
-            }
-        })?;
-        if is_past_moment {
-            return Ok(position);
-        }
-        chain = chain.extend(&entry.bytes[from..]);
-        at = at.advance(entry.bytes.len() as u64);
-        if chain != entry.chain_end {
-            // The tailer has already verified the stream's chain, so the fault may be in the base's chain.
-            return Err(HistoryError::Chain {
-                at,
-                found: entry.chain_end,
-                expected: chain,
-            });
-        }
-        if position.at >= tail {
-            return Ok(position);
         }
     }
+    Ok(search.position)
 }

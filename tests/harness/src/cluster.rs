@@ -42,6 +42,8 @@ pub struct Options {
     pub bugs: &'static str,
     /// The server executable. The default is `redis-server` on the PATH.
     pub server: Option<PathBuf>,
+    /// The directory of another build, whose `redoubt dev up` runs the cluster with the programs beside it.
+    pub programs: Option<PathBuf>,
     /// Whether the journal nodes use TLS.
     pub tls: bool,
     /// Extra arguments for each kind of component, such as `("proxy", "--lease=1s")`.
@@ -59,6 +61,7 @@ impl Default for Options {
             restart: "1s",
             bugs: "",
             server: None,
+            programs: None,
             tls: false,
             args: Vec::new(),
             env: Vec::new(),
@@ -173,7 +176,8 @@ impl DevCluster {
             .append(true)
             .open(self.dir.with_extension("log"));
         let log = log.expect("a log file");
-        let mut command = Command::new(binary("redoubt"));
+        let other_build = options.programs.as_ref().map(|dir| dir.join("redoubt"));
+        let mut command = Command::new(other_build.unwrap_or_else(|| binary("redoubt")));
         command
             .args(["dev", "up", "--dir"])
             .arg(&self.dir)

@@ -171,6 +171,7 @@ impl JournalCopy {
                 storage: storage.clone(),
                 compacts_by_cost: setup.compacts_by_cost,
                 schedule: Mutex::default(),
+                pace: Mutex::default(),
                 requests: watch::Sender::default(),
             },
             fetcher: BaseFetcher {

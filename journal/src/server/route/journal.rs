@@ -245,7 +245,8 @@ impl Journal for Router {
     async fn offer_fold(&self, request: Request<v1::OfferFoldRequest>) -> RpcResult<v1::OfferFoldResponse> {
         use v1::offer_fold_response::Outcome;
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        let is_chosen = base::offer(&open, request.into_inner());
+        let is_resting = redoubt_proto::resting::read(request.metadata());
+        let is_chosen = base::offer(&open, request.into_inner(), is_resting);
         let is_chosen = is_chosen.instrument(open.span.clone()).await;
         let outcome = Some(is_chosen.map_or_else(Outcome::Refused, Outcome::Yours));
         Ok(Response::new(v1::OfferFoldResponse { outcome }))

@@ -3,6 +3,7 @@
 use crate::base::Chunks;
 use crate::client::Client;
 use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
 use redoubt_env::files::Mode;
 use redoubt_env::{Env, RateLimit, blocking};
 use redoubt_types::Base;
@@ -10,8 +11,9 @@ use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::io;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// The number of chunks that are read ahead.
 const CHUNKS_AHEAD: usize = 4;
@@ -35,8 +37,8 @@ pub struct NoMajority {
 }
 
 impl Client {
-    /// Uploads the RDB of `base` from `path` to each member in turn, at most `rate` bytes per second. The caller must then commit the base
-    /// with [`Client::commit_base`].
+    /// Uploads the RDB of `base` from `path` to all members at once, or with a `rate` in bytes per second to each in turn. The caller must
+    /// then commit the base with [`Client::commit_base`].
     ///
     /// # Errors
     /// When no majority accepts the base. If the caller tries again, each node's upload resumes where it stopped.
@@ -50,14 +52,32 @@ impl Client {
         // A majority of the current members must hold the base. The members may differ from the configured nodes.
         let members = self.members().await;
         let nodes = members.len();
-        let mut errors = Vec::new();
-        for (i, node) in members.into_iter().enumerate() {
+        let holders = &watch::Sender::new(0);
+        let mut upload = |(i, node)| {
             let endpoint = self.inner.nodes.endpoint(node);
-            progress(format!("uploading the base to node {} of {nodes}", i + 1));
-            if let Err(why) = self.upload_to_node(endpoint, base, path, rate).await {
-                tracing::warn!(endpoint, base = %base.name, "the upload of the base to a node failed: {why}");
-                errors.push(why);
+            match rate {
+                Some(_) => progress(format!("uploading the base to node {} of {nodes}", i + 1)),
+                None if i == 0 => progress(format!("uploading the base to {nodes} nodes")),
+                None => {}
             }
+            async move {
+                let mut count = holders.subscribe();
+                let majority = async move { count.wait_for(|count| count * 2 > nodes).await.is_ok() };
+                let uploaded = self.upload_to_node(endpoint, base, path, rate, majority).await;
+                match &uploaded {
+                    Ok(()) => holders.send_modify(|count| *count += 1),
+                    Err(why) => {
+                        tracing::warn!(endpoint, base = %base.name, "the upload of the base to a node failed: {why}")
+                    }
+                }
+                uploaded.err()
+            }
+        };
+        let mut errors = Vec::new();
+        let members = Vec::from_iter(members.into_iter().enumerate());
+        for together in members.chunks(rate.map_or(nodes.max(1), |_| 1)) {
+            let uploads = join_all(together.iter().copied().map(&mut upload));
+            errors.extend(uploads.await.into_iter().flatten());
         }
         let holders = nodes - errors.len();
         if holders * 2 > nodes {
@@ -67,18 +87,20 @@ impl Client {
         Err(NoMajority { holders, nodes, why })
     }
 
+    /// Tries again only until a `majority` has the base. The other nodes then fetch it themselves.
     async fn upload_to_node(
         &self,
         endpoint: &str,
         base: &Base,
         path: &Path,
         rate: Option<NonZeroU64>,
+        majority: impl Future,
     ) -> Result<(), String> {
-        let env = &self.inner.env;
+        let (env, mut majority) = (&self.inner.env, pin!(majority));
         let mut why = String::new();
         for attempt in 0..UPLOADS_MAX {
-            if attempt > 0 {
-                env.sleep(UPLOAD_PAUSE).await;
+            if attempt > 0 && env.timeout(UPLOAD_PAUSE, &mut majority).await.is_ok() {
+                break;
             }
             let open = |from| open(env, path.to_owned(), from, rate);
             match self.put_base(endpoint, base, open).await {

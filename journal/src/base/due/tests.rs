@@ -1,0 +1,121 @@
+use super::*;
+use redoubt_types::{BaseName, Chain, Db, ReplId};
+
+const HOUR_MS: u64 = 3_600_000;
+const SET_BYTES: u64 = 140;
+
+fn plus(length: Length, transactions: u64, bytes_each: u64) -> Length {
+    Length {
+        bytes: length.bytes + transactions * bytes_each,
+        transactions: length.transactions + transactions,
+    }
+}
+
+fn base(at: Length, keys: u64, bytes: u64, hour: u64) -> Base {
+    Base {
+        name: BaseName {
+            at: Offset::new(at.bytes),
+            checksum: 0,
+        },
+        replid: ReplId::from_random([1; 20]),
+        chain: Chain::EMPTY,
+        groups: at.transactions,
+        db: Db::default(),
+        captured: WallTime::from_ms(hour * HOUR_MS),
+        bytes,
+        rdb_version: 10,
+        server: String::new(),
+        keys,
+        digest: 0,
+    }
+}
+
+fn history<'a>(tail: Length, base: Option<&'a Base>, previous_base: Option<&'a Base>) -> History<'a> {
+    History {
+        tail,
+        base,
+        previous_base,
+        began: Some(WallTime::from_ms(0)),
+    }
+}
+
+/// Returns the number of commands after which a dataset is due.
+fn commands_until_due(keys: u64, bytes_each: u64) -> u64 {
+    let at = plus(Length::default(), keys, bytes_each);
+    let base = base(at, keys, keys * (bytes_each - 25), 0);
+    let is_due =
+        |commands: &u64| history(plus(at, *commands, bytes_each), Some(&base), None).is_due_by_cost();
+    (0..).step_by(1000).find(is_due).unwrap()
+}
+
+#[test]
+fn the_stream_between_two_bases_follows_the_dataset() {
+    assert!((100_000..500_000).contains(&commands_until_due(1, SET_BYTES)));
+    assert_eq!(
+        commands_until_due(1, SET_BYTES),
+        commands_until_due(10_000, SET_BYTES)
+    );
+    // Each of these datasets has 50 GB.
+    for (keys, bytes_each) in [(400_000_000, SET_BYTES), (500_000, 100_000)] {
+        let commands = commands_until_due(keys, bytes_each);
+        assert!((keys / 2..keys).contains(&commands), "{commands} for {keys} keys");
+        let (bases, streams) = (4 * keys * (bytes_each - 25), 3 * commands * bytes_each);
+        assert!(bases < 2 * streams);
+    }
+}
+
+#[test]
+fn few_large_commands_count_like_many_small_ones() {
+    let is_due = |count, bytes| history(plus(Length::default(), count, bytes), None, None).is_due_by_cost();
+    assert!(is_due(1, 500_000_000) && is_due(1_000_000, 25));
+    assert!(!is_due(1, 1_000_000) && !is_due(0, 0));
+}
+
+#[test]
+fn two_bases_follow_the_last_write_and_pings_cause_none() {
+    let (mut tail, mut bases) = (Length::default(), Vec::<Base>::new());
+    let mut hours = Vec::new();
+    for hour in 0..200 {
+        tail = plus(tail, 360, PING_BYTES);
+        if [1, 100].contains(&hour) {
+            tail = plus(tail, 1, 20);
+        }
+        // Retention removes a base once the next one is a day old.
+        while bases
+            .get(1)
+            .is_some_and(|b| b.captured.ms() + 24 * HOUR_MS <= hour * HOUR_MS)
+        {
+            bases.remove(0);
+        }
+        let history = history(tail, bases.last(), bases.iter().rev().nth(1));
+        if history.is_due_by_age(Retention::default(), WallTime::from_ms(hour * HOUR_MS)) {
+            hours.push(hour);
+            bases.push(base(tail, 1, 100, hour));
+        }
+    }
+    assert_eq!(hours, [12, 24, 100, 112]);
+}
+
+#[test]
+fn a_retention_of_zero_does_not_compact_without_a_pause() {
+    let at = plus(Length::default(), 1, SET_BYTES);
+    let base = base(at, 1, 100, 0);
+    let is_due = |bytes, ms| {
+        history(plus(at, 1, bytes), Some(&base), None).is_due_by_age(Retention::NEWEST, WallTime::from_ms(ms))
+    };
+    assert!(!is_due(SET_BYTES, 59_000) && is_due(SET_BYTES, 60_000));
+    assert!(!is_due(PING_BYTES, 60_000));
+}
+
+#[test]
+fn a_journal_is_calm_soon_after_its_load_has_ended() {
+    let (mut meter, mut tail) = (WriteMeter::default(), Length::default());
+    let calm = [0, 50_000, 50_000, 100, 0, 50_000]
+        .into_iter()
+        .zip(0..)
+        .map(|(commands, second)| {
+            tail = plus(tail, commands, SET_BYTES);
+            meter.is_calm(tail, BootTime::new(Duration::from_secs(second)))
+        });
+    assert_eq!(Vec::from_iter(calm), [false, false, false, true, true, false]);
+}

@@ -50,6 +50,10 @@ const DRAIN_MAX: Duration = Duration::from_secs(3);
 const ACK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Where the stream comes from.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a session has one source, and it is nearly always a link"
+)]
 enum Source {
     /// A link to the master.
     Link(Link),

@@ -23,6 +23,7 @@ pub(crate) mod place_leaders;
 pub(crate) mod placement;
 pub(crate) mod poll_copies;
 mod questions;
+mod stalls;
 pub(crate) mod survey;
 pub(crate) mod sync_members;
 mod thread_loads;
@@ -36,11 +37,13 @@ use crate::host::catalog::{Catalog, DEFAULT_NUMBER};
 use crate::raft::{NodeConfig, Peers};
 use crate::space::budget::DiskNeeds;
 use crate::storage::Options;
+use jobs::LateJobs;
 use placement::Placement;
 use questions::Questions;
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
-use redoubt_types::{BootTime, ClusterId, JournalName};
+use redoubt_types::{ClusterId, JournalName};
+use stalls::Stalls;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -70,8 +73,9 @@ pub(super) struct Host {
     pub(super) peers: Peers,
     pub(super) questions: Questions,
     is_stopping: AtomicBool,
-    /// When a thread last failed to run its jobs in time.
-    stalled_at: Mutex<Option<BootTime>>,
+    stalls: Mutex<Stalls>,
+    /// The index is the thread's number.
+    late_jobs: Vec<Mutex<LateJobs>>,
     opening: Semaphore,
     named: Mutex<NamedCopies>,
 }
@@ -101,7 +105,8 @@ impl Host {
             budget: Budget::new(config.limits.reader_memory_bytes),
             audit: AuditLog::new(&env),
             is_stopping: AtomicBool::new(false),
-            stalled_at: Mutex::default(),
+            stalls: Mutex::default(),
+            late_jobs: (0..env.threads()).map(|_| Mutex::default()).collect(),
             opening: Semaphore::new(OPENING_MAX),
             named: Mutex::new(NamedCopies {
                 by_number: BTreeMap::new(),
@@ -127,9 +132,12 @@ impl Host {
         [vec![self.default.clone()], self.named()].concat()
     }
 
-    /// The threads that run a journal. The list is never empty.
-    pub(super) fn threads_in_use(&self) -> Vec<usize> {
-        lock(&self.named).loads.in_use()
+    /// The threads that should take new connections. Thread 0 is always among them, and any other only while it is not stalled.
+    pub(super) fn threads_for_connections(&self) -> Vec<usize> {
+        let mut threads = lock(&self.named).loads.for_connections();
+        let (now, stalls) = (self.env.now(), lock(&self.stalls));
+        threads.retain(|thread| *thread == 0 || !stalls.is_stalled(*thread, now));
+        threads
     }
 
     /// The named journal with this number.

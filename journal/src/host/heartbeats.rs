@@ -1,9 +1,11 @@
 //! Runs one heartbeat timer for all named journals. Each journal is a Raft group, but this node sends only one request to each other node,
 //! with the heartbeats of all those Raft groups. `raft/election/heartbeat.rs` has the rules.
 //!
-//! Each journal does its part on its own thread. A stalled thread loses its journals' heartbeats, and the other journals' go on.
+//! Each journal does its part on its own thread. A stalled thread sends its journals' heartbeats in a later round, and the other
+//! journals' go on.
 
 use super::allowance::Allowance;
+use super::jobs::RunningJobs;
 use super::{Host, OpenCopy};
 use crate::raft::election::catalog_version::CatalogVersion;
 use futures_util::stream::{self, StreamExt};
@@ -11,7 +13,8 @@ use redoubt_env::Task;
 use redoubt_proto::v1::group_echo::Kind;
 use redoubt_proto::v1::groups_client::GroupsClient;
 use redoubt_proto::v1::{BeatRequest, BeatResponse, GroupBeat, GroupEcho};
-use redoubt_types::limits::{HEARTBEAT_INTERVAL, RPC_DEADLINE};
+use redoubt_types::BootTime;
+use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL, RPC_DEADLINE};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -25,6 +28,8 @@ pub(super) const ELECTIONS_PER_TICK: usize = 20;
 
 /// One journal's part of a tick.
 struct Tick {
+    /// When the round that asked for this tick began.
+    began: BootTime,
     /// The heartbeats to send, each with its follower's address.
     heartbeats: Vec<(String, GroupBeat)>,
     handover: Option<Task<()>>,
@@ -32,7 +37,9 @@ struct Tick {
 
 /// Sends the heartbeats of all Raft groups, and moves leaders to their preferred nodes one at a time.
 pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
-    let mut in_flight: BTreeMap<String, Task<()>> = BTreeMap::new();
+    // Each address has at most two requests. The second is for late ticks, which could otherwise always find a request in flight.
+    let mut in_flight: BTreeMap<(String, bool), Task<()>> = BTreeMap::new();
+    let mut running: RunningJobs<Tick> = Vec::new();
     let mut handovers: Vec<Task<()>> = Vec::new();
     let (mut first, mut was_paused) = (0, false);
     loop {
@@ -40,7 +47,7 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
         handovers.retain(|task| !task.is_finished());
         // If this process or one of its threads was paused, heartbeats may have arrived that it has not read yet. So start no election in
         // this tick.
-        let may_elect = !was_paused && !host.has_stalled_thread();
+        let may_elect = !was_paused && !host.stall_prevents_elections();
         let elections = Allowance::new(if may_elect { ELECTIONS_PER_TICK } else { 0 });
         let moves = Allowance::new(usize::from(handovers.is_empty()));
         let mut handles = host.named();
@@ -49,18 +56,19 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
         first = (first + ELECTIONS_PER_TICK) % handles.len().max(1);
         handles.rotate_left(first);
         let own = host.clone();
-        let jobs = host.jobs(&handles, move |open| tick(&own, open, &elections, &moves));
-        let ticks = host.run_jobs_in_time(jobs).await;
-        let mut heartbeats: BTreeMap<String, Vec<GroupBeat>> = BTreeMap::new();
-        for tick in ticks.into_iter().flatten() {
+        let jobs = host.jobs(&handles, move |open| tick(&own, open, began, &elections, &moves));
+        let ticks = host.run_round(&mut running, jobs).await;
+        let mut heartbeats: BTreeMap<(String, bool), Vec<GroupBeat>> = BTreeMap::new();
+        for tick in ticks {
+            let is_late = tick.began != began;
             handovers.extend(tick.handover);
             for (address, heartbeat) in tick.heartbeats {
-                heartbeats.entry(address).or_default().push(heartbeat);
+                heartbeats.entry((address, is_late)).or_default().push(heartbeat);
             }
         }
         in_flight.retain(|_, task| !task.is_finished());
-        for (address, raft_groups) in heartbeats {
-            let to = in_flight.entry(address.clone());
+        for ((address, is_late), raft_groups) in heartbeats {
+            let to = in_flight.entry((address.clone(), is_late));
             to.or_insert_with(|| {
                 host.env
                     .spawn(send_heartbeats(host.clone(), address, raft_groups))
@@ -72,13 +80,28 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
     }
 }
 
-fn tick(host: &Arc<Host>, open: Arc<OpenCopy>, elections: &Allowance, moves: &Allowance) -> Tick {
+fn tick(
+    host: &Arc<Host>,
+    open: Arc<OpenCopy>,
+    began: BootTime,
+    elections: &Allowance,
+    moves: &Allowance,
+) -> Tick {
     let mut heartbeats = Vec::new();
     let queue = |address: String, heartbeat: GroupBeat| heartbeats.push((address, heartbeat));
-    elections.lend(|left| open.copy.heartbeats.heartbeat(left, queue));
+    if host.env.now().since(began) < ELECTION_TIMEOUT_MAX {
+        elections.lend(|left| open.copy.heartbeats.heartbeat(left, queue));
+    } else {
+        // The leader only seems silent if its heartbeats wait behind this tick. So start no election.
+        open.copy.heartbeats.heartbeat(&mut 0, queue);
+    }
     let better = moves.take_if(|| open.copy.heartbeats.better_leader());
     let handover = better.map(|to| start_handover(host, open, to));
-    Tick { heartbeats, handover }
+    Tick {
+        began,
+        heartbeats,
+        handover,
+    }
 }
 
 /// Hands the leadership of each journal that this node leads to another node. The Redis masters that write to these journals then need not
@@ -143,17 +166,18 @@ async fn send_heartbeats(host: Arc<Host>, address: String, raft_groups: Vec<Grou
             open.copy.heartbeats.handle_heartbeat_response(follower, response);
         }));
     }
-    host.run_jobs_in_time(jobs).await;
+    host.run_jobs_even_late(jobs).await;
 }
 
-/// Responds to another node's heartbeat for its Raft groups. A copy on a stalled thread counts as absent.
+/// Responds to another node's heartbeat for its Raft groups. The response for a copy on a stalled thread is that of a closed copy, but the
+/// copy still records the leader's contact later.
 pub(crate) async fn respond(host: &Host, request: BeatRequest) -> Response<BeatResponse> {
     let mut jobs = Vec::new();
     for heartbeat in request.groups {
         let number = heartbeat.number;
         jobs.push(host.job(number, move |open| open.copy.heartbeats.response(&heartbeat)));
     }
-    let echoes = host.run_jobs_in_time(jobs).await;
+    let echoes = host.run_jobs_even_late(jobs).await;
     let mut groups: Vec<GroupEcho> = echoes.into_iter().map(Option::unwrap_or_default).collect();
     // No leadership must move to a node that stops.
     if host.is_stopping.load(Ordering::Relaxed) {

@@ -1,21 +1,23 @@
 //! Runs short jobs on the copies of many journals, each on its journal's thread. All jobs of one thread share one task, so idle journals stay
-//! cheap. A thread without jobs is not woken.
+//! cheap. A thread without jobs is not woken. No caller waits for a stalled thread without a limit.
 
+use super::stalls::STALLED_AFTER;
 use super::{CopyHandle, Host, OpenCopy};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::BoxFuture;
-use redoubt_types::limits::HEARTBEAT_INTERVAL;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A thread is *stalled* if its jobs take this long. A busy runtime still begins a task from another thread early.
-const STALLED_AFTER: Duration = HEARTBEAT_INTERVAL;
-/// How long a stall counts after it was last noticed. The thread needs this time to read the heartbeats that have arrived meanwhile.
-const STALL_COUNTS_FOR: Duration = STALLED_AFTER.saturating_mul(2);
+/// How long a request waits for its jobs. The response must still reach a survey, which waits for a second.
+const REQUEST_WAIT_MAX: Duration = Duration::from_millis(750);
+/// The maximum length of [`LateJobs`]. One more batch cancels the oldest.
+const LATE_BATCHES_MAX: usize = 64;
 
-/// Work on one journal's copy. Its result is `None` if the copy is not open.
+/// Work on one journal's copy. Its result is `None` if the copy is not open, or if its thread is late. So `None` never shows that a
+/// journal does not exist.
 pub(crate) struct Job<T> {
     thread: usize,
     run: Box<dyn FnOnce() -> Option<T> + Send>,
@@ -23,6 +25,12 @@ pub(crate) struct Job<T> {
 
 /// The results of one thread's jobs, each with the job's position in the caller's list.
 type Results<T> = Vec<(usize, Option<T>)>;
+
+/// The unfinished batches of jobs, each with its thread. Dropping a batch cancels it.
+pub(super) type RunningJobs<T> = Vec<(usize, BoxFuture<'static, Results<T>>)>;
+
+/// One thread's batches whose callers no longer wait. The thread runs them as long as they are kept here.
+pub(super) type LateJobs = VecDeque<BoxFuture<'static, ()>>;
 
 impl Host {
     /// Prepares `work` for this node's copy of the journal `number`.
@@ -49,42 +57,81 @@ impl Host {
         Vec::from_iter(handles.iter().map(|handle| self.job(handle.number, work.clone())))
     }
 
-    /// Returns the results in the order of `jobs`.
+    /// Runs the jobs of a request, and returns the results in the order of `jobs`. Cancels the jobs that exceed [`REQUEST_WAIT_MAX`].
     pub(crate) async fn run_jobs<T: Send + 'static>(&self, jobs: Vec<Job<T>>) -> Vec<Option<T>> {
-        let count = jobs.len();
-        let results = join_all(self.start_jobs(jobs)).await;
+        let (count, mut running) = (jobs.len(), self.start_jobs(jobs));
+        in_order(count, self.wait_for_jobs(&mut running, REQUEST_WAIT_MAX).await)
+    }
+
+    /// Like [`Host::run_jobs`], but cancels the jobs as soon as their thread counts as stalled.
+    pub(super) async fn run_jobs_in_time<T: Send + 'static>(&self, jobs: Vec<Job<T>>) -> Vec<Option<T>> {
+        let (count, mut running) = (jobs.len(), self.start_jobs(jobs));
+        in_order(count, self.wait_for_jobs(&mut running, STALLED_AFTER).await)
+    }
+
+    /// Like [`Host::run_jobs_in_time`], but a stalled thread still runs its jobs later. Only their results are lost.
+    pub(super) async fn run_jobs_even_late<T: Send + 'static>(&self, jobs: Vec<Job<T>>) -> Vec<Option<T>> {
+        let (count, mut running) = (jobs.len(), self.start_jobs(jobs));
+        let results = self.wait_for_jobs(&mut running, STALLED_AFTER).await;
+        for (thread, batch) in running {
+            let mut late = lock(&self.late_jobs[thread]);
+            late.truncate(LATE_BATCHES_MAX - 1);
+            late.push_front(Box::pin(batch.map(drop)));
+        }
         in_order(count, results)
     }
 
-    /// Like [`Host::run_jobs`], but cancels the jobs of a stalled thread. Their results are `None`.
-    pub(crate) async fn run_jobs_in_time<T: Send + 'static>(&self, jobs: Vec<Job<T>>) -> Vec<Option<T>> {
-        let (count, mut limited) = (jobs.len(), Vec::new());
-        for running in self.start_jobs(jobs) {
-            limited.push(self.env.timeout(STALLED_AFTER, running));
-        }
-        let results = join_all(limited).await;
-        if results.iter().any(Result::is_err) {
-            *lock(&self.stalled_at) = Some(self.env.now());
-        }
-        in_order(count, results.into_iter().flatten().collect())
+    /// Runs one round of a loop. A stalled thread's jobs stay in `running`, and a later round returns their results. That thread gets no new
+    /// jobs until then.
+    pub(super) async fn run_round<T: Send + 'static>(
+        &self,
+        running: &mut RunningJobs<T>,
+        mut jobs: Vec<Job<T>>,
+    ) -> Vec<T> {
+        jobs.retain(|job| running.iter().all(|(thread, _)| *thread != job.thread));
+        running.extend(self.start_jobs(jobs));
+        let results = self.wait_for_jobs(running, STALLED_AFTER).await;
+        Vec::from_iter(results.into_iter().flatten().filter_map(|(_, result)| result))
     }
 
-    /// Whether a thread is stalled, or was a moment ago. That thread may serve the connection on which a leader's heartbeats wait, so a
-    /// leader's silence proves nothing now.
-    pub(super) fn has_stalled_thread(&self) -> bool {
-        let stalled_at = *lock(&self.stalled_at);
-        stalled_at.is_some_and(|at| self.env.now().since(at) < STALL_COUNTS_FOR)
+    /// Whether a stalled thread forbids elections now.
+    pub(super) fn stall_prevents_elections(&self) -> bool {
+        lock(&self.stalls).prevents_elections(self.env.now())
+    }
+
+    /// Returns the results of the batches that finish within `limit`. The other batches stay in `running`.
+    async fn wait_for_jobs<T: Send + 'static>(
+        &self,
+        running: &mut RunningJobs<T>,
+        limit: Duration,
+    ) -> Vec<Results<T>> {
+        let mut limited = Vec::new();
+        for (_, batch) in running.iter_mut() {
+            limited.push(self.env.timeout(limit, batch));
+        }
+        let outcomes = join_all(limited).await;
+        let mut results = Vec::new();
+        for ((thread, batch), outcome) in std::mem::take(running).into_iter().zip(outcomes) {
+            match outcome {
+                Ok(finished) => results.push(finished),
+                Err(_) => {
+                    lock(&self.stalls).record_late(thread, self.env.now());
+                    running.push((thread, batch));
+                }
+            }
+        }
+        results
     }
 
     /// The other threads begin at once. The jobs of the caller's thread run when their future is polled.
-    fn start_jobs<T: Send + 'static>(&self, jobs: Vec<Job<T>>) -> Vec<BoxFuture<'static, Results<T>>> {
+    fn start_jobs<T: Send + 'static>(&self, jobs: Vec<Job<T>>) -> RunningJobs<T> {
         let mut by_thread: BTreeMap<usize, Vec<(usize, Job<T>)>> = BTreeMap::new();
         for (position, job) in jobs.into_iter().enumerate() {
             by_thread.entry(job.thread).or_default().push((position, job));
         }
         let mut running = Vec::new();
         for (thread, jobs) in by_thread {
-            running.push(self.env.run_on(thread, async move { run_here(jobs) }));
+            running.push((thread, self.env.run_on(thread, async move { run_here(jobs) })));
         }
         running
     }

@@ -50,7 +50,7 @@ async fn elect_early(host: &Host) {
         if now >= refill_at {
             (elections, refill_at) = (Allowance::new(ELECTIONS_PER_TICK), now.plus(EARLY_SILENCE_MAX));
         }
-        let allowed = match host.has_stalled_thread() {
+        let allowed = match host.stall_prevents_elections() {
             true => Allowance::new(0),
             false => elections.clone(),
         };

@@ -12,6 +12,8 @@
 use std::cmp::Reverse;
 
 const CLASSES: usize = 3;
+/// With fewer named journals, most calls are for `default`. A connection on another thread would only make them change threads.
+const SPREAD_CONNECTIONS_FROM: usize = 3;
 
 /// For each thread, the number of its named journals in each class.
 pub(super) struct ThreadLoads(Vec<[usize; CLASSES]>);
@@ -49,8 +51,11 @@ impl ThreadLoads {
         self.0[thread][class_of(number)] -= 1;
     }
 
-    /// Returns the threads that run a journal. Thread 0 runs `default`.
-    pub(super) fn in_use(&self) -> Vec<usize> {
+    /// Returns the threads that serve gRPC connections: thread 0 and, with enough named journals, each thread that runs a journal.
+    pub(super) fn for_connections(&self) -> Vec<usize> {
+        if self.0.iter().flatten().sum::<usize>() < SPREAD_CONNECTIONS_FROM {
+            return vec![0];
+        }
         let is_used = |thread: &usize| *thread == 0 || self.0[*thread] != [0; CLASSES];
         (0..self.0.len()).filter(is_used).collect()
     }
@@ -81,10 +86,20 @@ mod tests {
     #[test]
     fn thread_0_comes_last_and_a_deleted_journal_frees_its_thread() {
         let mut loads = ThreadLoads::new(3);
-        assert_eq!(loads.in_use(), [0]);
         assert_eq!([1, 2, 3].map(|number| loads.add(number)), [2, 1, 0]);
         loads.remove(2, 1);
-        assert_eq!(loads.in_use(), [0, 2]);
         assert_eq!(loads.add(4), 1);
+    }
+
+    #[test]
+    fn connections_are_spread_only_with_three_named_journals() {
+        let mut loads = ThreadLoads::new(5);
+        for number in 1..=3 {
+            assert_eq!(loads.for_connections(), [0]);
+            loads.add(number);
+        }
+        assert_eq!(loads.for_connections(), [0, 2, 3, 4]);
+        loads.remove(1, 4);
+        assert_eq!(loads.for_connections(), [0]);
     }
 }

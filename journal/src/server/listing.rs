@@ -53,14 +53,18 @@ pub(crate) async fn list_journals(
     (list, codes)
 }
 
-/// Returns the code and the reason of a copy that was not open a moment ago.
+/// Returns the code and the reason of a copy that was not open a moment ago, or whose thread is stalled.
 fn why_closed(host: &Host, number: u64) -> (Unavailable, String) {
     let describe = |state: &CopyState| (state.code(), state.unavailable_reason().to_owned());
     let Some(handle) = host.handle(number) else {
         return describe(&CopyState::Opening);
     };
     match &*handle.state.borrow() {
-        CopyState::Open(_) => describe(&CopyState::Opening),
+        // This code tells the caller to wait. No code for a late copy exists.
+        CopyState::Open(_) => (
+            Unavailable::CopyOpening,
+            "this node's copy has not answered in time".to_owned(),
+        ),
         closed => describe(closed),
     }
 }

@@ -1,8 +1,8 @@
 //! Serves gRPC on the node's port. The port also serves [`frames`] (appends or Raft entries without HTTP/2) if a caller begins its
 //! connection with a greeting of that protocol.
 //!
-//! Thread 0 accepts all connections. A connection with frames then moves to its journal's thread, with its socket. The gRPC connections are
-//! spread over the threads that run journals, and only their calls move.
+//! Thread 0 accepts all connections. A connection with frames then moves to its journal's thread, with its socket. With several named journals,
+//! the gRPC connections are spread over the threads that run journals. Only their calls move.
 
 use super::authorize::{Accepted, Acceptor, Authorized, acceptor, admit};
 use super::connection::{Framed, Incoming};
@@ -90,8 +90,8 @@ async fn accept(env: &Env, listener: &mut Acceptor) -> Accepted {
     }
 }
 
-/// Passes the accepted connections to the threads' `queues` in turn. Returns only if a thread's server has ended. Dropping the future breaks
-/// all connections.
+/// Passes the accepted connections to the threads' `queues` in turn. Waits for no thread except thread 0, and returns only if that thread's
+/// server has ended. Dropping the future breaks all connections.
 async fn spread_connections(
     host: &Host,
     mut listener: Acceptor,
@@ -103,9 +103,14 @@ async fn spread_connections(
     loop {
         let accepted = accept(&host.env, &mut listener).await;
         let conn = Incoming::new(&host.env, accepted, port_open.clone(), to_frames.clone());
-        let threads = host.threads_in_use();
+        let mut threads = host.threads_for_connections();
         turn = (turn + 1) % threads.len();
-        if queues[threads[turn]].send(conn).await.is_err() {
+        threads.rotate_left(turn);
+        let has_room = |thread: &usize| queues[*thread].capacity() > 0;
+        let thread = threads.into_iter().find(has_room).unwrap_or(0);
+        if let Err(refused) = queues[thread].try_send(conn)
+            && queues[0].send(refused.into_inner()).await.is_err()
+        {
             return;
         }
     }

@@ -32,10 +32,14 @@ impl<'a> ShardCopies<'a> {
         for handle in handles {
             let is_named = request.confirm.iter().any(|name| name == handle.name.as_str());
             let (number, needs_quorum) = (handle.number, request.confirm_all || is_named);
-            let confirmation = needs_quorum.then(|| handle.call(move |open| confirm_copy(open, within)));
+            let confirmation = needs_quorum.then(|| handle.call(confirm_copy));
             copies.push(async move {
                 let confirmed = match confirmation {
-                    Some(confirmation) => Some(confirmation.await.unwrap_or_default()),
+                    // The timer runs on the caller's thread, because the copy's thread may be stalled.
+                    Some(confirmation) => match host.env.timeout(within, confirmation).await {
+                        Ok(Ok(confirmed)) => Some(confirmed),
+                        _ => Some(Weak::new()),
+                    },
                     None => None,
                 };
                 ShardCopy { number, confirmed }
@@ -45,7 +49,7 @@ impl<'a> ShardCopies<'a> {
         ShardCopies { host, copies }
     }
 
-    /// Returns one result for each handle. It is `None` if the copy is closed, or lacks its confirmation.
+    /// Returns one result for each handle. It is `None` if the copy is closed or late, or lacks its confirmation.
     pub(super) fn read<T: Send + 'static>(
         &self,
         read: impl Fn(&JournalCopy) -> T + Copy + Send + 'static,
@@ -65,10 +69,10 @@ impl<'a> ShardCopies<'a> {
     }
 }
 
-async fn confirm_copy(open: Arc<OpenCopy>, within: Duration) -> Weak<OpenCopy> {
-    let confirmed = open.copy.env().timeout(within, open.copy.confirm()).await;
+async fn confirm_copy(open: Arc<OpenCopy>) -> Weak<OpenCopy> {
+    let confirmed = open.copy.confirm().await;
     match confirmed {
-        Ok(Ok(())) => Arc::downgrade(&open),
+        Ok(()) => Arc::downgrade(&open),
         _ => Weak::new(),
     }
 }

@@ -150,11 +150,13 @@ impl Router {
         handles.retain(|handle| is_listed(&handle.name));
         let copies = ShardCopies::confirm(&self.0, &handles, r, WAIT_MAX).await;
         if let Some(known) = r.known_revisions {
+            // The wait for a stalled thread counts too, so that the response still reaches the caller.
+            let until = env.now().plus(WAIT_MAX);
             let watched = copies.read(|copy| (copy.writer_changes(), copy.state().shard.revision));
             let (mut changes, revisions): (Vec<_>, Vec<u64>) = watched.await.into_iter().flatten().unzip();
             if known == revisions.iter().sum::<u64>() && !changes.is_empty() {
                 let changed = select_all(changes.iter_mut().map(|changes| Box::pin(changes.changed())));
-                drop(env.timeout(WAIT_MAX, changed).await);
+                drop(env.timeout(until.since(env.now()), changed).await);
             }
         }
         let shows_secrets = is_shard && access.has_role(Role::Writer, copy.journal().as_str());

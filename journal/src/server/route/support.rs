@@ -34,7 +34,8 @@ impl Feature {
 }
 
 impl Router {
-    /// Whether the log of any journal has entries of the feature. All nodes can then read them. A closed copy counts as `if_closed`.
+    /// Whether the log of any journal has entries of the feature. All nodes can then read them. A closed copy counts as `if_closed`,
+    /// and so does a copy on a stalled thread. So `if_closed` must be the answer that makes the caller check the other nodes.
     pub(super) async fn uses(&self, feature: Feature, if_closed: bool) -> bool {
         let host = &self.0;
         let jobs = host.jobs(&host.all(), move |open| feature.is_used_in(&open.copy));

@@ -36,6 +36,16 @@ pub(crate) struct Compaction {
     pub(crate) requests: watch::Sender<()>,
 }
 
+/// Whether a replay takes *routine* compactions: those that are due by cost or by age.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Routine {
+    Takes,
+    /// The replay rests. It takes only a compaction by cost, and only after the load has ended.
+    Rests,
+    /// The journal has no server to compare a base with. Its writer makes its own bases.
+    Never,
+}
+
 /// The leader's observations that space out the compactions.
 #[derive(Default)]
 pub(crate) struct Pace {
@@ -122,10 +132,10 @@ impl Compaction {
     pub(crate) async fn answer_offer(
         &self,
         mut offer: Offer,
-        is_resting: bool,
+        routine: Routine,
     ) -> Result<bool, ProposeError> {
         let mut requests = self.requests.subscribe();
-        let is_chosen = self.hear_offer(offer.clone(), is_resting)?;
+        let is_chosen = self.hear_offer(offer.clone(), routine)?;
         let waits = !is_chosen && offer.folding == CompactionState::Idle;
         if waits
             && self
@@ -135,44 +145,51 @@ impl Compaction {
                 .is_ok()
         {
             offer.differing.clear();
-            return self.hear_offer(offer, is_resting);
+            return self.hear_offer(offer, routine);
         }
         Ok(is_chosen)
     }
 
-    /// Whether the stream's cost or age calls for a compaction. While the journal is busy, that one waits for the end of a replay's rest.
-    fn is_routinely_due(&self, is_resting: bool) -> bool {
+    /// Whether the stream's cost or age calls for a compaction.
+    fn is_routinely_due(&self, routine: Routine) -> bool {
         let (now, retention) = (self.env.now(), self.config.retention);
         let held = self.checker.bases.held().borrow().clone();
+        let beginning = self.consensus.machine.beginning();
+        let beginning = beginning.map(|b| Length::new(b.admission_state.tail, b.admission_state.groups));
         let (state, mut pace) = (self.consensus.state(), lock(&self.pace));
         let (base, position) = (state.admission.base(), state.admission.position());
         let history = History {
             tail: Length::new(position.tail, position.groups),
             base,
             previous_base: held.iter().rfind(|held| Some(held.at()) < base.map(Base::at)),
+            beginning: beginning.unwrap_or(Length::new(state.admission.begins().0, 0)),
             began: state.admission.events().behind(0).next().map(|event| event.at),
         };
         // If the writer's clock is behind, every new base seems old.
         let is_base_new = pace
             .committed_at
             .is_some_and(|at| now.since(at) < retention.effective_age() / 4);
-        let is_due = (self.compacts_by_cost && history.is_due_by_cost())
-            || (!is_base_new && history.is_due_by_age(retention, self.env.wall()));
-        (pace.writes.is_calm(history.tail, now) || !is_resting) && is_due
+        let is_calm = pace.writes.is_calm(history.tail, now);
+        let by_cost = self.compacts_by_cost && history.is_due_by_cost();
+        match routine {
+            Routine::Takes => by_cost || (!is_base_new && history.is_due_by_age(retention, self.env.wall())),
+            Routine::Rests => by_cost && is_calm,
+            Routine::Never => false,
+        }
     }
 
     /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
     ///
     /// # Errors
     /// When this node does not lead.
-    pub(crate) fn hear_offer(&self, offer: Offer, is_resting: bool) -> Result<bool, ProposeError> {
+    pub(crate) fn hear_offer(&self, offer: Offer, routine: Routine) -> Result<bool, ProposeError> {
         self.consensus.leading()?;
         let (bytes, editlogs) = self.space.since_base();
         // The log is stored in files called editlogs. The variable `editlogs` is an estimate: the size of the stream after the base,
         // divided by the size of one file. The estimate leaves out lease renewals, which take space in the files but are not part of the
         // stream. So also check how many files the storage really has.
         let would_free_editlogs = editlogs > 0 || self.storage.starts().len() > 2;
-        let due = self.is_routinely_due(is_resting)
+        let due = self.is_routinely_due(routine)
             || self.config.fold_after.is_due(bytes, editlogs)
             || (would_free_editlogs && self.space.should_compact_for_space(bytes));
         let mut schedule = self.schedule();

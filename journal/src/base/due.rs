@@ -72,6 +72,8 @@ pub(super) struct History<'a> {
     pub(super) base: Option<&'a Base>,
     /// The newest older base that this node holds.
     pub(super) previous_base: Option<&'a Base>,
+    /// The place where this node's log begins.
+    pub(super) beginning: Length,
     /// When the journal got its first writer.
     pub(super) began: Option<WallTime>,
 }
@@ -101,8 +103,7 @@ impl History<'_> {
                 gap < retention.effective_age() / 4
                     || Length::up_to(base).after(Length::up_to(previous)).has_writes()
             }
-            // Unless retention has removed the previous base, this node never had one.
-            (Some(_), None) => age < retention.age,
+            (Some(base), None) => Length::up_to(base).after(self.beginning).has_writes(),
             (None, _) => false,
         };
         age >= retention.effective_age() / 2

@@ -45,7 +45,7 @@ impl Retention {
     /// Returns the age from which the periods of compactions and of new editlogs follow. An age of zero would leave no time between them.
     pub(crate) const fn effective_age(&self) -> Duration {
         match self.age.is_zero() {
-            true => Duration::from_secs(120),
+            true => Duration::from_secs(3600),
             false => self.age,
         }
     }

@@ -23,7 +23,7 @@ use super::transport::client::Network;
 use super::types::{EncodedCommand, Peer};
 use crate::admission::{AdmissionOutcome, Command, Genesis, IndexEntry, Refused, Seek};
 use crate::base::commit::{BaseCheckError, BaseChecker, BaseCommand, StreamPosition};
-use crate::base::compaction::Compaction;
+use crate::base::compaction::{Compaction, Routine};
 use crate::base::fetch::BaseFetcher;
 use crate::base::trim::Trimmer;
 use crate::base::{BaseStore, CompactionSchedule, Offer, ReadBaseError};
@@ -495,7 +495,7 @@ impl JournalCopy {
 
     /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
     pub fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
-        self.compaction.hear_offer(offer, false)
+        self.compaction.hear_offer(offer, Routine::Takes)
     }
 
     /// Requests a compaction now. Returns `false` if there is nothing to compact.

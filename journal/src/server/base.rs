@@ -4,6 +4,7 @@ use super::request::check;
 use super::responses::{invalid, invalid_field, proposal_refusal, refusal, unexpected_outcome};
 use crate::admission::{AdmissionOutcome, Adopt, NewBase};
 use crate::base::commit::BaseCommand;
+use crate::base::compaction::Routine;
 use crate::base::{CompactionState, Incoming, Offer, PutError, ReadBaseError};
 use crate::budget::Account;
 use crate::host::OpenCopy;
@@ -283,6 +284,12 @@ pub(crate) async fn offer(
         0 if open.replica_reports.has_loopback_replica(copy.env()) => Offer::LAST_RESORT,
         load => load,
     };
+    let has_server = r.load > 0 || !open.cells.all(copy.env().now()).is_empty();
+    let routine = match (has_server, is_resting) {
+        (false, _) => Routine::Never,
+        (true, true) => Routine::Rests,
+        (true, false) => Routine::Takes,
+    };
     let offer = Offer {
         replay: r.replay,
         holder: holder("holder", r.holder).map_err(invalid)?,
@@ -291,7 +298,7 @@ pub(crate) async fn offer(
         differing: r.differing,
     };
     copy.compaction
-        .answer_offer(offer, is_resting)
+        .answer_offer(offer, routine)
         .await
         .map_err(proposal_refusal)
 }

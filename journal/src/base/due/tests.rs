@@ -35,6 +35,7 @@ fn history<'a>(tail: Length, base: Option<&'a Base>, previous_base: Option<&'a B
         tail,
         base,
         previous_base,
+        beginning: Length::default(),
         began: Some(WallTime::from_ms(0)),
     }
 }
@@ -87,7 +88,10 @@ fn two_bases_follow_the_last_write_and_pings_cause_none() {
         {
             bases.remove(0);
         }
-        let history = history(tail, bases.last(), bases.iter().rev().nth(1));
+        let mut history = history(tail, bases.last(), bases.iter().rev().nth(1));
+        if hour >= 36 {
+            history.beginning = Length::up_to(&bases[0]);
+        }
         if history.is_due_by_age(Retention::default(), WallTime::from_ms(hour * HOUR_MS)) {
             hours.push(hour);
             bases.push(base(tail, 1, 100, hour));
@@ -97,14 +101,17 @@ fn two_bases_follow_the_last_write_and_pings_cause_none() {
 }
 
 #[test]
-fn a_retention_of_zero_does_not_compact_without_a_pause() {
+fn without_an_older_base_a_second_one_follows_while_the_log_holds_a_write() {
     let at = plus(Length::default(), 1, SET_BYTES);
     let base = base(at, 1, 100, 0);
-    let is_due = |bytes, ms| {
-        history(plus(at, 1, bytes), Some(&base), None).is_due_by_age(Retention::NEWEST, WallTime::from_ms(ms))
+    let is_due = |beginning, ms| {
+        let mut history = history(plus(at, 1, PING_BYTES), Some(&base), None);
+        history.beginning = beginning;
+        history.is_due_by_age(Retention::NEWEST, WallTime::from_ms(ms))
     };
-    assert!(!is_due(SET_BYTES, 59_000) && is_due(SET_BYTES, 60_000));
-    assert!(!is_due(PING_BYTES, 60_000));
+    assert!(!is_due(Length::default(), HOUR_MS / 2 - 1));
+    assert!(is_due(Length::default(), HOUR_MS / 2));
+    assert!(!is_due(at, HOUR_MS));
 }
 
 #[test]

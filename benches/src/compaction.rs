@@ -139,7 +139,7 @@ async fn measure(
     }
     if let Some(first) = first {
         let longest = restart::at_longest_stream(cluster).await?;
-        restart::add_row(&first, Some(&longest), load_seconds, &mut reports.restart);
+        restart::add_row(&first, &longest, load_seconds, &mut reports.restart);
     }
     if parts.contains(&Part::Cost) {
         for pipeline in &args.pipeline {
@@ -148,7 +148,8 @@ async fn measure(
     }
     for millions in histories {
         let later = restart::at_once(cluster, *millions).await?;
-        restart::add_row(&later, None, load_seconds, &mut reports.restart);
+        let longest = restart::at_longest_stream(cluster).await?;
+        restart::add_row(&later, &longest, load_seconds, &mut reports.restart);
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ struct Args {
     /// Whether a node with a zone moves leaders to the serving cell: on or off. Give all nodes the same value.
     #[arg(long, value_name = "on|off", default_value = "on", value_parser = ["on", "off"])]
     leader_placement: String,
-    /// Threads that run the journals. Each journal stays on one thread. [default: the number of cores, up to 16]
+    /// Threads that run the named journals and shards. Each stays on one thread. [default: the number of cores, up to 16]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=64))]
     threads: Option<u16>,
     /// Address that serves GET /metrics in the Prometheus text format.

@@ -68,7 +68,8 @@ pub struct NodeArguments {
     pub listen: Option<String>,
     /// Whether a compaction is due when the stream costs more to replay than the base costs to load. The thresholds in `config` apply too.
     pub compacts_by_cost: bool,
-    /// The number of threads over which the node spreads its journals. The first is the thread that polls the node. The default is 1.
+    /// The number of threads over which the node spreads its named journals. With 1, the default, they share the thread that polls the
+    /// node. That thread always runs the port and the journal `default`.
     pub threads: usize,
 }
 
@@ -113,7 +114,8 @@ pub fn start(
     stop: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), NodeError>> {
     Box::pin(async move {
-        let env = env.with_threads("journal", arguments.threads).await;
+        let count = arguments.threads + usize::from(arguments.threads > 1);
+        let env = env.with_threads("journal", count).await;
         let env =
             env.map_err(|e| NodeError::Server(format!("can't start a thread, so lower --threads: {e}")))?;
         let threads = env.thread_guard();

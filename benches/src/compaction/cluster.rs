@@ -22,6 +22,8 @@ pub(super) const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 pub(super) const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The bytes of values that are written between two questions to the leader.
 const STEP_BYTES: u64 = 2_000_000;
+/// A journal without writes begins a due compaction within this time.
+const IDLE_FOR: Duration = Duration::from_millis(2500);
 /// A base is up to date if fewer bytes follow it. The stream grows without writes too, because the master sends PINGs.
 const IDLE_STREAM_BYTES: u64 = 16 << 10;
 
@@ -192,6 +194,31 @@ impl Cluster {
             tokio::time::sleep(SAMPLE_EVERY).await;
         }
         Err(format!("no base covers the stream after {COMPACTION_TIMEOUT:?}"))
+    }
+
+    /// Writes nothing until a compaction runs, or until one would have begun. Returns the last sample.
+    pub(super) async fn pause(&self) -> Result<Sample, String> {
+        let began = Instant::now();
+        loop {
+            let sample = self.sample().await?;
+            if sample.is_compacting || began.elapsed() >= IDLE_FOR {
+                return Ok(sample);
+            }
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+    }
+
+    /// Writes nothing until the leader begins no further compaction by itself.
+    pub(super) async fn settle(&self) -> Result<(), String> {
+        let began = Instant::now();
+        while self.pause().await?.is_compacting {
+            ensure(
+                began.elapsed() < COMPACTION_TIMEOUT,
+                "the compactions do not end".to_owned(),
+            )?;
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+        Ok(())
     }
 
     /// Writes in small steps until a compaction runs. Returns the sample that shows the compaction.

@@ -14,7 +14,6 @@ const CLIENTS: usize = 50;
 /// The measurement ends with the first cycle that reaches this number or this time.
 const ENOUGH_CYCLES: usize = 5;
 const ENOUGH_TIME: Duration = Duration::from_secs(30);
-const NODES: f64 = 3.0;
 const PERCENT_MAX: f64 = 15.0;
 const BYTES_RATIO_END: f64 = 2.0;
 
@@ -84,7 +83,7 @@ struct Cost {
     quiet_rate: f64,
     /// Commands per second in all.
     rate: f64,
-    /// The bytes of the bases on the nodes and the scratch server, divided by the bytes of the stream on the nodes.
+    /// The bytes of the bases divided by those of the stream. Each node writes both, and the scratch server writes each base once more.
     bytes_ratio: f64,
 }
 
@@ -114,7 +113,7 @@ impl Cost {
             cycle_seconds: seconds / compactions as f64,
             quiet_rate: quiet_commands as f64 / quiet_seconds,
             rate: (last.tail.commands - first.tail.commands) as f64 / seconds,
-            bytes_ratio: (NODES + 1.0) * rdb_bytes as f64 / (NODES * stream_bytes as f64),
+            bytes_ratio: rdb_bytes as f64 / stream_bytes as f64,
         }
     }
 }
@@ -153,7 +152,7 @@ mod tests {
             cycle_seconds: 4.0,
             quiet_rate: 100.0,
             rate: 80.0,
-            bytes_ratio: 0.5,
+            bytes_ratio: 0.375,
         };
         assert_eq!(Cost::of(&samples), wanted);
     }

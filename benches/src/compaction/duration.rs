@@ -17,7 +17,7 @@ pub(super) const COLUMNS: &str = "dataset | stream after the base | compaction, 
 pub(super) async fn run(cluster: &Cluster, stock: Stock, report: &mut Report) -> Result<(), String> {
     let (writer, dataset) = (&cluster.writer, cluster.writer.dataset);
     // The stream must be too short to cause a compaction.
-    let count = dataset.keys() / 5;
+    let count = dataset.keys() / 6;
     // A replica sends no replies either. The server answers only the last command.
     let mut commands = BytesMut::from("CLIENT REPLY OFF\r\n");
     writer.encode(writer.sent()..writer.sent() + count, &mut commands);

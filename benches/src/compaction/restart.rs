@@ -4,8 +4,12 @@ use super::cluster::{Cluster, Sample};
 use super::dataset::Dataset;
 use super::report::Report;
 
-pub(super) const COLUMNS: &str = "dataset | million writes | killed at once (stream after the base) | \
-                                  killed at the longest stream | a stock server loads, s | limit, s | reached";
+pub(super) const COLUMNS: &str = "dataset | million writes | a stock server loads, s | limit, s | \
+    killed at full load (stream after the base) | reached at full load | killed after the load, at the longest stream | reached";
+
+/// The longest stream is approached in steps of this part of the keys, or of this many writes.
+const STEP_DIVISOR: u64 = 40;
+const STEP_WRITES_MIN: u64 = 50_000;
 const MILLION: u64 = 1_000_000;
 
 pub(super) struct Restart {
@@ -33,11 +37,18 @@ pub(super) async fn at_once(cluster: &mut Cluster, millions: u32) -> Result<Rest
     measure(cluster, before).await
 }
 
-/// Restarts when the stream after an up-to-date base has grown so long that the next compaction has begun.
+/// Restarts with a longer stream than a journal keeps after its load has ended. The compactions catch up by themselves. Then the stream
+/// grows in steps, until the next one has begun.
 pub(super) async fn at_longest_stream(cluster: &mut Cluster) -> Result<Restart, String> {
-    cluster.catch_up().await?;
-    let before = cluster.write_until_compacting().await?;
-    measure(cluster, before).await
+    cluster.settle().await?;
+    let step = (cluster.writer.dataset.keys() / STEP_DIVISOR).max(STEP_WRITES_MIN);
+    loop {
+        cluster.writer.write(step).await?;
+        let before = cluster.pause().await?;
+        if before.is_compacting {
+            return measure(cluster, before).await;
+        }
+    }
 }
 
 async fn measure(cluster: &mut Cluster, before: Sample) -> Result<Restart, String> {
@@ -54,16 +65,16 @@ async fn measure(cluster: &mut Cluster, before: Sample) -> Result<Restart, Strin
     Ok(restart)
 }
 
-pub(super) fn add_row(at_once: &Restart, longest: Option<&Restart>, load_seconds: f64, report: &mut Report) {
+pub(super) fn add_row(at_once: &Restart, longest: &Restart, load_seconds: f64, report: &mut Report) {
     let limit = 3.0 + 2.0 * load_seconds;
     let cells = vec![
         at_once.dataset.to_string(),
         (at_once.writes / MILLION).to_string(),
-        at_once.to_string(),
-        longest.map(Restart::to_string).unwrap_or_default(),
         format!("{load_seconds:.2}"),
         format!("{limit:.2}"),
+        at_once.to_string(),
+        String::from(if at_once.seconds <= limit { "yes" } else { "no" }),
+        longest.to_string(),
     ];
-    let is_reached = at_once.seconds <= limit && longest.is_none_or(|longest| longest.seconds <= limit);
-    report.add(cells, is_reached);
+    report.add(cells, longest.seconds <= limit);
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 pub(super) const ROUNDS: usize = 7;
 const SHARDS: usize = 8;
-/// The `--threads` of the two sets of nodes.
+/// The `--threads` of the two sets of nodes. Beside four such threads, the main thread runs the port and the heartbeats.
 const THREADS: [u32; 2] = [1, 4];
 /// With thousands of clients a SET takes up to half a second, and a round must span many of those.
 const ROUND: Timing = Timing {

@@ -170,7 +170,7 @@ impl Compaction {
             .committed_at
             .is_some_and(|at| now.since(at) < retention.effective_age() / 4);
         let is_calm = pace.writes.is_calm(history.tail, now);
-        let by_cost = self.compacts_by_cost && history.is_due_by_cost();
+        let by_cost = self.compacts_by_cost && history.is_due_by_cost(is_calm);
         match routine {
             Routine::Takes => by_cost || (!is_base_new && history.is_due_by_age(retention, self.env.wall())),
             Routine::Rests => by_cost && is_calm,

@@ -1,7 +1,8 @@
 //! Decides whether the stream after the base calls for a compaction. This module is pure.
 //!
 //! **By cost.** A server that starts must load the base and then replay the stream. A compaction is due once the stream adds more than a
-//! part of the base's time. So the time of a start follows the dataset, whatever its history.
+//! part of the base's time. So the time of a start follows the dataset, whatever its history. While writes go on, the stream must also
+//! be large enough to justify writing the base again.
 //!
 //! **By age.** A node deletes old data only up to a base. So with a retention of R, a base follows each write within R / 2. A second base
 //! follows the first, because the editlog with that write can be deleted only if a base lies beyond the editlog's end.
@@ -12,21 +13,20 @@ use std::time::Duration;
 
 /// The estimated time that a server needs for a command or a key, and for each of their bytes. The ratios matter more than the values,
 /// which are those of a slow machine.
-const TRANSACTION_NS: u64 = 1500;
+const TRANSACTION_NS: u64 = 3000;
 const STREAM_BYTE_NS: u64 = 3;
 const KEY_NS: u64 = 1000;
-const BASE_BYTE_NS: u64 = 2;
+const BASE_BYTE_NS: u64 = 3;
 /// A stream that replays faster than this is not worth a compaction.
-const REPLAY_MIN: Duration = Duration::from_millis(500);
-/// A compaction writes a base four times, and three nodes write the stream. With this much stream for each base, compactions write less
-/// than twice the stream's bytes.
-const STREAM_PERCENT_OF_BASE_MIN: u64 = 70;
+const REPLAY_MIN: Duration = Duration::from_secs(1);
+/// With this much stream for each base, the bases on a node take less than twice the stream's bytes.
+const STREAM_PERCENT_OF_BASE_MIN: u64 = 55;
 /// The length of a `PING` in the stream. Every other command is longer.
 const PING_BYTES: u64 = 14;
 /// A journal is calm if its stream replays this many times faster than it grows.
-const CALM_FACTOR: u32 = 100;
-/// The period over which the stream's growth is measured.
-const CALM_PERIOD: Duration = Duration::from_secs(1);
+const CALM_FACTOR: u32 = 1000;
+/// The shortest period over which the stream's growth is measured. A replay's offers are a little further apart.
+const CALM_PERIOD: Duration = Duration::from_millis(900);
 
 /// A length of the stream. The default is that of the empty journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,11 +83,11 @@ impl History<'_> {
         self.tail.after(self.base.map(Length::up_to).unwrap_or_default())
     }
 
-    pub(super) fn is_due_by_cost(&self) -> bool {
+    pub(super) fn is_due_by_cost(&self, is_calm: bool) -> bool {
         let (stream, (keys, bytes)) = (self.after_base(), self.base.map_or((0, 0), |b| (b.keys, b.bytes)));
         let load_time = nanos(keys, KEY_NS) + nanos(bytes, BASE_BYTE_NS);
         stream.replay_time() >= REPLAY_MIN.max(load_time / 2)
-            && stream.bytes >= bytes / 100 * STREAM_PERCENT_OF_BASE_MIN
+            && (is_calm || stream.bytes >= bytes / 100 * STREAM_PERCENT_OF_BASE_MIN)
     }
 
     pub(super) fn is_due_by_age(&self, retention: Retention, now: WallTime) -> bool {

@@ -5,9 +5,11 @@
 //!
 //! | thread | journal numbers |
 //! |---|---|
-//! | 2 | 1, 6, 8 |
-//! | 1 | 2, 4, 9 |
-//! | 0 | 3, 5, 7 |
+//! | 3 | 1, 6, 8 |
+//! | 2 | 2, 4, 9 |
+//! | 1 | 3, 5, 7 |
+//!
+//! Thread 0 runs `default`, accepts the connections and sends the heartbeats of all journals. It gets named journals only if it is alone.
 
 use std::cmp::Reverse;
 
@@ -34,7 +36,6 @@ impl ThreadLoads {
             let load = self.0[*thread];
             // Leave the threads that lack the next class to the next journal.
             let next_class = Reverse(load[(class + 1) % CLASSES]);
-            // Thread 0 comes last, because it also runs `default` and accepts the connections.
             (
                 load.iter().sum::<usize>(),
                 load[class],
@@ -42,7 +43,7 @@ impl ThreadLoads {
                 Reverse(*thread),
             )
         };
-        let thread = (0..self.0.len()).min_by_key(rank).unwrap_or(0);
+        let thread = (1..self.0.len()).min_by_key(rank).unwrap_or(0);
         self.0[thread][class] += 1;
         thread
     }
@@ -72,23 +73,24 @@ mod tests {
     #[test]
     fn the_journals_and_each_nodes_leaders_are_spread_evenly() {
         for threads in 1..=8 {
-            let mut loads = ThreadLoads::new(threads);
+            let mut loads = ThreadLoads::new(1 + threads);
             for number in 1..=100 {
                 loads.add(number);
-                let totals = loads.0.iter().map(|load| load.iter().sum::<usize>());
+                let totals = loads.0[1..].iter().map(|load| load.iter().sum::<usize>());
                 assert!(is_even(totals.collect()), "{:?}", loads.0);
-                let leaders = loads.0.iter().map(|load| load[class_of(number)]);
+                let leaders = loads.0[1..].iter().map(|load| load[class_of(number)]);
                 assert!(is_even(leaders.collect()), "{:?}", loads.0);
             }
         }
     }
 
     #[test]
-    fn thread_0_comes_last_and_a_deleted_journal_frees_its_thread() {
-        let mut loads = ThreadLoads::new(3);
-        assert_eq!([1, 2, 3].map(|number| loads.add(number)), [2, 1, 0]);
-        loads.remove(2, 1);
-        assert_eq!(loads.add(4), 1);
+    fn thread_0_gets_journals_only_alone_and_a_deleted_journal_frees_its_thread() {
+        assert_eq!(ThreadLoads::new(1).add(1), 0);
+        let mut loads = ThreadLoads::new(4);
+        assert_eq!([1, 2, 3].map(|number| loads.add(number)), [3, 2, 1]);
+        loads.remove(2, 2);
+        assert_eq!(loads.add(4), 2);
     }
 
     #[test]

@@ -41,33 +41,34 @@ fn history<'a>(tail: Length, base: Option<&'a Base>, previous_base: Option<&'a B
 }
 
 /// Returns the number of commands after which a dataset is due.
-fn commands_until_due(keys: u64, bytes_each: u64) -> u64 {
+fn commands_until_due(keys: u64, bytes_each: u64, is_calm: bool) -> u64 {
     let at = plus(Length::default(), keys, bytes_each);
     let base = base(at, keys, keys * (bytes_each - 25), 0);
     let is_due =
-        |commands: &u64| history(plus(at, *commands, bytes_each), Some(&base), None).is_due_by_cost();
+        |commands: &u64| history(plus(at, *commands, bytes_each), Some(&base), None).is_due_by_cost(is_calm);
     (0..).step_by(1000).find(is_due).unwrap()
 }
 
 #[test]
 fn the_stream_between_two_bases_follows_the_dataset() {
-    assert!((100_000..500_000).contains(&commands_until_due(1, SET_BYTES)));
-    assert_eq!(
-        commands_until_due(1, SET_BYTES),
-        commands_until_due(10_000, SET_BYTES)
-    );
+    let least = commands_until_due(1, SET_BYTES, false);
+    assert!((200_000..400_000).contains(&least));
+    assert_eq!(commands_until_due(10_000, SET_BYTES, false), least);
     // Each of these datasets has 50 GB.
     for (keys, bytes_each) in [(400_000_000, SET_BYTES), (500_000, 100_000)] {
-        let commands = commands_until_due(keys, bytes_each);
-        assert!((keys / 2..keys).contains(&commands), "{commands} for {keys} keys");
-        let (bases, streams) = (4 * keys * (bytes_each - 25), 3 * commands * bytes_each);
-        assert!(bases < 2 * streams);
+        let [busy, calm] = [false, true].map(|is_calm| commands_until_due(keys, bytes_each, is_calm));
+        assert!(
+            keys / 10 < calm && calm < busy && busy < keys,
+            "{calm} and {busy} for {keys} keys"
+        );
+        assert!(keys * (bytes_each - 25) < 2 * busy * bytes_each);
     }
 }
 
 #[test]
 fn few_large_commands_count_like_many_small_ones() {
-    let is_due = |count, bytes| history(plus(Length::default(), count, bytes), None, None).is_due_by_cost();
+    let is_due =
+        |count, bytes| history(plus(Length::default(), count, bytes), None, None).is_due_by_cost(false);
     assert!(is_due(1, 500_000_000) && is_due(1_000_000, 25));
     assert!(!is_due(1, 1_000_000) && !is_due(0, 0));
 }

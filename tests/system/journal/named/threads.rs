@@ -29,8 +29,8 @@ fn cpu_times(pid: u32) -> [u64; 3] {
 
 #[tokio::test]
 async fn a_journal_works_on_its_own_thread_and_answers_on_every_connection() {
-    let mut nodes = NodeSet::start(&format!("{SMALL_FILES} --threads 3")).await;
-    // These journals get the threads 2, 1 and 0.
+    let mut nodes = NodeSet::start(&format!("{SMALL_FILES} --threads 2")).await;
+    // These journals get the threads 2, 1 and one of those.
     let journals = names(0..3);
     nodes.create(&journals).await;
     let (busy, others) = (&journals[0], &journals[1..]);

@@ -39,8 +39,12 @@ pub(crate) struct Forwarded {
 #[derive(Debug)]
 pub(crate) enum Step {
     Changes(Vec<Change>),
-    /// The change is queued in a transaction.
+    /// The unanswered `MULTI` before a transaction's first change.
+    BeginsTransaction,
+    /// The change is queued in a transaction. If the server has refused `MULTI`, it executes the change at once.
     Queues(Vec<Change>),
+    /// The change is queued, and the server has accepted `MULTI`. So nothing changes before `EXEC`.
+    OnlyQueues(Vec<Change>),
     /// `EXEC`, or another command that ends a transaction.
     EndsTransaction {
         executes: bool,
@@ -291,11 +295,19 @@ fn whole_value(name: &SettingName, listed: &[u8], unlisted_events: &[u8]) -> Vec
     listed.iter().chain(missing).copied().collect()
 }
 
+/// What a command in flight does if the server accepts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Effect {
+    Executes,
+    BeginsTransaction,
+    MayQueue,
+}
+
 /// The commands in flight of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionChanges {
-    /// Each command's number, its changes, and whether it only queues them.
-    unanswered: VecDeque<(u64, Vec<Change>, bool)>,
+    /// Each command's number, its changes, and its effect.
+    unanswered: VecDeque<(u64, Vec<Change>, Effect)>,
     /// The changes of the open transaction. They are watched again from its `EXEC` on.
     queued: Vec<Change>,
     /// The names whose replies can't be recognised. They stay watched while the connection lasts.
@@ -306,17 +318,23 @@ pub(crate) struct ConnectionChanges {
 impl ConnectionChanges {
     /// Watches a command's names. Call it before the server can receive the command.
     pub(crate) fn on_forward(&mut self, changes: &mut Changes, command: Forwarded) {
-        let (all, is_queued) = match command.step {
-            Step::Changes(all) => (all, false),
+        let (all, effect) = match command.step {
+            Step::Changes(all) => (all, Effect::Executes),
+            Step::BeginsTransaction => (Vec::new(), Effect::BeginsTransaction),
             Step::Queues(all) => {
                 self.bytes += all.iter().map(bytes_of).sum::<usize>();
                 self.queued.extend(all.clone());
-                (all, true)
+                (all, Effect::MayQueue)
+            }
+            Step::OnlyQueues(all) => {
+                self.bytes += all.iter().map(bytes_of).sum::<usize>();
+                self.queued.extend(all);
+                return;
             }
             Step::EndsTransaction { executes } => {
                 let all = std::mem::take(&mut self.queued);
                 self.bytes -= all.iter().map(bytes_of).sum::<usize>();
-                (if executes { all } else { Vec::new() }, false)
+                (if executes { all } else { Vec::new() }, Effect::Executes)
             }
         };
         let all = Vec::from_iter(all.into_iter().filter_map(|change| changes.resolve(change)));
@@ -330,12 +348,12 @@ impl ConnectionChanges {
                 if let Some(name) = name {
                     *changes.in_flight.entry(name.clone()).or_default() += 1;
                 }
-            } else if !is_queued {
+            } else if effect == Effect::Executes {
                 changes.doubt(change);
             }
         }
         self.unanswered
-            .extend(command.number.map(|number| (number, all, is_queued)));
+            .extend(command.number.map(|number| (number, all, effect)));
     }
 
     /// Whether the client has too many changes in flight, and must be closed.
@@ -345,15 +363,22 @@ impl ConnectionChanges {
 
     pub(crate) fn on_reply(&mut self, changes: &mut Changes, number: u64, is_error: bool) {
         let awaited = self.unanswered.front().filter(|(awaited, ..)| *awaited == number);
-        let Some((_, all, is_queued)) = awaited.is_some().then(|| self.unanswered.pop_front()).flatten()
-        else {
+        let Some((_, all, effect)) = awaited.is_some().then(|| self.unanswered.pop_front()).flatten() else {
             return;
         };
-        match (is_error, is_queued) {
+        match (is_error, effect) {
             (true, _) => {}
             // The server may have refused `MULTI`, and then has executed the command.
-            (false, true) => changes.accepted.extend(names_in(&all).cloned()),
-            (false, false) => changes.accept(&all),
+            (false, Effect::MayQueue) => changes.accepted.extend(names_in(&all).cloned()),
+            (false, Effect::Executes) => changes.accept(&all),
+            // The next changes are only queued, so no barrier needs to read them before `EXEC`.
+            (false, Effect::BeginsTransaction) => {
+                while matches!(self.unanswered.front(), Some((_, _, Effect::MayQueue))) {
+                    if let Some((_, queued, _)) = self.unanswered.pop_front() {
+                        self.finish(changes, queued, None);
+                    }
+                }
+            }
         }
         self.finish(changes, all, None);
     }

@@ -38,6 +38,32 @@ fn h32_an_accepted_command_is_recorded_although_it_changes_nothing() {
 }
 
 #[test]
+fn h32_a_queued_change_is_read_before_exec_only_if_multi_was_refused() {
+    for is_refused in [false, true] {
+        let (mut changes, mut connection) = forwarded([
+            Step::BeginsTransaction,
+            Step::Queues(hz()),
+            Step::EndsTransaction { executes: false },
+        ]);
+        connection.on_reply(&mut changes, 1, is_refused);
+        (2..=3).for_each(|number| connection.on_reply(&mut changes, number, false));
+        let names = changes.begin_check(BootTime::default());
+        assert_eq!((names.len(), connection.bytes), (usize::from(is_refused), 0));
+    }
+}
+
+#[test]
+fn h32_a_change_that_is_only_queued_is_recorded_after_exec() {
+    let (mut changes, mut connection) =
+        forwarded([Step::OnlyQueues(hz()), Step::EndsTransaction { executes: true }]);
+    connection.on_reply(&mut changes, 1, false);
+    assert!(!commits(&mut changes, 0, "10"));
+    connection.on_reply(&mut changes, 2, false);
+    assert!(commits(&mut changes, 0, "10"));
+    assert_eq!(connection.bytes, 0);
+}
+
+#[test]
 fn a_refused_command_records_nothing() {
     let (mut changes, mut connection) = forwarded([Step::Changes(hz())]);
     assert!(!commits(&mut changes, 0, "10"));

@@ -24,11 +24,10 @@ async fn h32_a_pipeline_of_a_thousand_users_is_kept_and_handed_over() {
 
     // One barrier would have to commit a whole transaction.
     pipeline.atomic().cmd("ACL").arg(&["DELUSER", "tenant-999"]);
+    let result = pipeline.exec_async(&mut admin).await;
     assert!(
-        pipeline
-            .exec_async(&mut admin)
-            .await
-            .is_err_and(|error| !error.is_io_error())
+        result.as_ref().is_err_and(|error| !error.is_io_error()),
+        "{result:?}"
     );
 
     // The second master has had its users as changes. The third has them from its own session, and from the second.

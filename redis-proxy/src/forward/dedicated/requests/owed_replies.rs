@@ -17,6 +17,7 @@ impl Requests {
             let is_error = matches!(reply.kind, b'-' | b'!');
             self.counts.replies = number;
             self.client_state.identity.on_reply(number, is_error);
+            self.settings.on_reply(number, is_error);
             if let Some(unanswered) = &mut self.unanswered {
                 unanswered.on_replies(number);
             }

@@ -190,7 +190,9 @@ async fn check_upgrades(servers: [&str; 2]) {
         dataset.cells[count - 1].kill().await;
         assert_eq!(dataset.client().query::<usize>(("INCR", "b")).await, count);
         let (_, health, _) = dataset.admin(&["health"]).await;
-        assert!(!health.contains("databases"), "{health}");
+        // The killed cell may have reported its old version first. That problem's remedy mentions `databases` too.
+        let mut causes = health.lines().filter(|line| line.contains("data-1:"));
+        assert!(!causes.any(|cause| cause.contains("databases")), "{health}");
     }
     succeeded(
         dataset

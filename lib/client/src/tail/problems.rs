@@ -20,6 +20,8 @@ pub(super) enum NodeProblem {
         /// Whether a quorum has confirmed the node's answer.
         is_confirmed: bool,
     },
+    /// The node's log ends at the position, although a quorum has more. A removed node answers like that for ever.
+    Behind,
     /// The node did not respond. This may be temporary.
     Silent,
 }
@@ -68,7 +70,7 @@ impl Problems {
                     has_quorum |= is_confirmed;
                 }
                 NodeProblem::Silent => silent += 1,
-                NodeProblem::Damaged(_) | NodeProblem::Foreign => {}
+                NodeProblem::Damaged(_) | NodeProblem::Foreign | NodeProblem::Behind => {}
             }
         }
         let has_asked_most = self.of_nodes.iter().all(Option::is_some) && silent * 2 < self.of_nodes.len();
@@ -99,6 +101,26 @@ mod tests {
         problems
             .trimmed_error(began.plus(Duration::from_secs(seconds)))
             .is_some()
+    }
+
+    #[test]
+    fn a_node_that_is_behind_does_not_count_as_silent() {
+        let (position, beginning, now) = (Offset::new(5), Offset::new(9), BootTime::default());
+        let mut problems = Problems::new(3, position);
+        problems.record(0, NodeProblem::Behind, position, now);
+        problems.record(1, NodeProblem::Silent, position, now);
+        assert!(problems.trimmed_error(now).is_none());
+        let is_confirmed = true;
+        problems.record(
+            2,
+            NodeProblem::Trimmed {
+                beginning,
+                is_confirmed,
+            },
+            position,
+            now,
+        );
+        assert!(problems.trimmed_error(now).is_some());
     }
 
     #[test]

@@ -333,6 +333,7 @@ impl TailTask {
                 StallAction::CutOff(tail) => {
                     let why =
                         format!("the node seems cut off from the others, which have reached offset {tail}");
+                    self.record_problem(node, NodeProblem::Behind);
                     return Err(StreamEnd::fault(why));
                 }
             }

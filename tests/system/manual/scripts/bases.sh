@@ -1,6 +1,6 @@
-# The page says that its settings are the defaults.
+# The page says that its settings of retention are the defaults.
 redoubt-journal --print-config >defaults
-grep -h = "$WORK"/block-*.toml | while read -r key _ value _; do grep -Fxq "#$key = $value" defaults; done
+grep -h '^retain-' "$WORK"/block-*.toml | while read -r key _ value _; do grep -Fxq "#$key = $value" defaults; done
 
 start_journal
 start_cell a

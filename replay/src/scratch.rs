@@ -197,8 +197,8 @@ pub(crate) struct Saved {
     /// The replid under which the server was fed.
     pub(crate) replid: ReplId,
     pub(crate) position: StreamPosition,
-    /// How long the server needed for the stream after the base.
-    pub(crate) stream_time: Duration,
+    /// How long the server needed to load the base and to save, without the stream between them.
+    pub(crate) dataset_time: Duration,
 }
 
 /// A running scratch server, and a connection to it.
@@ -280,7 +280,7 @@ impl Scratch {
         let password = Feed::new_password(&env);
         server.set_master_password(&password).await?;
         let feed = Feed::listen(&env, client.clone(), "127.0.0.1", Some(password), base, goal).await?;
-        let mut loaded_at = None;
+        let (began, mut loaded_at) = (env.now(), None);
         let mut report = |Progress { fed, goal }| {
             loaded_at.get_or_insert_with(|| env.now());
             progress(format!("the scratch server has applied {fed} of {goal} bytes"))
@@ -299,7 +299,7 @@ impl Scratch {
         Ok(Saved {
             replid,
             position,
-            stream_time,
+            dataset_time: env.now().since(began).saturating_sub(stream_time),
         })
     }
 

@@ -90,8 +90,8 @@ pub(super) struct Compaction<'a> {
 }
 
 impl Compaction<'_> {
-    /// Builds a new base, uploads it and commits it. Fails if the base differs from the live server's data. Also returns the part of
-    /// the time that went into the stream.
+    /// Builds a new base, uploads it and commits it. Fails if the base differs from the live server's data. Also returns the scratch
+    /// server's time for its load and its save.
     pub(super) async fn run(self) -> Result<(Base, Duration), CompactionError> {
         let Compaction { shared, config, .. } = self;
         remove_orphans(&shared.env, &config.scratch.dir);
@@ -140,7 +140,7 @@ impl Compaction<'_> {
         self.report_progress("committing the new base to the journal");
         let committed = shared.client.commit_base(&base, previous, COMMIT_DEADLINE).await;
         committed.map_err(CompactionError::Commit)?;
-        Ok((base, saved.stream_time))
+        Ok((base, saved.dataset_time))
     }
 
     pub(super) fn report_progress(&self, text: &str) {

@@ -21,11 +21,13 @@ use tokio::sync::watch;
 /// A compaction uses about one core. With the rests, compactions use one of this many cores on average.
 const CORES_PER_COMPACTION: u32 = 8;
 
-/// Returns the rest after `work`. That time leaves out the stream: its cost is the same however seldom compactions run, and a longer rest
-/// would only make the next stream longer.
-fn rest_after(work: Duration, cores: usize) -> Duration {
+/// Returns the rest after a compaction whose scratch server needed `dataset_time` to load and to save.
+///
+/// The live server's save, the checks and the upload take about as long again. They are not measured, because they may include waits for a
+/// stalled peer. The stream does not count: it costs the same however seldom compactions run.
+fn rest_after(dataset_time: Duration, cores: usize) -> Duration {
     let cores = cores.clamp(1, CORES_PER_COMPACTION as usize) as u32;
-    work * (CORES_PER_COMPACTION - cores) / cores
+    2 * dataset_time * (CORES_PER_COMPACTION - cores) / cores
 }
 
 /// A running compaction.
@@ -134,7 +136,7 @@ impl RunningCompaction {
                 progress: &|text| drop(latest_progress.send_replace(text)),
             };
             match compaction.run().await {
-                Ok((base, stream_time)) => {
+                Ok((base, dataset_time)) => {
                     let duration = shared.env.now().since(started_at);
                     shared.compaction_counters().done(&base, duration);
                     let (at, bytes, keys) = (base.at().get(), base.bytes, base.keys);
@@ -144,8 +146,10 @@ impl RunningCompaction {
                         keys,
                         "the compaction is done: the journal has a new base"
                     );
-                    let work = duration.saturating_sub(stream_time);
-                    (CompactionReport::Done, rest_after(work, shared.env.cores()))
+                    (
+                        CompactionReport::Done,
+                        rest_after(dataset_time, shared.env.cores()),
+                    )
                 }
                 Err(e) => {
                     let user = config.auth.as_ref().and_then(|auth| auth.user.as_deref());
@@ -168,7 +172,7 @@ mod tests {
 
     #[test]
     fn compactions_take_at_most_an_eighth_of_the_cores() {
-        let rests = [1, 2, 4, 8, 64].map(|cores| rest_after(Duration::from_secs(10), cores).as_secs());
+        let rests = [1, 2, 4, 8, 64].map(|cores| rest_after(Duration::from_secs(5), cores).as_secs());
         assert_eq!(rests, [70, 30, 10, 0, 0]);
     }
 }

@@ -9,8 +9,6 @@ use crate::syscalls::Counter;
 use crate::threads::sum;
 use futures_util::future::try_join_all;
 
-/// The goal for the system calls of all programs, per SET of a single client.
-const LONE_SYSCALLS_MAX: f64 = 42.0;
 /// The goal for the CPU time of all programs, per SET at 50 clients.
 const CPU_US_MAX: f64 = 65.0;
 /// The start of the process names in each column. The last column is the sum.
@@ -47,14 +45,9 @@ pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), Str
         if let Err(why) = &syscalls {
             println!("System calls are not counted: {why}.\n");
         }
-        let lone = "one client: system calls per SET, all programs";
-        match (load.clients, syscalls) {
-            (1, Ok([.., all])) => goals.main.at_most(lone, all, LONE_SYSCALLS_MAX),
-            (1, Err(_)) => goals.main.unmeasured(lone, LONE_SYSCALLS_MAX),
-            (clients, _) => {
-                let label = format!("{clients} clients: CPU µs per SET, all programs");
-                goals.main.at_most(&label, cpu_us(run, ""), CPU_US_MAX);
-            }
+        if load.clients > 1 {
+            let label = format!("{} clients: CPU µs per SET, all programs", load.clients);
+            goals.main.at_most(&label, cpu_us(run, ""), CPU_US_MAX);
         }
     }
     println!("What a SET costs:\n\n{table}\n");

@@ -42,7 +42,7 @@ pub(crate) enum Routine {
     Takes,
     /// The replay rests. It takes only a compaction by cost, and only after the load has ended.
     Rests,
-    /// The journal has no server to compare a base with. Its writer makes its own bases.
+    /// No cell serves, or the journal has no server at all to compare a base with.
     Never,
 }
 

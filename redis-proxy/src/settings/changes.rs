@@ -295,7 +295,7 @@ fn whole_value(name: &SettingName, listed: &[u8], unlisted_events: &[u8]) -> Vec
     listed.iter().chain(missing).copied().collect()
 }
 
-/// What a command in flight does if the server accepts it.
+/// The effect of a command in flight, if the server accepts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
     Executes,

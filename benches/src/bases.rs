@@ -33,7 +33,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// When a step fails or times out.
 pub(crate) async fn run() -> Result<(), String> {
     // No compaction starts by itself, so the benchmark measures only the one that it requests.
-    let options = Options::default().flags("journal", "--compact-at-bytes 1024GiB");
+    let options = Options::default().flags("journal", crate::nodes::NO_COMPACTIONS);
     let options = options.no_sync_delay();
     let cluster = DevCluster::start(options).await;
     let proxy = cluster.port("proxy-1");

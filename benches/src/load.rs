@@ -19,6 +19,7 @@ use commands::Kind;
 use hdrhistogram::Histogram;
 use redoubt_env::net::tls::TlsNet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -298,6 +299,25 @@ impl ClientSet {
         ClientSet(self.0.split_off(at))
     }
 
+    /// Starts `load` on all clients for the `period`. With a rate, the clients take turns evenly.
+    fn start(
+        self,
+        load: Load,
+        target: Target,
+        period: Range<Instant>,
+        recorder: &Arc<Mutex<LatencyRecorder>>,
+    ) -> JoinSet<Client> {
+        let mut working = JoinSet::new();
+        for (n, client) in self.0.into_iter().enumerate() {
+            let schedule = load.rate.map(|rate| SendSchedule {
+                next: period.start + Duration::from_secs_f64(n as f64 / f64::from(rate)),
+                interval: Duration::from_secs_f64((load.clients * load.pipeline) as f64 / f64::from(rate)),
+            });
+            working.spawn(client.run_load(load, target, schedule, period.end, Arc::clone(recorder)));
+        }
+        working
+    }
+
     /// Runs `load` on all clients, and then closes them. Records the CPU time of `processes` during the measurement.
     pub(crate) async fn run(self, load: Load, target: Target, timing: Timing, processes: &Processes) -> Run {
         self.run_load(load, target, timing, processes, || ()).await.0
@@ -316,15 +336,7 @@ impl ClientSet {
         let recorder = Arc::new(Mutex::new(LatencyRecorder::new()));
         let began = Instant::now();
         let end = began + timing.warm_up + timing.measured;
-        let mut working = JoinSet::new();
-        for (n, client) in self.0.into_iter().enumerate() {
-            let share = |rate: u32| SendSchedule {
-                next: began + Duration::from_secs_f64(n as f64 / f64::from(rate)),
-                interval: Duration::from_secs_f64((load.clients * load.pipeline) as f64 / f64::from(rate)),
-            };
-            let schedule = load.rate.map(share);
-            working.spawn(client.run_load(load, target, schedule, end + OVERTIME, Arc::clone(&recorder)));
-        }
+        let working = self.start(load, target, began..end + OVERTIME, &recorder);
         tokio::time::sleep(timing.warm_up).await;
         let lock = || recorder.lock().expect("no client has failed");
         let take_records = || std::mem::replace(&mut *lock(), LatencyRecorder::new());
@@ -366,14 +378,7 @@ impl ClientSet {
         let recorder = Arc::new(Mutex::new(LatencyRecorder::new()));
         let began = Instant::now();
         let never = began + Duration::from_secs(u32::MAX.into());
-        let mut working = JoinSet::new();
-        for (n, client) in self.0.into_iter().enumerate() {
-            let schedule = load.rate.map(|rate| SendSchedule {
-                next: began + Duration::from_secs(n as u64) / rate,
-                interval: Duration::from_secs((load.clients * load.pipeline) as u64) / rate,
-            });
-            working.spawn(client.run_load(load, target, schedule, never, Arc::clone(&recorder)));
-        }
+        let mut working = self.start(load, target, began..never, &recorder);
         let result = work.await;
         working.shutdown().await;
         let mut recorded = recorder.lock().expect("no client has failed");

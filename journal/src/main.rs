@@ -107,7 +107,7 @@ struct Args {
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(CheckpointEvery::default().bytes))]
     checkpoint_every_bytes: u64,
     /// Compact once this many bytes have been written since the last base. Also accepted as --fold-at-bytes. [default: once the stream
-    /// costs about as much to replay as the base costs to load]
+    /// takes a second to replay, and half as long as the base takes to load]
     #[arg(long, alias = "fold-at-bytes", value_parser = bytes(value_parser!(u64)))]
     compact_at_bytes: Option<u64>,
     /// Compact once this many editlogs follow the last base, if that comes first. Also accepted as --fold-at-editlogs. [default: 1024

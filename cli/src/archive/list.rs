@@ -146,11 +146,7 @@ pub(crate) async fn list(env: &Env, args: Archived) -> Result<(), Failure> {
     if args.output == Output::Json {
         return output::print_json(&listed);
     }
-    print(
-        &args.journal,
-        &listed,
-        Duration::from_millis(env.wall().ms().saturating_sub(end.ms())),
-    );
+    print(&args.journal, &listed, env.wall().since(end));
     if !others.is_empty() {
         let others = Vec::from_iter(others).join(", ");
         output::note(&format!("other journals here, for --journal: {others}"));

@@ -13,7 +13,7 @@ use crate::storage::Storage;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::blocking::lock;
-use redoubt_env::{Env, planted};
+use redoubt_env::{Env, planted, simulation};
 use redoubt_types::limits::COMPACTION_OFFER_EVERY;
 use redoubt_types::{Base, BootTime};
 use std::collections::BTreeSet;
@@ -116,6 +116,7 @@ impl Compaction {
             );
             return Ok(Err(text));
         }
+        simulation::delay_at("a checked base is proposed late").await;
         let if_voters_unchanged = || match voters() == configs {
             true => Ok(command.into()),
             false => Err("the cluster's members changed while the base was checked; try again".to_owned()),

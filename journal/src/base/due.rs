@@ -21,8 +21,9 @@ const BASE_BYTE_NS: u64 = 3;
 const REPLAY_MIN: Duration = Duration::from_secs(1);
 /// With this much stream for each base, the bases on a node take less than twice the stream's bytes.
 const STREAM_PERCENT_OF_BASE_MIN: u64 = 55;
-/// The length of a `PING` in the stream. Every other command is longer.
-const PING_BYTES: u64 = 14;
+/// An idle master sends this command every few seconds. Redis writes it in lower case. Every other command is longer.
+pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+const PING_BYTES: u64 = PING.len() as u64;
 /// A journal is calm if its stream replays this many times faster than it grows.
 const CALM_FACTOR: u32 = 1000;
 /// The shortest period over which the stream's growth is measured. A replay's offers are a little further apart.
@@ -94,13 +95,11 @@ impl History<'_> {
         let Some(since) = self.base.map(|base| base.captured).or(self.began) else {
             return false;
         };
-        let (stream, age) = (self.after_base(), now.ms().saturating_sub(since.ms()));
-        let age = Duration::from_millis(age);
+        let (stream, age) = (self.after_base(), now.since(since));
         let base_covers_writes = match (self.base, self.previous_base) {
             // Two bases in quick succession may both lie in the editlog of the last write.
             (Some(base), Some(previous)) => {
-                let gap = Duration::from_millis(base.captured.ms().saturating_sub(previous.captured.ms()));
-                gap < retention.effective_age() / 4
+                base.captured.since(previous.captured) < retention.effective_age() / 4
                     || Length::up_to(base).after(Length::up_to(previous)).has_writes()
             }
             (Some(base), None) => Length::up_to(base).after(self.beginning).has_writes(),

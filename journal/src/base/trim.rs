@@ -31,7 +31,6 @@ use redoubt_env::{Env, planted};
 use redoubt_types::{Base, BaseName, Offset};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 /// A node keeps at most this many complete bases that are newer than the journal's current base. Such a base may be committed soon.
 const NEWER_BASES_MAX: usize = 2;
@@ -133,7 +132,7 @@ impl Trimmer {
         let (starts, first_kept) = self.trim_points(kept.from).await?;
         if starts.is_empty() {
             // No entry follows the base, so none has ended the editlog that holds the last writes.
-            let age = Duration::from_millis(now.ms().saturating_sub(newest.captured.ms()));
+            let age = now.since(newest.captured);
             let is_stream_expired =
                 kept.from == position.pending_end && age >= self.retention.effective_age();
             if is_stream_expired
@@ -163,6 +162,7 @@ impl Trimmer {
                 format!("old editlogs are not trimmed, because base {name} can't be checked against this node's log: {error}")
             })?;
         }
+        simulation::delay_at("a trim is delayed after its checks").await;
         self.trim_to(&starts, first_kept).await
     }
 

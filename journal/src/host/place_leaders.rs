@@ -142,11 +142,10 @@ fn nearer_voter(host: &Host, open: &OpenCopy, zones: &Zones, end: u64) -> Option
     }
     let serving = {
         let state = copy.state();
-        let writer = state.admission.writer().filter(|writer| {
-            let has_session = state.admission.session().is_some_and(|s| s.epoch == writer.epoch);
-            has_session && !writer.released && state.lease.remaining(writer, now) > writer.lease / 2
-        });
-        writer.and_then(|writer| open.cells.serving_location(writer, now))
+        let writer = state
+            .serving_writer(now)
+            .filter(|(writer, remaining)| *remaining > writer.lease / 2);
+        writer.and_then(|(writer, _)| open.cells.serving_location(writer, now))
     };
     let locate = |zone: &Option<Zone>, address: &str| Location {
         zone: zone.clone(),

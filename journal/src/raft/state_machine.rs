@@ -4,7 +4,9 @@ use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::completion::wait_for_completion;
 use super::snapshots::Snapshots;
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
-use crate::admission::{Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, LogEntry};
+use crate::admission::{
+    Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, LogEntry, WriterState,
+};
 use crate::host::catalog::Catalog;
 use crate::storage::Storage;
 use futures_util::{Stream, TryStreamExt};
@@ -15,9 +17,10 @@ use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::simulation::{self, Fact};
 use redoubt_shards::SlotRecord;
-use redoubt_types::{Epoch, Offset, SettingsTable};
+use redoubt_types::{BootTime, Epoch, Offset, SettingsTable};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio::sync::watch;
 
 pub(crate) type Snapshot = SnapshotOf<TypeConfig, Arc<Checkpoint>>;
@@ -98,6 +101,14 @@ impl JournalState {
     /// The log index of the next entry.
     pub(crate) fn next_index(&self) -> u64 {
         self.applied.map_or(0, |id| id.index + 1)
+    }
+
+    /// Returns the writer and the rest of its lease, if the writer has finished its takeover and still holds the lease.
+    pub(crate) fn serving_writer(&self, now: BootTime) -> Option<(&WriterState, Duration)> {
+        let (writer, session) = self.admission.writer().zip(self.admission.session())?;
+        let remaining = self.lease.remaining(writer, now);
+        (session.epoch == writer.epoch && !writer.released && !remaining.is_zero())
+            .then_some((writer, remaining))
     }
 
     pub(crate) fn apply(&mut self, entry: &Entry, env: &Env) -> io::Result<AdmissionOutcome> {
@@ -303,7 +314,7 @@ impl StateMachine {
             let mut state = self.state();
             let outcome = state.apply(entry, &self.env)?;
             if simulation::is_active() {
-                report_facts(&state.admission, &outcome);
+                report_facts(&state, entry.log_id.index, &outcome);
             }
             (outcome, state.checkpoint())
         };
@@ -453,8 +464,24 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     }
 }
 
-/// Tells the simulator about a grant or a base that the last entry has committed.
-fn report_facts(admission: &Admission, outcome: &AdmissionOutcome) {
+/// Tells the simulator the state after the entry at `index`, and a grant or a base that the entry has committed.
+fn report_facts(state: &JournalState, index: u64, outcome: &AdmissionOutcome) {
+    let (admission, position) = (&state.admission, state.admission.position());
+    if let Some(journal) = admission.cluster() {
+        simulation::observe(|| Fact::Applied {
+            journal,
+            index,
+            tail: position.tail,
+            digest: [
+                position.pending_chain.get(),
+                admission.writer().map_or(0, |writer| writer.epoch.get()),
+                admission.renewals(),
+                admission.base().map_or(0, |base| base.name.checksum),
+                state.settings.revision(),
+                state.shard.revision,
+            ],
+        });
+    }
     match (
         outcome,
         admission.cluster().zip(admission.writer()),

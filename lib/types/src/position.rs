@@ -135,6 +135,11 @@ impl WallTime {
     pub const fn ms(self) -> u64 {
         self.0
     }
+
+    /// Returns the time since `earlier`, or zero if `earlier` is later.
+    pub const fn since(self, earlier: WallTime) -> std::time::Duration {
+        std::time::Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
 }
 
 macro_rules! display_number {

@@ -131,7 +131,7 @@ fn move_problem(
             start_cell(down),
         ));
     }
-    let age = Duration::from_millis(now.ms().saturating_sub(record.given_move()?.given?.ms()));
+    let age = now.since(record.given_move()?.given?);
     // The target takes the slots, and then the source deletes its copies. A new master resumes either step.
     let late = if dataset.map.is_taken(source) {
         source

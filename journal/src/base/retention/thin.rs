@@ -32,7 +32,6 @@ impl Retention {
         let Some(mut previous) = bases.first() else {
             return Vec::new();
         };
-        let between = |from: WallTime, to: WallTime| Duration::from_millis(to.ms().saturating_sub(from.ms()));
         let stream_bytes = tail.since(previous.at()).unwrap_or(0);
         let mut needless = Vec::new();
         for i in 1..bases.len().saturating_sub(2) {
@@ -41,9 +40,8 @@ impl Retention {
                 .max(base.bytes.saturating_mul(STREAM_PER_BASE))
                 .min(self.bytes / BYTES_DIVISOR);
             let is_gap_small = next.at().since(previous.at()).unwrap_or(0) <= bytes_max
-                && between(previous.captured, next.captured) <= self.effective_age() / AGE_DIVISOR;
-            let is_recent =
-                between(base.captured, now) < BASE_IN_USE_FOR && bases.len() - i <= RECENT_BASES_MAX;
+                && next.captured.since(previous.captured) <= self.effective_age() / AGE_DIVISOR;
+            let is_recent = now.since(base.captured) < BASE_IN_USE_FOR && bases.len() - i <= RECENT_BASES_MAX;
             if is_gap_small && !is_recent && !is_being_read(base.name) {
                 needless.push(base.name);
             } else {

@@ -14,11 +14,10 @@
 
 use crate::admission::Command;
 use crate::base::Retention;
+use crate::base::due::PING;
 use crate::storage::{LogRecord, RecordKind, Storage};
 use redoubt_types::WallTime;
 
-/// An idle master sends this command every few seconds.
-const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 /// Only a base lets a node remove files. So without new bases, the node stops making small files after this many.
 const ROLLS_PER_BASE_MAX: u32 = 16;
 /// How many bytes of payload a start reads to find the first write since the last early roll.
@@ -39,9 +38,7 @@ impl Entry {
             return Entry::Other;
         }
         match Command::decode(&record.payload) {
-            Ok(Command::Append(entry)) if entry.payload.chunks(PING.len()).all(|bytes| bytes == PING) => {
-                Entry::Ping(entry.captured)
-            }
+            Ok(Command::Append(entry)) if has_only_pings(&entry.payload) => Entry::Ping(entry.captured),
             Ok(Command::Append(entry)) => Entry::Write(entry.captured),
             Ok(Command::Base(_)) => Entry::Base,
             _ => Entry::Other,
@@ -54,6 +51,12 @@ impl Entry {
             _ => None,
         }
     }
+}
+
+fn has_only_pings(stream: &[u8]) -> bool {
+    stream
+        .chunks(PING.len())
+        .all(|bytes| bytes.eq_ignore_ascii_case(PING))
 }
 
 struct RollRule {
@@ -138,6 +141,12 @@ mod tests {
         );
         assert_eq!(rolls(&[write(0), Entry::Other, ping(10), ping(99)]), [2]);
         assert_eq!(rolls(&[write(9000), write(1), write(2)]), [1]);
+    }
+
+    #[test]
+    fn a_ping_is_no_write_in_either_case() {
+        assert!(has_only_pings(b"*1\r\n$4\r\nping\r\n*1\r\n$4\r\nPING\r\n"));
+        assert!(!has_only_pings(b"*1\r\n$4\r\nping\r\n*1\r\n$7\r\nFLUSHDB\r\n"));
     }
 
     #[test]

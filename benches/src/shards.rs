@@ -50,7 +50,7 @@ pub(crate) struct ShardsArgs {
     /// The number of rounds. The report gives their median. [default: 11 in the part `costs`, and 7 in `threads`]
     #[arg(long)]
     rounds: Option<NonZeroUsize>,
-    /// The clients of each shard in the part `threads`. A shard near its limit has large batches, and so does a shard with many clients.
+    /// The clients of each shard while the part `threads` measures the cells. A shard near its limit has large batches, and so does a shard with many clients.
     #[arg(long, default_value = "1000")]
     clients: NonZeroUsize,
     /// Give each shard a standby in the part `threads`. The nodes then also send each write to the standby's replay.

@@ -26,18 +26,6 @@ impl Threads {
         Threads(all.collect())
     }
 
-    /// Returns this sample plus `factor` times the usage between the two `idle` samples. Measured from the result, a load leaves out the
-    /// work that the threads do without it.
-    pub(crate) fn plus_idle(mut self, idle: &[Threads; 2], factor: f64) -> Threads {
-        for (id, used) in &mut self.0 {
-            if let [Some(from), Some(to)] = idle.each_ref().map(|sample| sample.0.get(id)) {
-                used.cpu_us += (to.cpu_us - from.cpu_us) * factor;
-                used.switches += (to.switches - from.switches) * factor;
-            }
-        }
-        self
-    }
-
     /// Returns each thread's usage per operation since `before`, with the busiest thread first. The result omits threads that have ended
     /// meanwhile.
     pub(crate) fn per_operation(self, before: &Threads, operations: u64) -> Vec<ThreadUse> {
@@ -99,9 +87,5 @@ mod tests {
         let before = Threads([(1, used(100.0, 10.0)), (2, used(5.0, 5.0))].into());
         let after = Threads([(1, used(120.0, 40.0)), (3, used(50.0, 10.0))].into());
         assert_eq!(after.per_operation(&before, 10), [used(5.0, 1.0), used(2.0, 3.0)]);
-
-        let sample = |cpu_us| Threads([(1, used(cpu_us, 0.0))].into());
-        let before = sample(100.0).plus_idle(&[sample(80.0), sample(90.0)], 2.0);
-        assert_eq!(sample(170.0).per_operation(&before, 10), [used(5.0, 0.0)]);
     }
 }

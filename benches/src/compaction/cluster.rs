@@ -136,6 +136,13 @@ impl Cluster {
             self.nodes.kill_all(),
             join_all(self.cell.iter_mut().map(Process::kill))
         );
+        // A child that the server has just forked keeps the server's port for a moment.
+        let is_free = async || {
+            std::net::TcpListener::bind(crate::load::local(self.server_port))
+                .ok()
+                .map(drop)
+        };
+        poll_until("the server's port", is_free).await?;
         let has_rdb = self.dir.path().join("dump.rdb").exists();
         ensure(!has_rdb, "the server has an RDB of its own".to_owned())?;
         let began = Instant::now();

@@ -1,8 +1,9 @@
 //! Measures the time from the start of all processes to the first acknowledged write.
 
-use super::cluster::{Cluster, Sample};
+use super::cluster::{COMPACTION_TIMEOUT, Cluster, Sample};
 use super::dataset::Dataset;
 use super::report::Report;
+use std::time::Instant;
 
 pub(super) const COLUMNS: &str = "dataset | million writes | a stock server loads, s | limit, s | \
     killed at full load (stream after the base) | reached at full load | killed after the load, at the longest stream | reached";
@@ -42,13 +43,15 @@ pub(super) async fn at_once(cluster: &mut Cluster, millions: u32) -> Result<Rest
 pub(super) async fn at_longest_stream(cluster: &mut Cluster) -> Result<Restart, String> {
     cluster.settle().await?;
     let step = (cluster.writer.dataset.keys() / STEP_DIVISOR).max(STEP_WRITES_MIN);
-    loop {
+    let began = Instant::now();
+    while began.elapsed() < COMPACTION_TIMEOUT {
         cluster.writer.write(step).await?;
         let before = cluster.pause().await?;
         if before.is_compacting {
             return measure(cluster, before).await;
         }
     }
+    Err(format!("no compaction has begun after {COMPACTION_TIMEOUT:?}"))
 }
 
 async fn measure(cluster: &mut Cluster, before: Sample) -> Result<Restart, String> {

@@ -3,8 +3,12 @@
 //! A few shared cores can't show the rate that the threads allow. So this part measures CPU time: a thread that needs 2 µs per SET is full
 //! at 500,000 SETs a second. An append costs a node nearly the same whatever its size, so larger batches lower the time per SET too. The
 //! table therefore also gives the SETs per append, and the busiest thread's time per append.
+//!
+//! The estimate is for clients without pipelines, and the cells are measured under those. But on a few cores such clients cause so few
+//! appends that heartbeats and renewals are most of the nodes' work. So the nodes are measured under pipelines. A node sees only the
+//! appends, which have about the same size under both loads.
 
-use super::rounds::{Comparison, Round};
+use super::rounds::{Comparison, Round, median_of};
 use super::{ShardsArgs, System, VALUE_BYTES};
 use crate::load::{Load, Test, Timing};
 use crate::nodes::NO_COMPACTIONS;
@@ -24,20 +28,36 @@ const ROUND: Timing = Timing {
 };
 /// The goal for the busiest node thread's time per SET, as a share of that time with one thread.
 const BUSIEST_SHARE_MAX: f64 = 1.0 / 3.0;
+/// The load of each shard while the nodes are measured.
+const NODES_LOAD: Load = Load {
+    pipeline: 16,
+    ..Load::new(Test::Set, 12, VALUE_BYTES)
+};
+const CELL_ROUNDS: usize = 3;
 const ESTIMATED_SHARDS: f64 = 16.0;
 
 pub(super) async fn run(args: &ShardsArgs, rounds: usize, goals: &mut Goals) -> Result<(), String> {
     let [one, four] = THREADS.map(|threads| start(threads, args.standbys));
     let (one, four) = tokio::join!(one, four);
-    let load = Load::new(Test::Set, args.clients.get(), VALUE_BYTES);
-    let comparison = Comparison::measure([&one, &four], load, ROUND, rounds).await?;
+    let comparison = Comparison::measure([&one, &four], NODES_LOAD, ROUND, rounds).await?;
     let standbys = if args.standbys { " with standbys" } else { "" };
     println!(
         "{SHARDS} shards{standbys} on three nodes, each under {}:\n",
-        load.name()
+        NODES_LOAD.name()
     );
     print_times(&comparison, goals);
-    print_estimates(&comparison, goals);
+
+    let (load, mut cell_rounds) = (Load::new(Test::Set, args.clients.get(), VALUE_BYTES), Vec::new());
+    for _ in 0..CELL_ROUNDS {
+        cell_rounds.push(Round::measure(&four, load, ROUND).await?);
+    }
+    let cell_us = median_of(cell_rounds.iter().map(|round| round.cell_us));
+    let sets = median_of(cell_rounds.iter().map(|round| round.sets_per_append));
+    println!(
+        "Under {}, a cell's busiest thread needs {cell_us:.2} µs per SET, and an append has {sets:.1} SETs.\n",
+        load.name()
+    );
+    print_estimates(&comparison, cell_us, goals);
     Ok(())
 }
 
@@ -94,9 +114,6 @@ fn print_times(comparison: &Comparison, goals: &mut Goals) {
     add("all threads of all nodes, µs per SET", 2, |round| {
         sum(&round.threads, "node", |t| t.cpu_us)
     });
-    add("a cell's busiest thread, µs per SET of its shard", 2, |round| {
-        round.cell_us
-    });
     println!("{table}\n");
     let label = "busiest node thread's time per SET: 4 threads × 1 thread";
     goals
@@ -111,10 +128,9 @@ fn print_times(comparison: &Comparison, goals: &mut Goals) {
 ///   So its time per SET of the dataset stays. With a thread for each shard it gets a sixteenth, and that time falls to a quarter. This is
 ///   a little optimistic, because the measured thread also follows in a journal, which costs less than leading it.
 /// - All journals share the other threads, such as the storage's workers. These keep their time per SET of the dataset.
-fn print_estimates(comparison: &Comparison, goals: &mut Goals) {
+fn print_estimates(comparison: &Comparison, cell_us: f64, goals: &mut Goals) {
     let mut table =
         markdown("nodes' threads | limit of the cells | limit of the nodes | estimate | limited by");
-    let [_, cell_us, _] = comparison.medians(|round| round.cell_us);
     let [single_us, runtime_us, _] = comparison.medians(|round| busiest_us(round, is_runtime));
     let [single_other_us, other_us, _] =
         comparison.medians(|round| busiest_us(round, |name| !is_runtime(name)));

@@ -8,9 +8,6 @@ use crate::threads::{ThreadUse, Threads};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep_until};
 
-/// The idle work is measured for this part of a round.
-const IDLE_DIVISOR: u32 = 2;
-
 pub(super) struct Round {
     pub(super) per_second: f64,
     /// The usage per SET of the whole dataset, with the busiest thread first.
@@ -23,7 +20,7 @@ pub(super) struct Round {
 }
 
 impl Round {
-    async fn measure(system: &System, load: Load, timing: Timing) -> Result<Round, String> {
+    pub(super) async fn measure(system: &System, load: Load, timing: Timing) -> Result<Round, String> {
         let (dataset, targets) = (&system.dataset, &system.targets);
         let mut leaders = [0; 3];
         for (node, _) in dataset.nodes.wait_for_spread_leaders().await.into_values() {
@@ -54,14 +51,8 @@ impl Round {
 }
 
 /// Returns each shard's run, and each thread's usage per SET of the whole dataset. The usage leaves out opening and closing the connections.
-///
-/// It also leaves out the idle work, such as heartbeats and lease renewals. That work does not grow with the rate, so it would distort an
-/// estimate for a much higher rate.
 async fn run_load(system: &System, load: Load, timing: Timing) -> Result<(Vec<Run>, Vec<ThreadUse>), String> {
     let (targets, processes) = (&system.targets, system.processes());
-    let idle_from = Threads::sample(&processes);
-    tokio::time::sleep(timing.measured / IDLE_DIVISOR).await;
-    let idle = [idle_from, Threads::sample(&processes)];
     let clients = targets
         .iter()
         .map(|target| ClientSet::connect(*target, load.clients));
@@ -70,7 +61,7 @@ async fn run_load(system: &System, load: Load, timing: Timing) -> Result<(Vec<Ru
     let samples = async {
         let start = Instant::now() + timing.warm_up;
         sleep_until(start).await;
-        let before = Threads::sample(&processes).plus_idle(&idle, IDLE_DIVISOR.into());
+        let before = Threads::sample(&processes);
         sleep_until(start + timing.measured).await;
         (before, Threads::sample(&processes))
     };
@@ -112,6 +103,6 @@ impl Comparison {
     }
 }
 
-fn median_of(figures: impl Iterator<Item = f64>) -> f64 {
+pub(super) fn median_of(figures: impl Iterator<Item = f64>) -> f64 {
     median(figures.collect(), |figure| *figure)
 }
